@@ -7,7 +7,7 @@ use crate::authentication::oidc::{self, Issuers};
 use crate::authorization::Authorizer;
 use crate::backends::aggregation::Aggregator;
 use crate::backends::proxy;
-use crate::connect::ConnectHandler;
+use crate::connect::{ConnectHandler, NodeRequestHandler};
 use crate::discovery::Catalog;
 use crate::flow::Gate;
 use crate::nodes::Joins;
@@ -56,6 +56,7 @@ pub struct ServerBuilder {
     auditor: Option<Auditor>,
     handlers: HashMap<(GroupResource, String), Arc<dyn ConnectHandler>>,
     tunnel: Option<Arc<dyn ConnectHandler>>,
+    node_requests: Option<Arc<dyn NodeRequestHandler>>,
 }
 
 impl std::fmt::Debug for ServerBuilder {
@@ -97,8 +98,17 @@ impl ServerBuilder {
             keys: Arc::clone(&keys),
             max_lifetime: options.max_token_lifetime,
         };
-        let builder =
-            Self { registry, keys, definitions, options, issuers, auditor, handlers: HashMap::new(), tunnel: None };
+        let builder = Self {
+            registry,
+            keys,
+            definitions,
+            options,
+            issuers,
+            auditor,
+            handlers: HashMap::new(),
+            tunnel: None,
+            node_requests: None,
+        };
         Ok(builder.connect(accounts, "token", Arc::new(tokens)))
     }
 
@@ -129,11 +139,18 @@ impl ServerBuilder {
         self
     }
 
+    /// Sets the handler of the requests that nodes send outside the Kubernetes API.
+    #[must_use]
+    pub fn node_requests(mut self, handler: Arc<dyn NodeRequestHandler>) -> Self {
+        self.node_requests = Some(handler);
+        self
+    }
+
     /// The server.
     #[must_use]
     pub fn build(self) -> Server {
         let administration = self.administration();
-        let Self { registry, keys, definitions, options, issuers, auditor, handlers, tunnel } = self;
+        let Self { registry, keys, definitions, options, issuers, auditor, handlers, tunnel, node_requests } = self;
         let mut handled: HashSet<_> = handlers.keys().cloned().collect();
         if registry.options().nodes.is_some() {
             let core = |resource: &str| GroupResource { group: String::new(), resource: resource.to_owned() };
@@ -147,6 +164,7 @@ impl ServerBuilder {
             aggregator: Aggregator { registry: registry.clone(), keys: Arc::clone(&keys) },
             handlers,
             tunnel,
+            node_requests,
             joins: Joins { registry: registry.clone(), lifetime: options.node_certificate_lifetime },
             auditor,
             requests: Gate::with_room(

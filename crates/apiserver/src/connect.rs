@@ -3,6 +3,7 @@
 use crate::request::RequestContext;
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
+use bytes::Bytes;
 use controller_runtime::Body;
 use serde_json::Value;
 
@@ -23,4 +24,16 @@ pub trait ConnectHandler: Send + Sync + 'static {
         object: Value,
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, ApiError>;
+}
+
+/// Serves `POST /clusters/<cluster>/nodes/<node>/<service>` for every service other than `join` and `tunnel`.
+///
+/// The server has verified the node's client certificate, and applies its body size limit and request timeout.
+#[async_trait]
+pub trait NodeRequestHandler: Send + Sync + 'static {
+    /// Returns the JSON response.
+    ///
+    /// # Errors
+    /// Becomes a `Status` response.
+    async fn handle(&self, cluster: &str, node: &str, service: &str, body: Bytes) -> Result<Bytes, ApiError>;
 }

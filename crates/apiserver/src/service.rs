@@ -10,7 +10,7 @@ use crate::authorization::{Attributes, Authorizer, escalation, node, refuse, sig
 use crate::backends::aggregation::{Aggregator, Remote};
 use crate::backends::proxy;
 use crate::bodies;
-use crate::connect::ConnectHandler;
+use crate::connect::{ConnectHandler, NodeRequestHandler};
 use crate::discovery::Catalog;
 use crate::flow::Gate;
 use crate::metrics;
@@ -55,6 +55,7 @@ pub(crate) struct Service {
     pub(crate) aggregator: Aggregator,
     pub(crate) handlers: HashMap<(GroupResource, String), Arc<dyn ConnectHandler>>,
     pub(crate) tunnel: Option<Arc<dyn ConnectHandler>>,
+    pub(crate) node_requests: Option<Arc<dyn NodeRequestHandler>>,
     pub(crate) joins: Joins,
     pub(crate) auditor: Option<Auditor>,
     pub(crate) options: Options,

@@ -9,11 +9,13 @@ mod claims;
 mod conditions;
 mod homes;
 mod lifecycle;
+mod machine_index;
 mod observe;
 mod options;
 pub mod scale;
 mod scaler;
 mod service;
 
+pub use machine_index::MachineIndex;
 pub use options::Options;
 pub use service::Clusters;

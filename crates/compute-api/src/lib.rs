@@ -2,6 +2,11 @@
 //! cluster as its node. The host's microVMs are one provider; a compute market is another.
 
 pub mod conformance;
+mod disk;
+mod node_service;
+
+pub use disk::{DiskAccess, DiskAttacher, DiskError};
+pub use node_service::{CallingNode, NodeService};
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
@@ -61,6 +66,14 @@ pub struct NodeRequest {
     pub join_secret: Secret,
 }
 
+/// Optional properties of a machine, in addition to its [`NodeRequest`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ProvisionOptions {
+    /// Size of the node's disk, in MiB. `None` selects the provider's default.
+    pub disk_mib: Option<u32>,
+}
+
 /// When a rented machine is taken away by its owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeExpiry {
@@ -116,6 +129,15 @@ pub enum ProvisionError {
 pub trait NodeProvider: Send + Sync + 'static {
     /// Asks for a machine and returns without waiting for it to be up.
     async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError>;
+
+    /// Like [`provision`](Self::provision), with options. The default implementation ignores them.
+    async fn provision_with(
+        &self,
+        request: &NodeRequest,
+        _options: &ProvisionOptions,
+    ) -> Result<Accepted, ProvisionError> {
+        self.provision(request).await
+    }
 
     /// What is known of a machine now.
     async fn observe(&self, id: &MachineId) -> MachineState;

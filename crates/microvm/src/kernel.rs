@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 pub(crate) use archive::available;
 
 /// Changes when [`modules::SETS`] or the layout of the directory does.
-const LAYOUT: u32 = 1;
+const LAYOUT: u32 = 2;
 
 const MANIFEST: &str = "kernel.json";
 const IMAGE: &str = "vmlinux";

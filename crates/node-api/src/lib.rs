@@ -6,6 +6,7 @@
 //! `system:node:<name>` and keeps one [`tunnel_path`] connection open, over which the API server
 //! speaks HTTP/2 *to the agent* ([`tunnel`]).
 
+pub mod disk;
 pub mod frame;
 pub mod join_drive;
 pub mod tunnel;

@@ -2,8 +2,10 @@
 //! that a Kubernetes node does for its cluster.
 
 mod agent;
+mod block;
 mod boot;
 pub mod container;
+mod control_plane;
 mod events;
 mod identity;
 pub mod image;

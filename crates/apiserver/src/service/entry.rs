@@ -212,8 +212,28 @@ impl Service {
                 deadline::within(self.options.request_timeout, work).await
             }
             "tunnel" => self.tunnel(peer, cluster, &path.node, parsed.resolve(DEFAULT_CLUSTER), request).await,
+            service if request.method() == http::Method::POST => {
+                let handler = self.node_requests.as_ref().ok_or_else(ApiError::no_such_path)?;
+                let user = self.authenticate_node(peer, cluster, &path.node).await?;
+                // These requests may wait for a registry or a disk, so they count as long-running.
+                let _permit = self.streams.enter(Party::of(&parsed.resolve(DEFAULT_CLUSTER), &user)).await?;
+                let work = async {
+                    let response = handler.handle(cluster, &path.node, service, self.body(request).await?).await?;
+                    Ok(respond::typed(http::StatusCode::OK, "application/json", response))
+                };
+                deadline::within(self.options.request_timeout, work).await
+            }
             _ => Err(ApiError::no_such_path()),
         }
+    }
+
+    /// Verifies that the peer has the client certificate of this node.
+    async fn authenticate_node(&self, peer: &Peer, cluster: &str, node: &str) -> Result<UserInfo, ApiError> {
+        let identity = self.authenticator.certificate(peer).await?.ok_or_else(ApiError::unauthorized)?;
+        if identity.cluster != cluster || node::node_of(&identity.user) != Some(node) {
+            return Err(ApiError::unauthorized());
+        }
+        Ok(identity.user)
     }
 
     async fn tunnel(
@@ -225,13 +245,10 @@ impl Service {
         request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
         let handler = self.tunnel.as_ref().ok_or_else(ApiError::no_such_path)?;
-        let identity = self.authenticator.certificate(peer).await?.ok_or_else(ApiError::unauthorized)?;
-        if identity.cluster != cluster || node::node_of(&identity.user) != Some(node) {
-            return Err(ApiError::unauthorized());
-        }
-        let stream = self.streams.enter(Party::of(&info, &identity.user)).await?;
+        let user = self.authenticate_node(peer, cluster, node).await?;
+        let stream = self.streams.enter(Party::of(&info, &user)).await?;
         let notes = Notes::default();
-        let context = RequestContext { info, user: identity.user, create_refusal: None, signer: None, notes };
+        let context = RequestContext { info, user, create_refusal: None, signer: None, notes };
         let response = handler.connect(&context, Value::Null, request).await?;
         Ok(response.map(|body| Holding::wrap(body, stream, &self.stopping)))
     }

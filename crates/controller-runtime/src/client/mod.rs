@@ -130,6 +130,19 @@ impl Client {
         self.call(&Call::new(Method::GET, path.to_owned(), Bytes::new())).await
     }
 
+    /// Posts JSON to a path below `/clusters/<name>` and decodes the JSON response.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn post_json<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &(impl serde::Serialize + Sync),
+    ) -> Result<T, ClientError> {
+        let body = serde_json::to_vec(body).map_err(ClientError::Encode)?;
+        self.call(&Call::new(Method::POST, path.to_owned(), body.into())).await
+    }
+
     /// Gets a path below `/clusters/<name>` as text, such as a container's log.
     ///
     /// # Errors

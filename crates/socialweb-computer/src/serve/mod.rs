@@ -2,6 +2,7 @@
 
 mod credential;
 mod listen;
+mod node_services;
 mod wiring;
 
 use crate::arguments::{MachineOptions, ServeOptions};

@@ -1,6 +1,7 @@
 //! Putting the components together.
 
 use super::credential::{Admin, Kubeconfig};
+use super::node_services::{Router, Services};
 use crate::arguments::{AuditOptions, ServeOptions};
 use anyhow::{Context, Result};
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};
@@ -8,7 +9,7 @@ use apimachinery::builtin::base::{self, BaseParams};
 use apimachinery::definition::{GroupResource, ResourceDefinition};
 use apiserver::streams::{self, StreamOptions, TunnelHub};
 use apiserver::{ServerBuilder, audit};
-use clusters::Clusters;
+use clusters::{Clusters, MachineIndex};
 use compute_api::NodeProvider;
 use controller_runtime::{Client, InformerOptions, Informers, LogicalClusters};
 use microvm::{HostOptions, HostProvider};
@@ -44,7 +45,8 @@ pub(super) async fn start(
 ) -> Result<ControlPlane> {
     let address = listener.local_addr()?;
     let (url, node_url) = urls(address);
-    let server = build_server(store, address, options).await?;
+    let router = Arc::new(Router::default());
+    let server = build_server(store, address, options, router.clone()).await?;
     let logical_clusters: Arc<dyn LogicalClusters> = Arc::new(server.administration());
 
     let mut tasks = TaskSet::new(shutdown.clone());
@@ -94,6 +96,8 @@ pub(super) async fn start(
     let informers = Arc::new(Informers::new(&client, InformerOptions::default()));
     let controllers = controllers::Options::new(definitions(), logical_clusters.certificate_authority());
     controllers::run(&client, &informers, controllers, &mut tasks);
+    let services = Services::new();
+    router.set(MachineIndex::new(&informers.of()), services);
     let defaults = clusters::Options::default();
     Clusters {
         client,
@@ -121,7 +125,12 @@ async fn give_memory_back(stop: Shutdown) -> Result<(), runtime::BoxError> {
     Ok(())
 }
 
-async fn build_server(store: Embedded, address: SocketAddr, options: &ServeOptions) -> Result<apiserver::Server> {
+async fn build_server(
+    store: Embedded,
+    address: SocketAddr,
+    options: &ServeOptions,
+    router: Arc<Router>,
+) -> Result<apiserver::Server> {
     let mut server_options = apiserver::Options {
         shutdown_grace: SHUTDOWN_GRACE,
         event_lifetime: Duration::from_secs(options.event_ttl.into()),
@@ -170,6 +179,7 @@ async fn build_server(store: Embedded, address: SocketAddr, options: &ServeOptio
         .connect(pods(), "attach", streams::attach(&hub))
         .connect(pods(), "portforward", streams::port_forward(&hub))
         .node_tunnel(Arc::new(hub))
+        .node_requests(router)
         .build())
 }
 

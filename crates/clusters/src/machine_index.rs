@@ -1,0 +1,40 @@
+//! Maps a node to the machine that runs it.
+
+use api::NodeClaim;
+use compute_api::MachineId;
+use controller_runtime::{Change, Informer};
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock};
+
+/// The machine of each node, by logical cluster and node name. It is built from `NodeClaim`s, which tenants cannot write.
+#[derive(Clone, Debug, Default)]
+pub struct MachineIndex(Arc<RwLock<BTreeMap<(String, String), MachineId>>>);
+
+impl MachineIndex {
+    /// Follows an informer that has not been started yet.
+    #[must_use]
+    pub fn new(claims: &Informer<NodeClaim>) -> Self {
+        let index = Self::default();
+        let updated = index.clone();
+        claims.store().on_change(move |change| updated.apply(change));
+        index
+    }
+
+    /// The machine of a node.
+    #[must_use]
+    pub fn get(&self, cluster: &str, node: &str) -> Option<MachineId> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).get(&(cluster.to_owned(), node.to_owned())).cloned()
+    }
+
+    fn apply(&self, change: &Change<NodeClaim>) {
+        let claim = change.object();
+        let Some(id) = claim.metadata.uid.clone().map(MachineId) else { return };
+        let key = (claim.spec.logical_cluster.clone(), claim.spec.node_name.clone());
+        let mut machines = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        if change.after.is_some() {
+            machines.insert(key, id);
+        } else if machines.get(&key) == Some(&id) {
+            machines.remove(&key);
+        }
+    }
+}

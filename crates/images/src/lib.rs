@@ -1,0 +1,1 @@
+//! The host's cache of container images.

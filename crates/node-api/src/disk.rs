@@ -1,0 +1,20 @@
+//! Block devices that the host gives to a node.
+
+use serde::{Deserialize, Serialize};
+
+/// Serial number of the node's own disk: an empty ext4 file system for layers, `emptyDir` volumes and logs.
+pub const NODE_DISK_SERIAL: &str = "state";
+
+/// Where a node finds a disk that was attached to it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub enum DiskAddress {
+    /// LUN 0 of a target on the machine's virtio-scsi controller.
+    Scsi {
+        /// The SCSI target ID.
+        target: u8,
+        /// The unit serial number. Target IDs are reused, so the node checks it before it uses the device.
+        serial: String,
+    },
+}
