@@ -25,6 +25,11 @@ pub const NODE_CLAIM_FINALIZER: &str = "socialweb.computer/node-claim";
 /// label of DNS names.
 pub const MAX_CLUSTER_NAME: usize = 40;
 
+/// Minimum memory of a node, MiB.
+pub const MIN_NODE_MEMORY_MIB: u32 = 128;
+/// Minimum disk size of a node, MiB.
+pub const MIN_NODE_DISK_MIB: u32 = 256;
+
 /// A virtual Kubernetes cluster: a logical cluster whose nodes come when work appears.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
@@ -50,6 +55,24 @@ pub struct ClusterSpec {
     /// How its nodes scale.
     #[serde(default)]
     pub nodes: NodeScaling,
+    /// Limits on its persistent volumes.
+    #[serde(default, skip_serializing_if = "ClusterStorage::is_unset")]
+    pub storage: ClusterStorage,
+}
+
+/// Limits on the persistent volumes of a cluster.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
+#[serde(rename_all = "camelCase")]
+pub struct ClusterStorage {
+    /// Maximum total size of the provisioned volumes, MiB. The server's limit is the default and the maximum.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limit_mi_b: Option<i32>,
+}
+
+impl ClusterStorage {
+    fn is_unset(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// How the nodes of a cluster scale. Absent fields take the server's defaults.
@@ -65,12 +88,15 @@ pub struct NodeScaling {
     /// Seconds that a cluster or node must be idle before nodes are released. Default 120.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hold_seconds: Option<i32>,
-    /// Virtual CPUs of a node. Default 1.
+    /// Virtual CPUs of a node. Default 1, or more if a Pod needs it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpus: Option<i32>,
-    /// Memory of a node, MiB. Default 512.
+    /// Memory of a node, MiB. Default 512, or more if a Pod needs it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory_mi_b: Option<i32>,
+    /// Disk of a node, MiB; at least 256, and capped by the server's limit. Default 20480, or more if a Pod needs it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk_mi_b: Option<i32>,
 }
 
 /// Where a cluster is in its life. Zero nodes is not a phase: such a cluster is Ready.
@@ -106,7 +132,7 @@ pub struct ClusterStatus {
     /// teardown is refused), 0 is never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_expiry: Option<i64>,
-    /// Conditions: `Ready`, `Scaling`.
+    /// Conditions: `Ready`, `Scaling`, `DiskLimited`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }
@@ -144,6 +170,9 @@ pub struct NodeClaimSpec {
     pub cpus: i32,
     /// Memory, MiB.
     pub memory_mi_b: i32,
+    /// Disk, MiB. The provider chooses if this is absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_mi_b: Option<i32>,
 }
 
 /// Where a claim is in its life.

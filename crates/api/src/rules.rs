@@ -12,11 +12,12 @@ pub(crate) const NODE_CLAIM: Rules =
     Rules { default: None, prepare: Some(prepare_node_claim), validate: Some(validate_node_claim) };
 
 /// Least memory that a node boots with, MiB.
-const MIN_MEMORY: i64 = 128;
+const MIN_MEMORY: i64 = crate::MIN_NODE_MEMORY_MIB as i64;
+const MIN_DISK: i64 = crate::MIN_NODE_DISK_MIB as i64;
 
 /// The fields of `spec.nodes` and the least that each may be.
-const SCALING: [(&str, i64); 5] =
-    [("max", 1), ("podsPerNode", 1), ("holdSeconds", 0), ("cpus", 1), ("memoryMiB", MIN_MEMORY)];
+const SCALING: [(&str, i64); 6] =
+    [("max", 1), ("podsPerNode", 1), ("holdSeconds", 0), ("cpus", 1), ("memoryMiB", MIN_MEMORY), ("diskMiB", MIN_DISK)];
 
 /// A new Cluster is what its creator wants and nothing else; the logical cluster it has stays its
 /// own whatever a status writer leaves out.
@@ -47,6 +48,7 @@ fn validate_cluster(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     for (field, least) in SCALING {
         at_least(&mut errors, &format!("spec.nodes.{field}"), &new["spec"]["nodes"][field], least);
     }
+    at_least(&mut errors, "spec.storage.limitMiB", &new["spec"]["storage"]["limitMiB"], 0);
     if let Some(old) = old {
         let (before, after) = (&old["status"]["logicalCluster"], &new["status"]["logicalCluster"]);
         if before.is_string() && before != after {
@@ -82,6 +84,7 @@ fn validate_node_claim(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
     at_least(&mut errors, "spec.cpus", &spec["cpus"], 1);
     at_least(&mut errors, "spec.memoryMiB", &spec["memoryMiB"], MIN_MEMORY);
+    at_least(&mut errors, "spec.diskMiB", &spec["diskMiB"], MIN_DISK);
     errors
 }
 

@@ -4,7 +4,9 @@ use crate::conditions;
 use crate::options::{Options, POD_ADDRESSES};
 use api::{NODE_CLAIM_FINALIZER, NodeClaim, NodeClaimPhase};
 use async_trait::async_trait;
-use compute_api::{MachineId, MachineState, NodeExpiry, NodeProvider, NodeRequest, ProvisionError, Secret};
+use compute_api::{
+    MachineId, MachineState, NodeExpiry, NodeProvider, NodeRequest, ProvisionError, ProvisionOptions, Secret,
+};
 use controller_runtime::{
     Action, BoxError, Client, DeleteOptions, Informer, LogicalClusters, ObjectKey, Patch, Reconciler,
 };
@@ -71,7 +73,9 @@ impl Claims {
             boot_config: serde_json::to_string(&boot)?,
             join_secret: Secret::new(serde_json::to_string(&JoinSecret { token })?),
         };
-        match self.provider.provision(&request).await {
+        let mut options = ProvisionOptions::default();
+        options.disk_mib = spec.disk_mi_b.map(|mib| mib.unsigned_abs().min(self.options.max_node_disk_mib));
+        match self.provider.provision_with(&request, &options).await {
             Ok(accepted) => {
                 let expiry = accepted.expiry.map(|expiry| match expiry {
                     NodeExpiry::Unlimited => 0,

@@ -28,20 +28,38 @@ impl Reconciler for Lifecycle {
         if known.metadata.deletion_timestamp.is_some() {
             return self.drain(&home, key, &known, &logical).await;
         }
-        if known.status.phase == ClusterPhase::Initializing && self.logical_clusters.ready(&logical).await? {
-            let url = format!("{}/clusters/{logical}", self.options.url);
-            change(&home, &key.name, known.metadata.uid.as_deref(), |cluster: &mut Cluster| {
-                cluster.status.phase = ClusterPhase::Ready;
-                cluster.status.url = Some(url.clone());
-                conditions::set(&mut cluster.status.conditions, "Ready", true, "Answering", "the API answers");
-            })
-            .await?;
+        if known.status.phase == ClusterPhase::Initializing && !self.logical_clusters.ready(&logical).await? {
+            return Ok(Action::Done);
+        }
+        let mut wanted = Cluster::clone(&known);
+        self.set_ready(&mut wanted, &logical);
+        if wanted.status != known.status {
+            change(&home, &key.name, known.metadata.uid.as_deref(), |cluster| self.set_ready(cluster, &logical))
+                .await?;
         }
         Ok(Action::Done)
     }
 }
 
 impl Lifecycle {
+    /// Sets the status of a Ready cluster. It depends on the server's options, which a restart can change.
+    fn set_ready(&self, cluster: &mut Cluster, logical: &str) {
+        let status = &mut cluster.status;
+        if status.phase == ClusterPhase::Initializing {
+            status.phase = ClusterPhase::Ready;
+            conditions::set(&mut status.conditions, "Ready", true, "Answering", "the API answers");
+        }
+        status.url = Some(format!("{}/clusters/{logical}", self.options.url));
+        let limit = self.options.max_node_disk_mib;
+        if let Some(mib) = cluster.spec.nodes.disk_mi_b.filter(|mib| mib.unsigned_abs() > limit) {
+            let message =
+                format!("nodes get a disk of {limit} MiB instead of {mib} MiB; raise `serve --max-node-disk`");
+            conditions::set(&mut status.conditions, "DiskLimited", true, "ServerLimit", &message);
+        } else {
+            status.conditions.retain(|condition| condition.type_ != "DiskLimited");
+        }
+    }
+
     /// Releases every machine, then removes everything in the cluster, then lets the object go.
     async fn drain(&self, home: &Client, key: &ObjectKey, known: &Cluster, logical: &str) -> Result<Action, BoxError> {
         let uid = known.metadata.uid.as_deref();

@@ -16,6 +16,14 @@ pub struct Options {
     pub node_cpus: u32,
     /// Memory of a node where a `Cluster` does not say, MiB.
     pub node_memory_mib: u32,
+    /// Disk of a node if the `Cluster` sets none, MiB.
+    pub node_disk_mib: u32,
+    /// Maximum virtual CPUs of an automatically sized node.
+    pub max_node_cpus: u32,
+    /// Maximum memory of an automatically sized node, MiB.
+    pub max_node_memory_mib: u32,
+    /// Maximum disk of any node, MiB.
+    pub max_node_disk_mib: u32,
     /// Memory of a node that is not offered to Pods, MiB.
     pub node_reserved_mib: u32,
     /// The API server as clients reach it, `https://host:port`.
@@ -52,6 +60,10 @@ impl Default for Options {
             scale: scale::Options::default(),
             node_cpus: 1,
             node_memory_mib: 512,
+            node_disk_mib: 20 << 10,
+            max_node_cpus: 4,
+            max_node_memory_mib: 8 << 10,
+            max_node_disk_mib: 200 << 10,
             node_reserved_mib: 96,
             url: String::new(),
             node_url: String::new(),
@@ -75,6 +87,7 @@ impl Default for Options {
 pub(crate) struct Shape {
     pub(crate) cpus: u32,
     pub(crate) memory_mib: u32,
+    pub(crate) disk_mib: u32,
 }
 
 impl Options {
@@ -86,6 +99,7 @@ impl Options {
         Shape {
             cpus: positive(spec.nodes.cpus, self.node_cpus),
             memory_mib: positive(spec.nodes.memory_mi_b, self.node_memory_mib),
+            disk_mib: positive(spec.nodes.disk_mi_b, self.node_disk_mib).min(self.max_node_disk_mib),
         }
     }
 

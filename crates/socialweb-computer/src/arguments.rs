@@ -3,7 +3,7 @@
 mod cluster;
 mod units;
 
-pub(crate) use cluster::{ClusterCommand, NodeFlags};
+pub(crate) use cluster::{ClusterCommand, NodeFlags, Setting};
 
 use crate::output::Format;
 use crate::paths::Paths;
@@ -32,7 +32,7 @@ pub(crate) struct Arguments {
 pub(crate) enum Command {
     /// Run the control plane: API server, controllers and this host's microVMs
     Serve(Box<ServeOptions>),
-    /// Create, list, look at and delete clusters
+    /// Create, list, show, update and delete clusters
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// Whether the control plane runs, and what it holds
@@ -86,11 +86,13 @@ pub(crate) struct ServeOptions {
     /// Plain-HTTP registries that nodes may pull from
     #[arg(long = "insecure-registry", value_name = "HOST:PORT")]
     pub(crate) insecure_registries: Vec<String>,
-    /// Seconds that a cluster must be idle before its nodes go, where it does not say
-    #[arg(long, value_name = "SECONDS", default_value_t = 120)]
+    /// How long an unneeded node is kept, in clusters that do not set --hold
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = units::seconds)]
     pub(crate) hold: u32,
-    /// Seconds that an Event is kept after it was last written; 0 keeps it for ever
-    #[arg(long, value_name = "SECONDS", default_value_t = 3600)]
+    #[command(flatten)]
+    pub(crate) node_limits: cluster::NodeLimits,
+    /// How long an Event is kept after it was last written; 0 keeps it for ever
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = units::seconds)]
     pub(crate) event_ttl: u32,
     /// AuthenticationConfiguration (apiserver.config.k8s.io/v1) that names OpenID Connect issuers. The field
     /// `clusters` of an issuer names the logical clusters in which its users are valid

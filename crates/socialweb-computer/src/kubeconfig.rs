@@ -1,5 +1,9 @@
 //! Kubeconfig files: writing one for a cluster, and reading our own to reach the server.
 
+mod merge;
+
+pub(crate) use merge::merge_into_file;
+
 use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -24,7 +28,41 @@ pub(crate) fn render(name: &str, url: &str, authority: &str, user: &str, credent
         "contexts": [{"name": name, "context": {"cluster": name, "user": format!("{user}@{name}")}}],
         "current-context": name,
     });
-    serde_yaml_ng::to_string(&value).expect("a JSON value is valid YAML")
+    serde_yaml_ng::to_value(value).and_then(to_yaml).expect("a JSON value is valid YAML")
+}
+
+/// Serializes a kubeconfig for kubectl, whose YAML 1.1 parser reads unquoted strings such as `no` as booleans.
+fn to_yaml(mut config: serde_yaml_ng::Value) -> serde_yaml_ng::Result<String> {
+    const BOOLEANS: [&str; 6] = ["y", "n", "yes", "no", "on", "off"];
+    const BOOLEAN_FIELDS: [&str; 4] =
+        ["insecure-skip-tls-verify", "disable-compression", "provideClusterInfo", "colors"];
+    // The emitter has no option to quote a string, but it quotes one that has control characters.
+    fn force_quotes(value: &mut serde_yaml_ng::Value) {
+        use serde_yaml_ng::Value::{Mapping, Sequence, String};
+        match value {
+            String(text) if BOOLEANS.contains(&text.to_lowercase().as_str()) => text.push_str("\0\0"),
+            Sequence(items) => items.iter_mut().for_each(force_quotes),
+            Mapping(fields) => fields
+                .iter_mut()
+                .filter(|(key, _)| !BOOLEAN_FIELDS.contains(&key.as_str().unwrap_or_default()))
+                .for_each(|(_, value)| force_quotes(value)),
+            _ => {}
+        }
+    }
+    force_quotes(&mut config);
+    Ok(serde_yaml_ng::to_string(&config)?.replace("\\0\\0\"\n", "\"\n"))
+}
+
+/// Fails if the user lacks permission to read a file of the state directory, which says nothing about whether the
+/// server is running. Other errors are left to the code that reads the file.
+pub(crate) fn check_permission(path: &Path) -> Result<()> {
+    match std::fs::File::open(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => anyhow::bail!(
+            "permission denied: cannot read {}. Run this command as the user that runs `socialweb-computer serve`",
+            path.display()
+        ),
+        _ => Ok(()),
+    }
 }
 
 /// Whether a file is a kubeconfig of ours for this server, known by its URL and its authority (PEM).

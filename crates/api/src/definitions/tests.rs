@@ -50,6 +50,8 @@ fn clusters_are_checked() {
         (cluster("demo", json!({"cpus": 0})), "spec.nodes.cpus"),
         (cluster("demo", json!({"memoryMiB": 127})), "spec.nodes.memoryMiB"),
         (cluster("demo", json!({"max": "one"})), "spec.nodes.max"),
+        (cluster("demo", json!({"diskMiB": 255})), "spec.nodes.diskMiB"),
+        (cluster("demo", json!({"diskMiB": 1_u64 << 31})), "spec.nodes.diskMiB"),
         (cluster("a.b", json!({})), "metadata.name"),
         (cluster(&"x".repeat(MAX_CLUSTER_NAME + 1), json!({})), "metadata.name"),
     ] {
@@ -126,6 +128,8 @@ fn schemas_know_every_field() {
         "type": "Ready", "status": "True", "reason": "R", "message": "m", "lastTransitionTime": "2026-01-01T00:00:00Z",
     });
     let mut full = cluster("demo", json!({"max": 1, "podsPerNode": 1, "holdSeconds": 1, "cpus": 1, "memoryMiB": 512}));
+    full["spec"]["nodes"]["diskMiB"] = 256.into();
+    full["spec"]["storage"] = json!({"limitMiB": 1024});
     full["status"] = json!({
         "phase": "Ready", "logicalCluster": "l", "url": "u", "nodes": 1, "nodeExpiry": 1, "conditions": [condition],
     });

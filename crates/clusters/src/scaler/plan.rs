@@ -53,6 +53,7 @@ pub(super) fn claims(cluster: &Cluster, seen: &Observation, count: u32, shape: S
                 pod_cidr: format!("10.244.{range}.0/24"),
                 cpus: i32::try_from(shape.cpus).unwrap_or(i32::MAX),
                 memory_mi_b: i32::try_from(shape.memory_mib).unwrap_or(i32::MAX),
+                disk_mi_b: i32::try_from(shape.disk_mib).ok(),
             },
             ..NodeClaim::default()
         });

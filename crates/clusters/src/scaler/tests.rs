@@ -26,7 +26,7 @@ fn each_claim_has_a_name_and_the_lowest_free_range_of_its_own() {
         expiry: None,
     };
     let seen = Observation { claims: vec![held(0), held(2)], ..Observation::default() };
-    let claims = plan::claims(&cluster(), &seen, 2, Shape { cpus: 1, memory_mib: 512 }).unwrap();
+    let claims = plan::claims(&cluster(), &seen, 2, Shape { cpus: 1, memory_mib: 512, disk_mib: 1024 }).unwrap();
     let ranges: Vec<&str> = claims.iter().map(|claim| claim.spec.pod_cidr.as_str()).collect();
     assert_eq!(ranges, ["10.244.1.0/24", "10.244.3.0/24"], "a machine that goes still has its range");
     assert_ne!(claims[0].spec.node_name, claims[1].spec.node_name);
@@ -36,7 +36,7 @@ fn each_claim_has_a_name_and_the_lowest_free_range_of_its_own() {
 
 #[test]
 fn no_claim_without_a_free_range_or_an_identity() {
-    let shape = Shape { cpus: 1, memory_mib: 512 };
+    let shape = Shape { cpus: 1, memory_mib: 512, disk_mib: 1024 };
     assert!(plan::claims(&cluster(), &Observation::default(), 257, shape).is_err());
     assert_eq!(plan::claims(&cluster(), &Observation::default(), 256, shape).unwrap().len(), 256);
     assert!(plan::claims(&Cluster::default(), &Observation::default(), 1, shape).is_err());

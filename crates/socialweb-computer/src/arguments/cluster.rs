@@ -1,6 +1,7 @@
 //! Arguments of the `cluster` commands.
 
-use clap::{Args, Subcommand};
+use super::units;
+use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
 #[derive(Subcommand)]
@@ -11,6 +12,16 @@ pub(crate) enum ClusterCommand {
         name: String,
         #[command(flatten)]
         nodes: NodeFlags,
+    },
+    /// Change the settings of a cluster. A new node size applies to nodes that start afterwards
+    Update {
+        /// The cluster's name
+        name: String,
+        #[command(flatten)]
+        nodes: NodeFlags,
+        /// Return these settings to their defaults
+        #[arg(long, value_name = "SETTING", value_delimiter = ',')]
+        reset: Vec<Setting>,
     },
     /// List clusters
     #[command(visible_alias = "ls")]
@@ -24,11 +35,11 @@ pub(crate) enum ClusterCommand {
     Kubeconfig {
         /// The cluster's name
         name: String,
-        /// Write it here (mode 0600) instead of printing it
+        /// Merge it into this file (mode 0600) as the current context, instead of printing it
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
-        /// How long the certificate is valid, seconds
-        #[arg(long, value_name = "SECONDS", default_value_t = 3600)]
+        /// How long the certificate is valid, from 10m to 7d
+        #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = units::seconds)]
         lifetime: u32,
     },
     /// Delete a cluster with everything in it, and wait until it is gone
@@ -42,22 +53,89 @@ pub(crate) enum ClusterCommand {
     },
 }
 
-/// How a new cluster's nodes scale; what is left out is the server's default.
+/// The settings of a cluster.
 #[derive(Args, Clone, Default)]
 pub(crate) struct NodeFlags {
-    /// At most this many nodes; usually 10
+    /// Maximum number of nodes [default: 10]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     pub(crate) max_nodes: Option<i32>,
-    /// Pods that one node is asked to hold; usually 8
+    /// Pods per node above which another node is started, not counting DaemonSets [default: 8]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     pub(crate) pods_per_node: Option<i32>,
-    /// Seconds that it must be idle before its nodes go; usually as `serve` says, which is 120
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(i32).range(0..))]
-    pub(crate) hold: Option<i32>,
-    /// Virtual CPUs of a node; usually 1
+    /// How long an unneeded node is kept, such as 30s or 5m [default: `serve --hold`]
+    #[arg(long, value_name = "DURATION", value_parser = hold)]
+    pub(crate) hold: Option<u32>,
+    /// Virtual CPUs of a node [default: 1, or more if a Pod needs it]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     pub(crate) cpus: Option<i32>,
-    /// Memory of a node, MiB; usually 512
-    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(i32).range(128..))]
-    pub(crate) memory: Option<i32>,
+    /// Memory of a node, such as 2Gi [default: 512Mi, or more if a Pod needs it]
+    #[arg(long, value_name = "SIZE", value_parser = node_memory)]
+    pub(crate) memory: Option<u32>,
+    /// Disk of a node, up to `serve --max-node-disk` [default: 20Gi, or more if a Pod needs it]
+    #[arg(long, value_name = "SIZE", value_parser = node_disk)]
+    pub(crate) disk: Option<u32>,
+    /// Maximum total size of the cluster's persistent volumes [default and maximum: the server's limit]
+    #[arg(long, value_name = "SIZE", value_parser = units::mebibytes)]
+    pub(crate) storage_limit: Option<u32>,
+}
+
+/// A flag of [`NodeFlags`].
+#[derive(Clone, Copy, ValueEnum)]
+pub(crate) enum Setting {
+    MaxNodes,
+    PodsPerNode,
+    Hold,
+    Cpus,
+    Memory,
+    Disk,
+    StorageLimit,
+}
+
+impl Setting {
+    /// The path of the setting below the Cluster's `spec`.
+    pub(crate) fn field(self) -> (&'static str, &'static str) {
+        match self {
+            Self::MaxNodes => ("nodes", "max"),
+            Self::PodsPerNode => ("nodes", "podsPerNode"),
+            Self::Hold => ("nodes", "holdSeconds"),
+            Self::Cpus => ("nodes", "cpus"),
+            Self::Memory => ("nodes", "memoryMiB"),
+            Self::Disk => ("nodes", "diskMiB"),
+            Self::StorageLimit => ("storage", "limitMiB"),
+        }
+    }
+}
+
+/// The operator's limits on the size of nodes.
+#[derive(Args, Clone)]
+pub(crate) struct NodeLimits {
+    /// Maximum virtual CPUs of a node in a cluster that does not set --cpus
+    #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=255))]
+    pub(crate) max_node_cpus: u32,
+    /// Maximum memory of a node in a cluster that does not set --memory
+    #[arg(long, value_name = "SIZE", default_value = "8Gi", value_parser = node_memory)]
+    pub(crate) max_node_memory: u32,
+    /// Maximum disk of a node in any cluster
+    #[arg(long, value_name = "SIZE", default_value = "200Gi", value_parser = node_disk)]
+    pub(crate) max_node_disk: u32,
+}
+
+fn hold(text: &str) -> Result<u32, String> {
+    let seconds = units::seconds(text)?;
+    i32::try_from(seconds).map(|_| seconds).map_err(|_| format!("the maximum is {} seconds", i32::MAX))
+}
+
+fn node_memory(text: &str) -> Result<u32, String> {
+    size_at_least(text, api::MIN_NODE_MEMORY_MIB)
+}
+
+fn node_disk(text: &str) -> Result<u32, String> {
+    size_at_least(text, api::MIN_NODE_DISK_MIB)
+}
+
+fn size_at_least(text: &str, minimum_mib: u32) -> Result<u32, String> {
+    match units::mebibytes(text)? {
+        mib if mib < minimum_mib => Err(format!("the minimum is {minimum_mib}Mi; a number without a unit is in MiB")),
+        mib => Ok(mib),
+    }
 }

@@ -7,6 +7,7 @@ pub(crate) fn mebibytes(text: &str) -> Result<u32, String> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
     let unit_bytes = match unit.trim().to_ascii_lowercase().as_str() {
         "" | "mi" | "mib" => MIB,
+        "ki" | "kib" => 1024.0,
         "gi" | "gib" => MIB * 1024.0,
         "ti" | "tib" => MIB * MIB,
         "m" | "mb" => 1e6,
@@ -16,4 +17,46 @@ pub(crate) fn mebibytes(text: &str) -> Result<u32, String> {
     };
     let mib = (number.parse::<f64>().map_err(|_| invalid())? * unit_bytes / MIB).ceil();
     if mib > f64::from(i32::MAX) { Err(format!("the maximum is {} MiB", i32::MAX)) } else { Ok(mib as u32) }
+}
+
+/// Parses a duration such as `90s`, `5m`, `1h30m` or `7d` into seconds, rounding up. A number without a unit is in
+/// seconds.
+pub(crate) fn seconds(text: &str) -> Result<u32, String> {
+    if let Ok(seconds) = text.parse() {
+        return Ok(seconds);
+    }
+    let duration = text
+        .parse::<jiff::Span>()
+        .and_then(|span| span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()))
+        .and_then(std::time::Duration::try_from)
+        .map_err(|_| "expected a duration such as 90s, 5m, 1h30m or 7d; a number without a unit is in seconds")?;
+    u32::try_from(duration.as_nanos().div_ceil(1_000_000_000))
+        .map_err(|_| format!("the maximum is {} seconds", u32::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_parsed() {
+        for (text, mib) in [("512", 512), ("2Gi", 2048), ("1.5GiB", 1536), ("1G", 954), ("2048Ki", 2)] {
+            assert_eq!(mebibytes(text), Ok(mib), "{text}");
+        }
+        for text in ["", "Gi", "-1", "1,5Gi", "2Xi", "9999Ti"] {
+            assert!(mebibytes(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn durations_are_parsed() {
+        for (text, expected) in
+            [("0", 0), ("15", 15), ("5m", 300), ("1h30m", 5400), ("1.5h", 5400), ("7d", 604_800), ("1ms", 1)]
+        {
+            assert_eq!(seconds(text), Ok(expected), "{text}");
+        }
+        for text in ["", "m", "-5m", "-1", "5x", "1mo", "99999d"] {
+            assert!(seconds(text).is_err(), "{text}");
+        }
+    }
 }

@@ -1,12 +1,12 @@
-//! `cluster create | list | get | kubeconfig | delete`.
+//! `cluster create | update | list | get | kubeconfig | delete`.
 
-use crate::arguments::{ClusterCommand, NodeFlags};
+use crate::arguments::{ClusterCommand, NodeFlags, Setting};
 use crate::kubeconfig;
 use crate::output::{Format, Progress, table};
-use crate::paths::{Paths, write_private};
-use anyhow::{Context, Result, bail};
-use api::{API_VERSION, Cluster, ClusterPhase, ClusterSpec, NodeScaling};
-use controller_runtime::{ApiKind, Client, DeleteOptions, ListOptions};
+use crate::paths::Paths;
+use anyhow::{Context, Result, bail, ensure};
+use api::{API_VERSION, Cluster, ClusterPhase, ClusterSpec, ClusterStorage, NodeScaling};
+use controller_runtime::{ApiKind, Client, DeleteOptions, ListOptions, Patch};
 use serde_json::json;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -25,6 +25,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: ClusterCommand) 
     let client = connect(paths).await?;
     match command {
         ClusterCommand::Create { name, nodes } => create(&client, output, &name, &nodes).await?,
+        ClusterCommand::Update { name, nodes, reset } => update(&client, output, &name, &nodes, &reset).await?,
         ClusterCommand::List => {
             let clusters: Vec<Cluster> = client.list("", &ListOptions::default()).await?;
             output.print(&clusters, || match clusters.as_slice() {
@@ -40,9 +41,10 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: ClusterCommand) 
             let text = credential(&client, &name, lifetime).await?;
             match file {
                 Some(file) => {
-                    write_private(&file, &text)?;
-                    output.print(&json!({"file": file}), || {
-                        format!("wrote {}, valid for {} minutes", file.display(), lifetime.div_ceil(60))
+                    let context = kubeconfig::merge_into_file(&file, &text)?;
+                    output.print(&json!({"file": file, "context": context}), || {
+                        let (file, minutes) = (file.display(), lifetime.div_ceil(60));
+                        format!("wrote {file}, valid for {minutes} minutes; its current context is {context}")
                     })?;
                 }
                 None => output.print(&json!({"kubeconfig": text}), || text.clone())?,
@@ -57,6 +59,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: ClusterCommand) 
 async fn connect(paths: &Paths) -> Result<Client> {
     let (path, begin, mut progress) = (paths.admin_kubeconfig()?, Instant::now(), Progress::new());
     loop {
+        kubeconfig::check_permission(&path)?;
         let answer = match kubeconfig::client(&path) {
             Ok(client) => client.get_text("/livez").await.map(|_| client).map_err(anyhow::Error::from),
             Err(error) => Err(error),
@@ -81,15 +84,7 @@ async fn create(client: &Client, output: Format, name: &str, nodes: &NodeFlags) 
             name: Some(name.to_owned()),
             ..Default::default()
         },
-        spec: ClusterSpec {
-            nodes: NodeScaling {
-                max: nodes.max_nodes,
-                pods_per_node: nodes.pods_per_node,
-                hold_seconds: nodes.hold,
-                cpus: nodes.cpus,
-                memory_mi_b: nodes.memory,
-            },
-        },
+        spec: spec(nodes),
         ..Cluster::default()
     };
     let mut cluster = client.create(&wanted).await?;
@@ -101,12 +96,71 @@ async fn create(client: &Client, output: Format, name: &str, nodes: &NodeFlags) 
         cluster = get(client, name).await?;
     }
     let took = begin.elapsed();
+    if let Some(limited) = cluster.status.conditions.iter().find(|condition| condition.type_ == "DiskLimited") {
+        eprintln!("warning: {}", limited.message);
+    }
     output.print(&cluster, || {
         format!(
             "cluster {name} is Ready with no nodes, after {:.1} ms\nnext: socialweb-computer cluster kubeconfig {name}",
             took.as_secs_f64() * 1000.0
         )
     })
+}
+
+fn spec(flags: &NodeFlags) -> ClusterSpec {
+    // The flags' parsers reject values above `i32::MAX`.
+    let signed = |value: Option<u32>| value.map(u32::cast_signed);
+    ClusterSpec {
+        nodes: NodeScaling {
+            max: flags.max_nodes,
+            pods_per_node: flags.pods_per_node,
+            hold_seconds: signed(flags.hold),
+            cpus: flags.cpus,
+            memory_mi_b: signed(flags.memory),
+            disk_mi_b: signed(flags.disk),
+        },
+        storage: ClusterStorage { limit_mi_b: signed(flags.storage_limit) },
+    }
+}
+
+async fn update(client: &Client, output: Format, name: &str, flags: &NodeFlags, reset: &[Setting]) -> Result<()> {
+    let spec = spec(flags);
+    ensure!(
+        spec != ClusterSpec::default() || !reset.is_empty(),
+        "nothing to update; give a setting such as `--memory 2Gi`, or `--reset memory`"
+    );
+    let mut patch = serde_json::to_value(spec)?;
+    for setting in reset {
+        let (section, field) = setting.field();
+        ensure!(patch[section][field].is_null(), "cannot both set and reset spec.{section}.{field}");
+        patch[section][field] = serde_json::Value::Null;
+    }
+    let before = get(client, name).await?;
+    let cluster = client.patch::<Cluster>("", name, &Patch::Merge(json!({"spec": patch}))).await?;
+    let size = |nodes: &NodeScaling| (nodes.cpus, nodes.memory_mi_b, nodes.disk_mi_b);
+    output.print(&cluster, || {
+        let mut text = format!("cluster {name} is updated: {}", settings(&cluster.spec));
+        if size(&before.spec.nodes) != size(&cluster.spec.nodes) && cluster.status.nodes > Some(0) {
+            text.push_str("\nrunning nodes keep their size; `kubectl drain` a node to replace it");
+        }
+        text
+    })
+}
+
+/// The settings that the cluster specifies, as flags.
+fn settings(spec: &ClusterSpec) -> String {
+    let all = [
+        ("max-nodes", spec.nodes.max, ""),
+        ("pods-per-node", spec.nodes.pods_per_node, ""),
+        ("hold", spec.nodes.hold_seconds, "s"),
+        ("cpus", spec.nodes.cpus, ""),
+        ("memory", spec.nodes.memory_mi_b, "Mi"),
+        ("disk", spec.nodes.disk_mi_b, "Mi"),
+        ("storage-limit", spec.storage.limit_mi_b, "Mi"),
+    ];
+    let set: Vec<_> =
+        all.into_iter().filter_map(|(flag, value, unit)| Some(format!("--{flag} {}{unit}", value?))).collect();
+    if set.is_empty() { "defaults".to_owned() } else { set.join(" ") }
 }
 
 async fn delete(client: &Client, output: Format, name: &str, no_wait: bool) -> Result<()> {
@@ -173,6 +227,7 @@ fn describe(cluster: &Cluster) -> String {
         format!("logical cluster:  {}", status.logical_cluster.as_deref().unwrap_or("-")),
         format!("url:              {}", status.url.as_deref().unwrap_or("-")),
         format!("nodes:            {}", status.nodes.unwrap_or(0)),
+        format!("settings:         {}", settings(&cluster.spec)),
     ];
     for condition in &status.conditions {
         lines.push(format!(

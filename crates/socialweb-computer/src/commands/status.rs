@@ -15,6 +15,8 @@ const NOT_RUNNING: u8 = 3;
 /// Runs the command.
 pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
     let state = paths.state()?;
+    kubeconfig::check_permission(&paths.address()?)?;
+    kubeconfig::check_permission(&paths.admin_kubeconfig()?)?;
     let Ok(address) = std::fs::read_to_string(paths.address()?) else {
         output.print(&json!({"running": false, "state": state}), || {
             format!("not running: {} names no server. Start one with `socialweb-computer serve`", state.display())

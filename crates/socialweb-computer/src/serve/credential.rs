@@ -78,6 +78,8 @@ pub(super) fn keep_fresh(tasks: &mut TaskSet, admin: Admin, file: PathBuf) {
 /// The subresource `kubeconfig` of a `Cluster`: a client certificate for its administrator.
 pub(super) struct Kubeconfig {
     pub(super) logical_clusters: Arc<dyn LogicalClusters>,
+    /// The server's current URL. A Cluster's `status.url` can be stale just after a restart.
+    pub(super) url: String,
 }
 
 #[async_trait]
@@ -89,11 +91,10 @@ impl ConnectHandler for Kubeconfig {
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, ApiError> {
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
-        let (Some(logical), Some(url)) =
-            (object["status"]["logicalCluster"].as_str(), object["status"]["url"].as_str())
-        else {
+        let Some(logical) = object["status"]["logicalCluster"].as_str() else {
             return Err(ApiError::unavailable(format!("cluster {name:?} is not Ready yet; try again")));
         };
+        let url = format!("{}/clusters/{logical}", self.url);
         let body = read(request.into_body()).await?;
         let seconds = lifetime(&body)?;
         let groups = [apimachinery::auth::GROUP_MASTERS.to_owned()];
@@ -110,7 +111,7 @@ impl ConnectHandler for Kubeconfig {
             "metadata": {"name": name, "creationTimestamp": null},
             "spec": {"expirationSeconds": seconds},
             "status": {
-                "kubeconfig": kubeconfig::render(name, url, &authority, "admin", &credential),
+                "kubeconfig": kubeconfig::render(name, &url, &authority, "admin", &credential),
                 "expirationTimestamp": format!("{expires:.0}"),
             },
         });

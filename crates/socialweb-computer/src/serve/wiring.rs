@@ -108,6 +108,9 @@ pub(super) async fn start(
             scale: clusters::scale::Options { hold: i64::from(options.hold), ..defaults.scale.clone() },
             url: url.clone(),
             node_url,
+            max_node_cpus: options.node_limits.max_node_cpus,
+            max_node_memory_mib: options.node_limits.max_node_memory,
+            max_node_disk_mib: options.node_limits.max_node_disk,
             insecure_registries: options.insecure_registries.clone(),
             ..defaults
         },
@@ -173,7 +176,11 @@ async fn build_server(
     let administration = Arc::new(builder.administration());
     let pods = || GroupResource { group: String::new(), resource: "pods".to_owned() };
     Ok(builder
-        .connect(clusters, api::KUBECONFIG, Arc::new(Kubeconfig { logical_clusters: administration }))
+        .connect(
+            clusters,
+            api::KUBECONFIG,
+            Arc::new(Kubeconfig { logical_clusters: administration, url: urls(address).0 }),
+        )
         .connect(pods(), "log", streams::log(&hub))
         .connect(pods(), "exec", streams::exec(&hub))
         .connect(pods(), "attach", streams::attach(&hub))

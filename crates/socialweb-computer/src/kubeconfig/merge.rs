@@ -1,0 +1,135 @@
+//! Merges a generated kubeconfig into a user's kubeconfig file.
+
+use crate::paths::{private_directory, write_private};
+use anyhow::{Context, Result, bail, ensure};
+use serde::Deserialize;
+use serde_yaml_ng::Value;
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+const MAX_FILE_BYTES: u64 = 16 << 20;
+/// Each list of a kubeconfig, and the key under which its entries have their settings.
+const LISTS: [(&str, &str); 3] = [("clusters", "cluster"), ("users", "user"), ("contexts", "context")];
+
+/// Adds the cluster, user and context of `generated` to a file and makes the context current. Returns the context's
+/// name. The file is unchanged after an error.
+pub(crate) fn merge_into_file(path: &Path, generated: &str) -> Result<String> {
+    // Replace the target of a symbolic link, not the link.
+    let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
+    let directory = path.parent().context("--file must name a file")?;
+    private_directory(directory)?;
+    // Serializes concurrent merges, on file systems that can lock a directory.
+    let _lock = File::open(directory).and_then(|lock| lock.lock().map(|()| lock));
+    let unreadable = || format!("cannot read {}", path.display());
+    let metadata = match fs::metadata(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        other => Some(other.with_context(unreadable)?),
+    };
+    let mut existing = Vec::new();
+    if let Some(metadata) = &metadata {
+        ensure!(metadata.is_file(), "{} is not a regular file; omit --file to print the kubeconfig", path.display());
+        ensure!(metadata.len() <= MAX_FILE_BYTES, "{} is larger than 16 MiB; choose another --file", path.display());
+        existing = fs::read(&path).with_context(unreadable)?;
+    }
+    let (merged, context) = merge(&existing, generated).with_context(|| {
+        format!("{} is not a valid kubeconfig and was not changed; repair it or choose another --file", path.display())
+    })?;
+    write_private(&path, &merged)?;
+    if let Some(metadata) = metadata {
+        // Under sudo, the file must stay readable by its owner. Other users cannot change the owner.
+        let _ = std::os::unix::fs::lchown(&path, Some(metadata.uid()), Some(metadata.gid()));
+    }
+    Ok(context)
+}
+
+fn merge(existing: &[u8], generated: &str) -> Result<(String, String)> {
+    let (mut config, mut new) = (parse(&decode(existing)?)?, parse(generated)?);
+    if conflicts(&config, &new) {
+        use_logical_cluster_name(&mut new);
+    }
+    for (list, key) in LISTS {
+        let entry = &new[list][0];
+        let entries = config[list].as_sequence_mut().expect("`parse` makes every list a sequence");
+        match entries.iter_mut().find(|other| other["name"] == entry["name"]) {
+            None => entries.push(entry.clone()),
+            Some(old) => match (old[key].as_mapping_mut(), entry[key].as_mapping()) {
+                // Keeps settings that the user added, such as the context's namespace.
+                (Some(settings), Some(update)) => settings.extend(update.clone()),
+                _ => *old = entry.clone(),
+            },
+        }
+    }
+    let context = new["contexts"][0]["name"].as_str().unwrap_or_default().to_owned();
+    config["current-context"] = context.as_str().into();
+    Ok((super::to_yaml(config)?, context))
+}
+
+/// Decodes UTF-8, or the UTF-16 that Windows PowerShell writes.
+fn decode(bytes: &[u8]) -> Result<String> {
+    let (rest, unit): (_, fn([u8; 2]) -> u16) = match bytes {
+        [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
+        _ => return Ok(str::from_utf8(bytes).context("it is not UTF-8")?.trim_start_matches('\u{feff}').to_owned()),
+    };
+    let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(unit).collect();
+    Ok(String::from_utf16(&units)?)
+}
+
+/// Parses a kubeconfig and adds the top-level fields that it omits.
+fn parse(text: &str) -> Result<Value> {
+    let mut config = Value::Null;
+    for document in serde_yaml_ng::Deserializer::from_str(text) {
+        let document = Value::deserialize(document)?;
+        if !document.is_null() {
+            ensure!(config.is_null(), "it has more than one YAML document");
+            config = document;
+        }
+    }
+    ensure!(config.is_null() || config.is_mapping(), "it is not a YAML mapping");
+    config.apply_merge()?;
+    let is_empty = config.as_mapping().is_none_or(|fields| fields.is_empty());
+    let known = ["apiVersion", "kind", "clusters", "users", "contexts", "current-context", "preferences"];
+    ensure!(is_empty || known.iter().any(|field| config.get(field).is_some()), "it has no kubeconfig fields");
+    for (field, expected) in [("apiVersion", "v1"), ("kind", "Config")] {
+        ensure!(config[field].is_null() || config[field] == expected, "`{field}` is not {expected}");
+        config[field] = expected.into();
+    }
+    for (list, _) in LISTS {
+        match &config[list] {
+            Value::Null => config[list] = Value::Sequence(Vec::new()),
+            Value::Sequence(entries) if entries.iter().all(Value::is_mapping) => {}
+            _ => bail!("`{list}` is not a list of named entries"),
+        }
+    }
+    Ok(config)
+}
+
+/// Whether `config` uses one of the names in `new` for something else. The CA identifies a server, because its address
+/// can change.
+fn conflicts(config: &Value, new: &Value) -> bool {
+    let existing = |list: &str| config[list].as_sequence()?.iter().find(|entry| entry["name"] == new[list][0]["name"]);
+    let differs = |list: &str, key: &str, field: &str| {
+        existing(list).is_some_and(|entry| entry[key][field] != new[list][0][key][field])
+    };
+    differs("clusters", "cluster", "certificate-authority-data")
+        || differs("contexts", "context", "cluster")
+        || differs("contexts", "context", "user")
+        || (existing("users").is_some() && existing("clusters").is_none())
+}
+
+/// Renames the entries after the logical cluster, whose name has a random suffix.
+fn use_logical_cluster_name(new: &mut Value) {
+    let server = new["clusters"][0]["cluster"]["server"].as_str().unwrap_or_default();
+    let name = server.rsplit('/').next().unwrap_or_default();
+    let (name, user) = (Value::from(name), Value::from(format!("admin@{name}")));
+    new["clusters"][0]["name"] = name.clone();
+    new["users"][0]["name"] = user.clone();
+    new["contexts"][0]["name"] = name.clone();
+    new["contexts"][0]["context"]["cluster"] = name;
+    new["contexts"][0]["context"]["user"] = user;
+}
+
+#[cfg(test)]
+mod tests;
