@@ -3,6 +3,7 @@
 
 pub mod conformance;
 mod disk;
+pub mod disk_conformance;
 mod node_service;
 
 pub use disk::{DiskAccess, DiskAttacher, DiskError};

@@ -1,7 +1,7 @@
 //! The machines of a stage, as the host sees them.
 
 use anyhow::{Context, Result};
-use os_linux::process::{Process, ProcessId, find_by_argument};
+use os_linux::process::{Process, ProcessId, start_ticks};
 use serde_json::Value;
 use std::fs;
 use std::io::ErrorKind;
@@ -89,16 +89,21 @@ pub(crate) fn list(state: &Path) -> Result<Vec<Machine>> {
     Ok(machines)
 }
 
-/// Ends every machine of a state directory whose control plane is gone.
+/// Ends every machine and network process of a state directory whose control plane is gone.
 pub(crate) fn end_all(state: &Path) -> Result<()> {
-    for machine in list(state)? {
-        // The argument tells also of a machine whose process is not in its record yet.
-        let console = format!("file,id=console,append=on,path={}", machine.directory.join("console.log").display());
-        for id in find_by_argument(&console)? {
-            if let Some(process) = Process::open(id)? {
-                process.kill()?;
-                process.wait_ended(END)?;
-            }
+    for entry in fs::read_dir("/proc")?.flatten() {
+        let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
+        // Open files also identify a process that has no record yet.
+        let is_qemu =
+            fs::read(entry.path().join("comm")).is_ok_and(|name| name.starts_with(b"sw-") || name.starts_with(b"qemu"));
+        let mut files = fs::read_dir(entry.path().join("fd")).into_iter().flatten().flatten();
+        if is_qemu
+            && files.any(|file| fs::read_link(file.path()).is_ok_and(|path| path.starts_with(state)))
+            && let Some(start_ticks) = start_ticks(pid)?
+            && let Some(process) = Process::open(ProcessId { pid, start_ticks })?
+        {
+            process.kill()?;
+            process.wait_ended(END)?;
         }
     }
     Ok(())

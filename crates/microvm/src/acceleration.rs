@@ -7,7 +7,6 @@ use crate::{Error, HostOptions, files};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, OpenOptions};
 use std::path::Path;
-use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 const PAUSE: Duration = Duration::from_millis(20);
@@ -133,14 +132,14 @@ fn boot_in(
         kernel: kernel.image.clone(),
         initramfs: None,
         command_line: "console=ttyS0 panic=-1 cryptomgr.notests",
-        network: false,
-        segment: None,
+        node_devices: false,
+        descriptors: None,
         drives: Vec::new(),
         console: dir.join("console.log"),
         log: dir.join("qemu.log"),
     };
     let start = Instant::now();
-    let process = qemu::start(&guest, Stdio::null(), options)?;
+    let process = qemu::start(&guest, options)?;
     let failed = |detail: String| Error::Boot { acceleration: acceleration.name(), detail };
     let result = loop {
         // Asked before the console is read, so that the last words of one that ends are seen.

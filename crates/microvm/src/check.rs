@@ -1,6 +1,7 @@
 //! Says whether this host can run machines, and what to do when it cannot.
 
-use crate::{HostOptions, acceleration, files, initramfs, kernel, program};
+use crate::sandbox::{self, Mode, cgroup};
+use crate::{HostOptions, acceleration, files, initramfs, kernel, network, program};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -45,7 +46,18 @@ pub struct Finding {
 /// nothing.
 #[must_use]
 pub fn check_host(options: &HostOptions) -> Vec<Finding> {
-    vec![kvm(), qemu(options), agent(options), kernel_package(options), disk(options), memory(options)]
+    vec![
+        kvm(),
+        qemu(options),
+        agent(options),
+        kernel_package(options),
+        disk(options),
+        memory(options),
+        mke2fs(),
+        isolation(),
+        cgroups(),
+        egress(options),
+    ]
 }
 
 fn ok(name: &'static str, detail: String) -> Finding {
@@ -54,6 +66,59 @@ fn ok(name: &'static str, detail: String) -> Finding {
 
 fn bad(name: &'static str, severity: Severity, detail: String, fix: impl Into<String>) -> Finding {
     Finding { name, severity, detail, fix: Some(fix.into()) }
+}
+
+fn mke2fs() -> Finding {
+    match os_linux::ext4::mke2fs() {
+        Ok(path) => ok("mke2fs", path.display().to_string()),
+        Err(_) => bad("mke2fs", Severity::Error, "not found; it formats disks".to_owned(), "install e2fsprogs"),
+    }
+}
+
+fn isolation() -> Finding {
+    const NAME: &str = "isolation";
+    match sandbox::mode() {
+        Ok(Mode::OwnUser) => ok(NAME, "each VMM has its own uid and its own mount and network namespaces".to_owned()),
+        Ok(Mode::UserNamespace) => bad(
+            NAME,
+            Severity::Warning,
+            "each VMM has its own user, mount and network namespaces, but runs with this user's uid".to_owned(),
+            "run `serve` as root to give each VMM its own uid",
+        ),
+        Ok(Mode::Unconfined(reason)) => bad(
+            NAME,
+            Severity::Warning,
+            format!("cannot create namespaces ({reason}); VMMs have only their seccomp and egress filters"),
+            "run `serve` as root, or enable unprivileged user namespaces",
+        ),
+        Err(error) => {
+            bad(NAME, Severity::Error, format!("cannot start a confined process: {error}"), "check the host's limits")
+        }
+    }
+}
+
+fn cgroups() -> Finding {
+    const NAME: &str = "cgroup limits";
+    let controllers = cgroup::available_controllers();
+    if controllers.is_empty() {
+        let fix = "run `serve` as root, or in a delegated cgroup (`systemd-run --user`)";
+        return bad(NAME, Severity::Warning, "this process cannot create cgroups for VMMs".to_owned(), fix);
+    }
+    ok(NAME, controllers.join(", "))
+}
+
+fn egress(options: &HostOptions) -> Finding {
+    const NAME: &str = "egress filter";
+    let rules = match network::egress_rules(options, &[]) {
+        Ok(rules) => rules,
+        Err(error) => return bad(NAME, Severity::Error, runtime::error_chain(&error), "mount /proc"),
+    };
+    if let Err(error) = network::Links::pair(&rules) {
+        let detail = format!("the kernel rejects a filter of {} rules: {error}", rules.len());
+        return bad(NAME, Severity::Error, detail, "allow fewer ports and networks, or raise net.core.optmem_max");
+    }
+    let rules: Vec<String> = rules.iter().map(ToString::to_string).collect();
+    ok(NAME, format!("allow the API server and configured registries, {}, allow the rest", rules.join(", ")))
 }
 
 fn kvm() -> Finding {

@@ -3,10 +3,13 @@
 use crate::acceleration::TRANSLATIONS_MIB;
 use crate::prepared::Prepared;
 use crate::qemu::{Drive, Guest, Memory};
-use crate::segment::Segment;
 use crate::{Error, HostOptions, files};
+use node_api::disk::NODE_DISK_SERIAL;
+use os_linux::ext4::{self, Durability};
 use std::path::{Path, PathBuf};
 
+pub(crate) const RECORD: &str = "record.json";
+pub(crate) const DISK: &str = "disk.img";
 pub(crate) const SEED: &str = "seed.iso";
 pub(crate) const JOIN: &str = "join.img";
 pub(crate) const CONSOLE: &str = "console.log";
@@ -23,6 +26,22 @@ pub struct Size {
     pub memory_mib: u32,
 }
 
+/// The CPUs, memory and disk of a machine. Each combination has its own snapshot.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Hardware {
+    pub size: Size,
+    pub disk_mib: u32,
+}
+
+/// Creates the node's disk: a sparse file with an empty file system.
+pub(crate) fn create_disk(dir: &Path, disk_mib: u32) -> Result<(), Error> {
+    let path = dir.join(DISK);
+    files::create(&path, 0o600)?
+        .set_len(u64::from(disk_mib) << 20)
+        .and_then(|()| ext4::format(&path, Durability::Scratch))
+        .map_err(Error::file("format", &path))
+}
+
 /// The name of a machine's QEMU: no other directory has the same.
 pub(crate) fn process_name(dir: &Path) -> String {
     format!("sw-{}", &files::sha256(dir.as_os_str().as_encoded_bytes())[..24])
@@ -34,20 +53,14 @@ pub(crate) fn write_drives(dir: &Path, seed: &[u8], join: &[u8]) -> Result<(), E
     files::write_atomically(&dir.join(JOIN), &[join])
 }
 
-/// The machine in this directory, for a node of this cluster.
-pub(crate) fn guest(
-    dir: &Path,
-    cluster: &str,
-    size: Size,
-    memory: Memory,
-    prepared: &Prepared,
-    options: &HostOptions,
-) -> Guest {
-    let drive = |serial: String, path: PathBuf| Drive { serial, path };
+/// The machine in this directory.
+pub(crate) fn guest(dir: &Path, size: Size, memory: Memory, prepared: &Prepared, options: &HostOptions) -> Guest {
+    let drive = |serial: String, path: PathBuf| Drive { serial, path, writable: false };
     let mut drives = vec![drive("cidata".to_owned(), dir.join(SEED)), drive("join".to_owned(), dir.join(JOIN))];
     for (index, archive) in options.image_archives.iter().enumerate() {
         drives.push(drive(format!("image{index}"), archive.clone()));
     }
+    drives.push(Drive { serial: NODE_DISK_SERIAL.to_owned(), path: dir.join(DISK), writable: true });
     Guest {
         name: process_name(dir),
         acceleration: prepared.acceleration,
@@ -58,8 +71,8 @@ pub(crate) fn guest(
         kernel: prepared.kernel.clone(),
         initramfs: Some(prepared.initramfs.clone()),
         command_line: COMMAND_LINE,
-        network: true,
-        segment: Some(Segment::new(&options.state_dir, cluster)),
+        node_devices: true,
+        descriptors: None,
         drives,
         console: dir.join(CONSOLE),
         log: dir.join(LOG),

@@ -1,24 +1,24 @@
 //! One machine: its directory, its QEMU, and what can be said of it.
 
 use crate::console::{Scanner, Words};
-use crate::guest::{self, CONSOLE, JOIN, LOG, Size, process_name};
-use crate::prepared::Prepared;
-use crate::qemu::{self, Guest, Memory};
+use crate::guest::{CONSOLE, JOIN, LOG, RECORD, process_name};
+use crate::launch::Launch;
+use crate::monitor::{self, Monitor};
 use crate::record::{Record, Timings, Verdict, judge};
-use crate::template::{self, Template};
-use crate::{Error, HostOptions, console, files, monitor, seed};
-use compute_api::{MachineId, MachineState, NodeRequest};
+use crate::sandbox::cgroup;
+use crate::vmm::LogWriters;
+use crate::{Error, HostOptions, console, files, hotplug, network, qemu};
+use compute_api::{DiskAccess, DiskError, MachineId, MachineState};
+use node_api::disk::DiskAddress;
 use os_linux::process::{self, Ended, Process};
 use std::fs::{self, OpenOptions};
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-const RECORD: &str = "record.json";
-
+const NETWORK_EXITED: &str = "the network process of its cluster has exited";
 const CUT_OFF: &str = "the machine's start was cut off";
 const MAX_ID: usize = 64;
 const MAX_DETAIL: u64 = 1000;
@@ -26,6 +26,7 @@ const MAX_DETAIL: u64 = 1000;
 /// A machine that this provider started or adopted. Every method blocks on files or processes.
 #[derive(Debug)]
 pub(crate) struct Machine {
+    id: MachineId,
     dir: PathBuf,
     options: Arc<HostOptions>,
     state: Mutex<State>,
@@ -36,6 +37,7 @@ struct State {
     record: Option<Record>,
     hold: Hold,
     scanner: Scanner,
+    logs: LogWriters,
     /// The record has news that its file does not have.
     unsaved: bool,
 }
@@ -68,39 +70,62 @@ pub(crate) fn now_ms() -> u64 {
 impl Machine {
     /// Makes the machine's files and starts its QEMU, as a copy of the template if there is one. On failure nothing is
     /// left.
-    pub(crate) fn start(
-        request: &NodeRequest,
-        prepared: &Prepared,
-        template: Option<&Template>,
-        options: Arc<HostOptions>,
-        requested_ms: u64,
-    ) -> Result<Self, Error> {
-        let dir = options.machines_dir().join(&request.id.0);
+    pub(crate) fn start(launch: &Launch, options: Arc<HostOptions>) -> Result<Self, Error> {
         files::require_free(&options.state_dir, options.min_free_state_mib)?;
-        let made = start_in(&dir, request, prepared, template, &options, requested_ms);
-        match made {
-            Ok((record, process, unsaved)) => {
-                let state =
-                    State { record: Some(record), hold: Hold::Held(process), scanner: Scanner::default(), unsaved };
-                Ok(Self { dir, options, state: Mutex::new(state) })
+        let machine = Self::new(&launch.request.id, options);
+        let launched = launch.run(&machine.dir, &mut machine.lock().logs, &machine.options);
+        let (record, process) = launched.inspect_err(|_| {
+            if let Err(left) = machine.release() {
+                tracing::warn!(error = %left, "a machine that failed to start left files");
             }
-            Err(error) => {
-                if let Err(left) = files::remove(&dir) {
-                    tracing::warn!(error = %left, "a machine that failed to start left files");
-                }
-                Err(error)
-            }
-        }
+        })?;
+        let mut state = machine.lock();
+        // If this fails, the next check retries it, and a later provider finds the process by name.
+        state.unsaved = record.write(&machine.dir.join(RECORD)).is_err();
+        (state.record, state.hold) = (Some(record), Hold::Held(process));
+        drop(state);
+        Ok(machine)
     }
 
     /// Takes over a machine that is found in the state directory.
     pub(crate) fn adopt(id: &MachineId, options: Arc<HostOptions>) -> Self {
-        let dir = options.machines_dir().join(&id.0);
-        let hold = Hold::Unjudged("not looked at yet".to_owned());
-        let state = State { record: None, hold, scanner: Scanner::default(), unsaved: false };
-        let machine = Self { dir, options, state: Mutex::new(state) };
+        let machine = Self::new(id, options);
         machine.look();
         machine
+    }
+
+    fn new(id: &MachineId, options: Arc<HostOptions>) -> Self {
+        let dir = options.machines_dir().join(&id.0);
+        let hold = Hold::Unjudged("not looked at yet".to_owned());
+        let state =
+            State { record: None, hold, scanner: Scanner::default(), logs: LogWriters::default(), unsaved: false };
+        Self { id: id.clone(), dir, options, state: Mutex::new(state) }
+    }
+
+    pub(crate) fn attach(&self, file: &Path, access: DiskAccess) -> Result<DiskAddress, DiskError> {
+        hotplug::attach(&mut self.monitor().map_err(hotplug::failed)?, file, access)
+    }
+
+    pub(crate) fn detach(&self, file: &Path) -> Result<(), DiskError> {
+        match self.monitor() {
+            // QEMU has exited, which closed the file.
+            Err(error) if matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound) => Ok(()),
+            monitor => monitor.and_then(|mut monitor| hotplug::detach(&mut monitor, file)).map_err(hotplug::failed),
+        }
+    }
+
+    /// Resumes the machine if a full disk has paused it and there is free space again.
+    pub(crate) fn resume_after_disk_full(&self) {
+        if self.dir.join(monitor::SOCKET).exists()
+            && files::require_free(&self.dir, self.options.min_free_state_mib).is_ok()
+            && let Err(error) = self.monitor().and_then(|mut monitor| monitor.resume_after_disk_full())
+        {
+            tracing::debug!(%error, "cannot query the status of a machine");
+        }
+    }
+
+    fn monitor(&self) -> std::io::Result<Monitor> {
+        Monitor::connect(&self.dir, self.options.monitor_timeout)
     }
 
     /// What is known now: reads what is new on the console and asks after the process.
@@ -176,7 +201,9 @@ impl Machine {
             return MachineState::Lost { reason };
         }
         self.scan(state);
-        if let Some(reason) = state.scanner.words.fatal.clone() {
+        let network = state.record.as_ref().and_then(|record| record.network);
+        let disconnected = network.is_some_and(|network| matches!(Process::open(network.into()), Ok(None)));
+        if let Some(reason) = state.scanner.words.fatal.clone().or(disconnected.then(|| NETWORK_EXITED.to_owned())) {
             // Its QEMU may linger; releasing the machine ends it.
             if let Some(record) = &mut state.record
                 && record.lost.is_none()
@@ -209,6 +236,7 @@ impl Machine {
 
     /// Why a machine whose QEMU has ended is gone, in its own words where it left some.
     fn last_words(&self, state: &mut State, how: Option<Ended>) -> String {
+        state.logs.finish();
         self.scan(state);
         state.scanner.end();
         let Words { fatal, last, .. } = &state.scanner.words;
@@ -244,6 +272,9 @@ impl Machine {
         for stray in self.strays().map_err(Error::file("list the processes of", &self.dir))? {
             self.end(&stray)?;
         }
+        state.logs.finish();
+        cgroup::remove(&process_name(&self.dir));
+        network::disconnect(&self.options, &self.id.0)?;
         files::remove(&self.dir)?;
         files::sync_dir(&self.options.machines_dir())?;
         state.hold = Hold::Released;
@@ -270,11 +301,7 @@ impl Machine {
     }
 
     fn strays(&self) -> std::io::Result<Vec<Process>> {
-        let mut held = Vec::new();
-        for id in process::find_by_argument(&qemu::name_argument(&process_name(&self.dir)))? {
-            held.extend(Process::open(id)?);
-        }
-        Ok(held)
+        qemu::find(&process_name(&self.dir))
     }
 
     /// Overwrites and removes the join secret, which a guest must not be able to read again.
@@ -315,59 +342,6 @@ impl Machine {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// Makes the files and starts QEMU. Says also whether the record still has to be saved.
-fn start_in(
-    dir: &Path,
-    request: &NodeRequest,
-    prepared: &Prepared,
-    template: Option<&Template>,
-    options: &HostOptions,
-    requested_ms: u64,
-) -> Result<(Record, Process, bool), Error> {
-    let config = seed::boot_config(request, options)?;
-    let seed_image = seed::image(request, &config)?;
-    let join_drive = seed::join_drive(request)?;
-    let boot_id = process::boot_id().map_err(Error::file("read the boot id of", Path::new("/proc")))?;
-
-    files::make_dir(dir)?;
-    let timings = Timings { requested_ms, ..Timings::default() };
-    let mut record = Record { boot_id, copy: template.is_some(), process: None, timings, lost: None };
-    record.write(&dir.join(RECORD))?;
-    guest::write_drives(dir, &seed_image, &join_drive)?;
-    let size = Size { cpus: request.cpus, memory_mib: request.memory_mib };
-    let memory = template.map_or(Memory::Empty, |template| Memory::Copy(template.memory.clone()));
-    let guest = guest::guest(dir, &request.cluster, size, memory, prepared, options);
-    record.timings.started_ms = Some(now_ms());
-    let process = match template {
-        None => qemu::start(&guest, Stdio::null(), options)?,
-        Some(template) => start_copy(&guest, template, options)?,
-    };
-    record.process = Some(process.id().into());
-    // From here on the machine exists. A record without the process is not an error: a later
-    // provider finds it by name.
-    let unsaved = match record.write(&dir.join(RECORD)) {
-        Ok(()) => false,
-        Err(error) => {
-            tracing::warn!(error = %runtime::error_chain(&error), "a machine's record is not saved");
-            true
-        }
-    };
-    Ok((record, process, unsaved))
-}
-
-fn start_copy(guest: &Guest, template: &Template, options: &HostOptions) -> Result<Process, Error> {
-    let (socket, input) = monitor::socket().map_err(Error::file("make a socket for", &guest.log))?;
-    let process = qemu::start(guest, input, options)?;
-    if let Err(error) = template::resume(template, socket, options) {
-        // The error that matters is the first; what is left of the process is found by its name.
-        let _ = process.kill();
-        let _ = process.wait_ended(options.release_timeout);
-        let _ = process.reap();
-        return Err(error);
-    }
-    Ok(process)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! QEMU's monitor (its `qmp-spec`), for as long as a machine is saved or loaded.
+//! A client for QEMU's monitor (QMP).
 
 #[cfg(test)]
 mod tests;
@@ -8,13 +8,14 @@ use serde_json::{Value, json};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IoSlice, Read};
 use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::net::UnixStream;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 /// The longest answer, bytes.
-const MAX_ANSWER: u64 = 64 * 1024;
+const MAX_ANSWER: u64 = 1 << 20;
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// What QEMU calls the stream that it saves to or loads from.
@@ -24,6 +25,19 @@ const STREAM: &str = "devices";
 pub(crate) fn socket() -> io::Result<(UnixStream, Stdio)> {
     let (ours, theirs) = UnixStream::pair()?;
     Ok((ours, OwnedFd::from(theirs).into()))
+}
+
+/// The name of the monitor's socket in the directory of a QEMU process.
+pub(crate) const SOCKET: &str = "monitor.sock";
+
+/// Creates the socket on which a QEMU process accepts monitor connections, one at a time.
+pub(crate) fn listen(dir: &Path) -> io::Result<OwnedFd> {
+    Ok(UnixListener::bind(socket_path(&File::open(dir)?))?.into())
+}
+
+/// A path that fits into a socket address, however long the directory's own path is.
+fn socket_path(dir: &File) -> String {
+    format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd())
 }
 
 /// The monitor of one QEMU. Without it a machine runs on.
@@ -40,14 +54,38 @@ impl Monitor {
         socket.set_write_timeout(Some(limit))?;
         let mut monitor = Self { answers: BufReader::new(socket), limit };
         monitor.execute("qmp_capabilities", &json!({}), None)?;
-        // Memory is in a file of its own.
-        let capabilities = json!({"capabilities": [{"capability": "x-ignore-shared", "state": true}]});
-        monitor.execute("migrate-set-capabilities", &capabilities, None)?;
         Ok(monitor)
+    }
+
+    /// Connects to the socket that [`listen`] created in `dir`.
+    pub(crate) fn connect(dir: &Path, limit: Duration) -> io::Result<Self> {
+        use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
+        let socket =
+            UnixStream::from(socket_with(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?);
+        // This also bounds the wait for a place in the listener's backlog.
+        socket.set_write_timeout(Some(limit))?;
+        connect(&socket, &SocketAddrUnix::new(socket_path(&File::open(dir)?))?)?;
+        Self::new(socket, limit)
+    }
+
+    /// Resumes the machine if QEMU has paused it because the host's disk was full.
+    pub(crate) fn resume_after_disk_full(&mut self) -> io::Result<()> {
+        if self.execute("query-status", &json!({}), None)?["status"] == "io-error" {
+            tracing::info!("resuming a machine that was paused because the disk was full");
+            self.execute("cont", &json!({}), None)?;
+        }
+        Ok(())
+    }
+
+    /// Leaves the guest's memory, which has its own file, out of the migration stream.
+    fn exclude_memory(&mut self) -> io::Result<()> {
+        let capabilities = json!({"capabilities": [{"capability": "x-ignore-shared", "state": true}]});
+        self.execute("migrate-set-capabilities", &capabilities, None).map(drop)
     }
 
     /// Stops the machine for good and writes all but its memory.
     pub(crate) fn save(&mut self, mut to: File) -> io::Result<()> {
+        self.exclude_memory()?;
         self.execute("stop", &json!({}), None)?;
         // QEMU takes no plain file.
         let (mut stream, end) = UnixStream::pair()?;
@@ -60,6 +98,7 @@ impl Monitor {
 
     /// Reads what [`save`](Self::save) wrote, and lets the machine run.
     pub(crate) fn load(&mut self, mut from: File) -> io::Result<()> {
+        self.exclude_memory()?;
         let (mut stream, end) = UnixStream::pair()?;
         self.execute("getfd", &json!({"fdname": STREAM}), Some(end.into()))?;
         // It ends when QEMU has read all, or has ended; what went wrong then, QEMU tells.
@@ -84,7 +123,7 @@ impl Monitor {
     }
 
     /// Sends a command, with a descriptor if it takes one, and returns the answer.
-    fn execute(&mut self, command: &str, arguments: &Value, passed: Option<OwnedFd>) -> io::Result<Value> {
+    pub(crate) fn execute(&mut self, command: &str, arguments: &Value, passed: Option<OwnedFd>) -> io::Result<Value> {
         let line = json!({"execute": command, "arguments": arguments}).to_string();
         let descriptor = passed.as_ref().map(AsFd::as_fd);
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
@@ -94,7 +133,11 @@ impl Monitor {
         }
         // A command is far shorter than the socket's buffer, so it goes as a whole.
         sendmsg(self.answers.get_ref(), &[IoSlice::new(line.as_bytes())], &mut control, SendFlags::NOSIGNAL)?;
+        let start = Instant::now();
         loop {
+            if start.elapsed() > self.limit {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
             let mut line = String::new();
             if self.answers.by_ref().take(MAX_ANSWER).read_line(&mut line)? == 0 {
                 return Err(io::Error::new(io::ErrorKind::UnexpectedEof, format!("QEMU ended at {command}")));

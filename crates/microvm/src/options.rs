@@ -1,6 +1,6 @@
 //! Every path, limit and timeout of the host's provider.
 
-use crate::Acceleration;
+use crate::{Acceleration, EgressOptions};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -28,6 +28,10 @@ pub struct HostOptions {
     /// Plain-HTTP registries, `host:port`. One on the host's loopback is reached from the machines
     /// through the host's address on their network.
     pub insecure_registries: Vec<String>,
+    /// Additional destinations that machines may reach.
+    pub egress: EgressOptions,
+    /// Size of a node's disk if the request does not specify one, in MiB.
+    pub default_disk_mib: u32,
     /// KVM or emulation.
     pub acceleration: AccelerationChoice,
     /// The QEMU program.
@@ -84,6 +88,8 @@ impl HostOptions {
             agent_binary: agent_binary.into(),
             image_archives: Vec::new(),
             insecure_registries: Vec::new(),
+            egress: EgressOptions::default(),
+            default_disk_mib: 20 << 10,
             acceleration: AccelerationChoice::Probe,
             qemu: "qemu-system-x86_64".into(),
             kernel_package: "linux-image-cloud-amd64".into(),
@@ -96,7 +102,7 @@ impl HostOptions {
             min_free_cache_mib: 384,
             max_log_bytes: 1 << 20,
             max_initramfs: 4,
-            max_templates: 4,
+            max_templates: 8,
             open_timeout: Duration::from_secs(20),
             fetch_timeout: Duration::from_secs(300),
             kvm_probe_timeout: Duration::from_secs(8),
@@ -106,6 +112,10 @@ impl HostOptions {
             running_interval: Duration::from_secs(2),
             release_timeout: Duration::from_secs(5),
         }
+    }
+
+    pub(crate) fn networks_dir(&self) -> PathBuf {
+        self.state_dir.join("networks")
     }
 
     pub(crate) fn machines_dir(&self) -> PathBuf {

@@ -1,5 +1,6 @@
 //! What every machine boots from, made once per provider.
 
+use crate::guest::Hardware;
 use crate::{Acceleration, Error, HostOptions, Size, acceleration, files, initramfs, kernel, template};
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -37,7 +38,8 @@ pub(crate) fn prepare(options: &HostOptions, wanted: &dyn Fn() -> bool) -> Resul
 /// Whatever keeps machines from starting on this host.
 pub fn prepare_host(options: &HostOptions, size: Size) -> Result<Option<Error>, Error> {
     let prepared = prepare(options, &|| true)?;
-    Ok(template::ensure(options, &prepared, size, &|| true).err())
+    let hardware = Hardware { size, disk_mib: options.default_disk_mib };
+    Ok(template::ensure(options, &prepared, hardware, &|| true).err())
 }
 
 /// The kernel and how to run it, for a machine with a root of its own.

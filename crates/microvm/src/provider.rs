@@ -1,18 +1,25 @@
 //! The host's [`NodeProvider`]: which machines there are, one operation at a time on each.
 
+use crate::guest::Hardware;
+use crate::launch::Launch;
 use crate::machine::{self, Machine};
 use crate::prepared::{Prepared, prepare};
 use crate::record::Timings;
 use crate::template::{self, Template};
 use crate::{Error, HostOptions, Size, check, files};
 use async_trait::async_trait;
-use compute_api::{Accepted, MachineId, MachineState, NodeExpiry, NodeProvider, NodeRequest, ProvisionError};
+use compute_api::{
+    Accepted, DiskAccess, DiskAttacher, DiskError, MachineId, MachineState, NodeExpiry, NodeProvider, NodeRequest,
+    ProvisionError, ProvisionOptions,
+};
+use node_api::disk::DiskAddress;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Instant;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::OnceCell;
@@ -40,6 +47,8 @@ struct Slot {
     /// Held during provision and release; true once the slot is out of the map.
     removed: tokio::sync::Mutex<bool>,
     machine: OnceLock<Arc<Machine>>,
+    /// Held during a disk operation, so that one machine occupies at most one blocking thread with them.
+    monitor: Arc<tokio::sync::Mutex<()>>,
     watcher: OnceLock<AbortHandle>,
 }
 
@@ -94,7 +103,8 @@ impl HostProvider {
     /// Whatever keeps machines from starting on this host.
     pub async fn prepare(&self, size: Size) -> Result<(), Error> {
         let prepared = self.inner.prepared().await?;
-        self.inner.template(&prepared, size).await.map(drop)
+        let hardware = Hardware { size, disk_mib: self.inner.options.default_disk_mib };
+        self.inner.template(&prepared, hardware).await.map(drop)
     }
 
     /// When a machine was asked for, started and ready.
@@ -119,6 +129,22 @@ impl Inner {
         self.slots().get(id).cloned()
     }
 
+    /// Runs a disk operation, or returns `None` if there is no such machine.
+    async fn with_monitor<T: Send + 'static>(
+        &self,
+        id: &MachineId,
+        operation: impl FnOnce(&Machine) -> Result<T, DiskError> + Send + 'static,
+    ) -> Option<Result<T, DiskError>> {
+        let slot = self.slot(id)?;
+        let machine = slot.machine.get()?.clone();
+        let guard = slot.monitor.clone().lock_owned().await;
+        let result = blocking(move || {
+            let _guard = guard;
+            operation(&machine)
+        });
+        Some(result.await.unwrap_or_else(|error| Err(DiskError::Failed(error.to_string()))))
+    }
+
     async fn prepared(&self) -> Result<Prepared, Error> {
         let make = || async {
             let options = self.options.clone();
@@ -128,12 +154,12 @@ impl Inner {
     }
 
     /// What machines of this size start as copies of; `None` when they boot.
-    async fn template(&self, prepared: &Prepared, size: Size) -> Result<Option<Template>, Error> {
+    async fn template(&self, prepared: &Prepared, hardware: Hardware) -> Result<Option<Template>, Error> {
         if self.no_copies.load(Ordering::Relaxed) {
             return Ok(None);
         }
         let (options, prepared) = (self.options.clone(), prepared.clone());
-        match while_waited_for(move |wanted| template::ensure(&options, &prepared, size, wanted)).await {
+        match while_waited_for(move |wanted| template::ensure(&options, &prepared, hardware, wanted)).await {
             Err(Error::ShuttingDown) => Err(Error::ShuttingDown),
             // Booting takes longer, and less room.
             Err(error) => {
@@ -152,7 +178,7 @@ impl Inner {
         tracing::warn!(error = %runtime::error_chain(why), "a machine boots, since it cannot start as a copy");
     }
 
-    async fn provision(&self, request: NodeRequest) -> Result<Accepted, ProvisionError> {
+    async fn provision(&self, request: NodeRequest, disk_mib: u32) -> Result<Accepted, ProvisionError> {
         let requested_ms = machine::now_ms();
         loop {
             let slot = self.slot_for(&request)?;
@@ -161,7 +187,7 @@ impl Inner {
                 continue;
             }
             if slot.machine.get().is_none() {
-                match self.start(&request, requested_ms).await {
+                match self.start(&request, disk_mib, requested_ms).await {
                     Ok(machine) => slot.fill(Arc::new(machine), &self.options),
                     Err(error) => {
                         *removed = true;
@@ -198,13 +224,14 @@ impl Inner {
         Ok(slot)
     }
 
-    async fn start(&self, request: &NodeRequest, requested_ms: u64) -> Result<Machine, ProvisionError> {
+    async fn start(&self, request: &NodeRequest, disk_mib: u32, requested_ms: u64) -> Result<Machine, ProvisionError> {
         let prepared = self.prepared().await.map_err(|error| failed(&error))?;
         let size = Size { cpus: request.cpus, memory_mib: request.memory_mib };
-        let template = self.template(&prepared, size).await.map_err(|error| failed(&error))?;
+        let hardware = Hardware { size, disk_mib };
+        let template = self.template(&prepared, hardware).await.map_err(|error| failed(&error))?;
         let start = |template: Option<Template>| {
             let (request, prepared, options) = (request.clone(), prepared.clone(), self.options.clone());
-            blocking(move || Machine::start(&request, &prepared, template.as_ref(), options, requested_ms))
+            blocking(move || Machine::start(&Launch { request, hardware, prepared, template, requested_ms }, options))
         };
         let mut started = start(template.clone()).await.and_then(|started| started);
         if let (Err(error @ Error::Template(_)), Some(template)) = (&started, template) {
@@ -235,9 +262,18 @@ impl Inner {
 #[async_trait]
 impl NodeProvider for HostProvider {
     async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError> {
+        self.provision_with(request, &ProvisionOptions::default()).await
+    }
+
+    async fn provision_with(
+        &self,
+        request: &NodeRequest,
+        options: &ProvisionOptions,
+    ) -> Result<Accepted, ProvisionError> {
+        let disk_mib = options.disk_mib.unwrap_or(self.inner.options.default_disk_mib);
         let (inner, request) = (self.inner.clone(), request.clone());
         // A task of its own, so that a caller who gives up leaves no half of a machine.
-        let task = runtime::spawn(async move { inner.provision(request).await });
+        let task = runtime::spawn(async move { inner.provision(request, disk_mib).await });
         task.await.map_err(|_| failed(&Error::ShuttingDown))?
     }
 
@@ -276,9 +312,24 @@ impl NodeProvider for HostProvider {
     }
 }
 
+#[async_trait]
+impl DiskAttacher for HostProvider {
+    async fn attach(&self, id: &MachineId, file: &Path, access: DiskAccess) -> Result<DiskAddress, DiskError> {
+        let file = file.to_owned();
+        let attached = self.inner.with_monitor(id, move |machine| machine.attach(&file, access)).await;
+        attached.unwrap_or_else(|| Err(DiskError::Failed(format!("this host has no machine {id}"))))
+    }
+
+    async fn detach(&self, id: &MachineId, file: &Path) -> Result<(), DiskError> {
+        let file = file.to_owned();
+        self.inner.with_monitor(id, move |machine| machine.detach(&file)).await.unwrap_or(Ok(()))
+    }
+}
+
 /// Looks at a machine until it is lost: at once when its QEMU ends, else from time to time.
 async fn watch(machine: Arc<Machine>, options: Arc<HostOptions>) {
     let (mut signal, mut signalled) = (None, false);
+    let mut resume_checked = Instant::now();
     loop {
         let looked = machine.clone();
         let Ok(state) = blocking(move || looked.look()).await else { return };
@@ -287,6 +338,11 @@ async fn watch(machine: Arc<Machine>, options: Arc<HostOptions>) {
             MachineState::Starting => options.starting_interval,
             MachineState::Running | MachineState::Unknown { .. } => options.running_interval,
         };
+        if resume_checked.elapsed() >= options.running_interval {
+            let paused = machine.clone();
+            let _ = blocking(move || paused.resume_after_disk_full()).await;
+            resume_checked = Instant::now();
+        }
         if signal.is_none() {
             signal = machine.end_signal().and_then(readable);
         }
@@ -328,6 +384,7 @@ fn open(mut options: HostOptions) -> Result<Opened, Error> {
     };
     let dir = options.machines_dir();
     files::make_dir(&dir)?;
+    files::make_dir(&options.networks_dir())?;
     let shared = Arc::new(options.clone());
     let adopt = |id: MachineId| {
         let machine = Machine::adopt(&id, shared.clone());

@@ -3,24 +3,51 @@
 #[cfg(test)]
 mod tests;
 
-use crate::segment::Segment;
 use crate::{Acceleration, Error, HostOptions, files};
-use os_linux::process::{DetachedOptions, Process, spawn_detached};
+use os_linux::process::{DetachedOptions, Process, find_by_argument, spawn_detached};
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
+use std::io;
+use std::os::fd::RawFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 /// While no provider trims a log it may grow to this many times its usual bound.
 const LOG_GROWTH: u64 = 4;
 
-/// A read-only drive.
+/// Arguments of every QEMU process: no default devices, and the seccomp filter.
+pub(crate) const COMMON_ARGUMENTS: [&str; 7] = [
+    "-nodefaults",
+    "-no-user-config",
+    "-no-reboot",
+    "-display",
+    "none",
+    "-sandbox",
+    "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny",
+];
+
+/// The descriptors that the QEMU of a node inherits.
+#[derive(Clone, Debug)]
+pub(crate) struct Descriptors {
+    /// The drives and the console, by path.
+    pub files: BTreeMap<PathBuf, RawFd>,
+    /// The listening socket of the monitor.
+    pub monitor: RawFd,
+    /// The sockets of the two network cards.
+    pub links: [RawFd; 2],
+}
+
+/// A drive that the guest has from the start.
 #[derive(Clone, Debug)]
 pub(crate) struct Drive {
     /// What the guest knows it by.
     pub serial: String,
     /// The raw image.
     pub path: PathBuf,
+    /// Whether the guest may write. The data is temporary, so flushes are ignored.
+    pub writable: bool,
 }
 
 /// What a guest finds in its memory, and so whether it boots.
@@ -32,6 +59,8 @@ pub(crate) enum Memory {
     Template(PathBuf),
     /// A copy of this file. It does nothing until its monitor loads the rest.
     Copy(PathBuf),
+    /// Like `Copy`, but the file belongs to this guest, which writes to it.
+    OwnCopy(PathBuf),
 }
 
 /// One virtual machine.
@@ -55,10 +84,10 @@ pub(crate) struct Guest {
     pub initramfs: Option<PathBuf>,
     /// Kernel command line.
     pub command_line: &'static str,
-    /// Whether there is a network card by which the guest reaches the host and what it reaches.
-    pub network: bool,
-    /// The network of the guest's cluster, on a second card.
-    pub segment: Option<Segment>,
+    /// Whether it has the two network cards and the SCSI controller of a node.
+    pub node_devices: bool,
+    /// Without descriptors, QEMU opens its files by path and its network cards are not connected.
+    pub descriptors: Option<Descriptors>,
     /// Drives, in order.
     pub drives: Vec<Drive>,
     /// Takes the serial console.
@@ -77,29 +106,38 @@ pub(crate) fn arguments(guest: &Guest) -> Vec<OsString> {
     let mut arguments: Vec<OsString> = Vec::new();
     let mut add = |option: &str, value: OsString| arguments.extend([OsString::from(option), value]);
     add("-name", name_argument(&guest.name).into());
+    let files = guest.descriptors.as_ref().map(|descriptors| &descriptors.files);
+    for (path, fd) in files.into_iter().flatten() {
+        add("-add-fd", with_path(&format!("fd={fd},set={fd},opaque="), path, ""));
+    }
+    let source = |path: &Path| match files.and_then(|files| files.get(path)) {
+        Some(fd) => PathBuf::from(format!("/dev/fdset/{fd}")),
+        None => path.to_owned(),
+    };
     let machine = match &guest.memory {
         Memory::Empty => "q35",
-        Memory::Template(path) | Memory::Copy(path) => {
-            let shared = if matches!(guest.memory, Memory::Template(_)) { "on" } else { "off" };
+        Memory::Template(path) | Memory::Copy(path) | Memory::OwnCopy(path) => {
+            let shared = if matches!(guest.memory, Memory::Copy(_)) { "off" } else { "on" };
             let before = format!("memory-backend-file,id=memory,size={}M,share={shared},mem-path=", guest.memory_mib);
             add("-object", with_path(&before, path, ""));
-            add("-chardev", "socket,id=monitor,fd=0".into());
-            add("-mon", "chardev=monitor,mode=control".into());
             "q35,memory-backend=memory"
         }
     };
-    if let Memory::Copy(_) = guest.memory {
-        add("-incoming", "defer".into());
+    match guest.memory {
+        Memory::Empty => {}
+        Memory::Template(_) => {
+            add("-chardev", "socket,id=monitor,fd=0".into());
+            add("-mon", "chardev=monitor,mode=control".into());
+        }
+        Memory::Copy(_) | Memory::OwnCopy(_) => add("-incoming", "defer".into()),
     }
     add("-M", machine.into());
     add("-accel", guest.acceleration.argument(guest.translations_mib).into());
     add("-cpu", "max".into());
     add("-smp", guest.cpus.to_string().into());
     add("-m", guest.memory_mib.to_string().into());
-    add("-display", "none".into());
-    add("-sandbox", "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny".into());
     // Appended to, so that cutting the file while QEMU runs leaves no hole.
-    add("-chardev", with_path("file,id=console,append=on,path=", &guest.console, ""));
+    add("-chardev", with_path("file,id=console,append=on,path=", &source(&guest.console), ""));
     add("-serial", "chardev:console".into());
     add("-kernel", guest.kernel.clone().into());
     if let Some(initramfs) = &guest.initramfs {
@@ -107,20 +145,46 @@ pub(crate) fn arguments(guest: &Guest) -> Vec<OsString> {
     }
     add("-append", guest.command_line.into());
     for (index, drive) in guest.drives.iter().enumerate() {
-        let options = format!(",if=none,id=d{index},format=raw,readonly=on");
-        add("-drive", with_path("file=", &drive.path, &options));
-        add("-device", format!("virtio-blk-pci,drive=d{index},serial={}", drive.serial).into());
+        let access = if drive.writable { "cache.no-flush=on,discard=unmap" } else { "read-only=on" };
+        let options = format!(",node-name=d{index},locking=off,drop-cache=off,{access}");
+        add("-blockdev", with_path("driver=file,filename=", &source(&drive.path), &options));
+        add("-device", format!("virtio-blk-pci,drive=d{index},werror=enospc,serial={}", drive.serial).into());
     }
-    if guest.network {
-        add("-netdev", "user,id=n0,ipv6=off".into());
-        add("-device", "virtio-net-pci,netdev=n0,romfile=".into());
+    if guest.node_devices {
+        for card in 0..2 {
+            let backend = match &guest.descriptors {
+                Some(descriptors) => format!("socket,id=n{card},fd={}", descriptors.links[card]),
+                None => format!("hubport,id=n{card},hubid=0"),
+            };
+            add("-netdev", backend.into());
+            add("-device", format!("virtio-net-pci,netdev=n{card},romfile=").into());
+        }
+        // The agent scans for the disks that it has requested, so the guest needs no events.
+        add("-device", "virtio-scsi-pci,id=scsi,hotplug=off,param_change=off".into());
     }
-    if let Some(segment) = &guest.segment {
-        add("-netdev", segment.backend().into());
-        add("-device", "virtio-net-pci,netdev=n1,romfile=".into());
-    }
-    arguments.extend(["-nodefaults", "-no-user-config", "-no-reboot"].map(OsString::from));
+    arguments.extend(guest.descriptors.iter().flat_map(|descriptors| monitor_arguments(descriptors.monitor)));
+    arguments.extend(COMMON_ARGUMENTS.map(OsString::from));
     arguments
+}
+
+/// Arguments that serve the monitor on an inherited listening socket.
+pub(crate) fn monitor_arguments(listener: RawFd) -> [OsString; 4] {
+    let socket = format!("socket,id=monitor,fd={listener},server=on,wait=off");
+    ["-chardev", &socket, "-mon", "chardev=monitor,mode=control"].map(OsString::from)
+}
+
+/// The running QEMU processes of this name.
+pub(crate) fn find(name: &str) -> io::Result<Vec<Process>> {
+    find_by_argument(&name_argument(name))?.into_iter().filter_map(|id| Process::open(id).transpose()).collect()
+}
+
+/// The file of a program, found through `PATH` and symbolic links.
+pub(crate) fn resolve(name: &Path) -> PathBuf {
+    let search = if name.components().count() == 1 { std::env::var_os("PATH") } else { None };
+    std::env::split_paths(&search.unwrap_or_default())
+        .filter_map(|dir| dir.join(name).canonicalize().ok())
+        .find(|path| path.is_file())
+        .unwrap_or_else(|| name.to_owned())
 }
 
 /// In QEMU's option lists a comma within a value is written twice.
@@ -136,11 +200,20 @@ fn with_path(before: &str, path: &Path, after: &str) -> OsString {
     OsString::from_vec(text)
 }
 
-/// QEMU for a guest, without what this process has in its environment.
+/// QEMU for a guest.
 pub(crate) fn command(guest: &Guest, options: &HostOptions) -> Command {
-    let mut command = Command::new(&options.qemu);
+    let mut command = base_command(options);
+    command.args(arguments(guest));
     command
-        .args(arguments(guest))
+}
+
+/// QEMU without arguments and without the environment of this process.
+pub(crate) fn base_command(options: &HostOptions) -> Command {
+    let program = resolve(&options.qemu);
+    let mut command = Command::new(&program);
+    // A jail has no /proc, so a relocated QEMU finds its firmware through its first argument.
+    command
+        .arg0(if program.starts_with("/usr/bin") { &options.qemu } else { &program })
         .env_clear()
         .env("PATH", std::env::var_os("PATH").unwrap_or_else(|| OsStr::new("/usr/bin:/bin").to_owned()))
         .current_dir("/")
@@ -148,14 +221,18 @@ pub(crate) fn command(guest: &Guest, options: &HostOptions) -> Command {
     command
 }
 
-/// Starts a guest; it lives on when this process ends. Its input is for its monitor if it has one.
-pub(crate) fn start(guest: &Guest, input: Stdio, options: &HostOptions) -> Result<Process, Error> {
+/// The file size limit of a process that writes a log.
+pub(crate) fn log_limit(options: &HostOptions) -> DetachedOptions {
+    DetachedOptions { max_file_bytes: options.max_log_bytes.saturating_mul(LOG_GROWTH) }
+}
+
+/// Starts a guest that runs no tenant's code and has no disk. It is not confined.
+pub(crate) fn start(guest: &Guest, options: &HostOptions) -> Result<Process, Error> {
     let log = files::create(&guest.log, 0o600)?;
     let errors = log.try_clone().map_err(Error::file("open", &guest.log))?;
     drop(files::create(&guest.console, 0o600)?);
     let mut command = command(guest, options);
-    command.stdin(input).stdout(log).stderr(errors);
-    let limits = DetachedOptions { max_file_bytes: options.max_log_bytes.saturating_mul(LOG_GROWTH) };
-    spawn_detached(&mut command, limits)
+    command.stdout(log).stderr(errors);
+    spawn_detached(&mut command, log_limit(options))
         .map_err(|source| Error::Program { program: options.qemu.display().to_string(), source })
 }

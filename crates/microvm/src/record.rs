@@ -31,6 +31,9 @@ pub(crate) struct Record {
     pub copy: bool,
     /// Its QEMU, once started.
     pub process: Option<RecordedProcess>,
+    /// The network process of its cluster. Machines of release 0.1.0 have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<RecordedProcess>,
     /// Times.
     pub timings: Timings,
     /// Why it is lost, once it is.

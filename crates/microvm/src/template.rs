@@ -5,17 +5,14 @@
 //! drive of its own.
 
 use crate::console::Scanner;
-use crate::guest::{self, Size};
+use crate::guest::{self, Hardware};
 use crate::monitor::{self, Monitor};
 use crate::prepared::Prepared;
 use crate::qemu::{self, Guest, Memory};
-use crate::segment::Segment;
 use crate::{Acceleration, Error, HostOptions, files, seed};
 use os_linux::child::{ChildLimits, confine};
-use std::ffi::OsString;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant, SystemTime};
@@ -46,6 +43,12 @@ impl Template {
         touched.is_ok() && self.memory.exists() && self.devices.exists()
     }
 
+    /// Gives the machine in `dir` a copy of the disk that the snapshot has mounted.
+    pub(crate) fn copy_disk_to(&self, dir: &Path) -> Result<(), Error> {
+        let (source, target) = (File::open(self.dir.join(guest::DISK)).map_err(failed)?, dir.join(guest::DISK));
+        os_linux::sparse::copy(source, files::create(&target, 0o600)?).map_err(Error::file("write", &target))
+    }
+
     /// Removes one that cannot be copied.
     pub(crate) fn remove(&self) -> Result<(), Error> {
         files::remove(&self.dir)
@@ -57,14 +60,14 @@ impl Template {
 pub(crate) fn ensure(
     options: &HostOptions,
     prepared: &Prepared,
-    size: Size,
+    hardware: Hardware,
     wanted: &dyn Fn() -> bool,
 ) -> Result<Option<Template>, Error> {
     if prepared.acceleration == Acceleration::Kvm {
         return Ok(None);
     }
     let templates = options.cache_dir.join("templates");
-    let template = Template::at(templates.join(key(options, prepared, size)?));
+    let template = Template::at(templates.join(key(options, prepared, hardware)?));
     if template.used() {
         return Ok(Some(template));
     }
@@ -77,7 +80,7 @@ pub(crate) fn ensure(
         files::keep_newest(&templates, &template.dir, options.max_templates)?;
         files::require_free(&templates, options.min_free_cache_mib)?;
         let work = files::unfinished(&templates);
-        let made = make(&work, options, prepared, size, wanted).and_then(|()| {
+        let made = make(&work, options, prepared, hardware, wanted).and_then(|()| {
             files::remove(&template.dir)?;
             fs::rename(&work, &template.dir).map_err(Error::file("move into place", &template.dir))
         });
@@ -89,18 +92,18 @@ pub(crate) fn ensure(
 
 /// Names all that a template depends on. The host's boot is a part of it, so that nobody has to ask whether the files
 /// were on disk when the host ended.
-fn key(options: &HostOptions, prepared: &Prepared, size: Size) -> Result<String, Error> {
+fn key(options: &HostOptions, prepared: &Prepared, hardware: Hardware) -> Result<String, Error> {
     let boot_id = os_linux::process::boot_id().map_err(Error::file("read the boot id of", Path::new("/proc")))?;
     let drives = [seed::SIZE, node_api::join_drive::SIZE];
-    let mut text = format!("{boot_id} {size:?} {drives:?}\n").into_bytes();
+    let mut text = format!("{boot_id} {hardware:?} {drives:?}\n").into_bytes();
     // An image may have several names; which file it is follows below.
     let image_archives = (0..options.image_archives.len()).map(|number| PathBuf::from(number.to_string())).collect();
     let nameless = HostOptions { image_archives, ..options.clone() };
-    for argument in qemu::arguments(&guest(Path::new("/"), &nameless, prepared, size)) {
+    for argument in qemu::arguments(&guest(Path::new("/"), &nameless, prepared, hardware)) {
         text.extend(argument.as_encoded_bytes());
         text.push(b'\n');
     }
-    let qemu = program(&options.qemu);
+    let qemu = qemu::resolve(&options.qemu);
     for path in [&qemu, &prepared.kernel, &prepared.initramfs].into_iter().chain(&options.image_archives) {
         // What is absent is told, better, by whoever needs it.
         let found = fs::metadata(path).map(|found| (found.ino(), found.len(), found.mtime(), found.mtime_nsec())).ok();
@@ -110,32 +113,23 @@ fn key(options: &HostOptions, prepared: &Prepared, size: Size) -> Result<String,
 }
 
 /// The machine that becomes a template: one of no cluster.
-fn guest(dir: &Path, options: &HostOptions, prepared: &Prepared, size: Size) -> Guest {
-    let guest = guest::guest(dir, "", size, Memory::Template(dir.join(MEMORY)), prepared, options);
-    Guest { segment: Some(Segment::new(Path::new("/"), "")), ..guest }
-}
-
-/// The file of a program that is found as a shell would.
-fn program(name: &Path) -> PathBuf {
-    let search = if name.components().count() == 1 { std::env::var_os("PATH") } else { None };
-    std::env::split_paths(&search.unwrap_or_else(OsString::new))
-        .map(|dir| dir.join(name))
-        .find(|path| path.is_file())
-        .unwrap_or_else(|| name.to_owned())
+fn guest(dir: &Path, options: &HostOptions, prepared: &Prepared, hardware: Hardware) -> Guest {
+    guest::guest(dir, hardware.size, Memory::Template(dir.join(MEMORY)), prepared, options)
 }
 
 fn make(
     dir: &Path,
     options: &HostOptions,
     prepared: &Prepared,
-    size: Size,
+    hardware: Hardware,
     wanted: &dyn Fn() -> bool,
 ) -> Result<(), Error> {
     files::make_dir(dir)?;
     guest::write_drives(dir, &[0; seed::SIZE], &[0; node_api::join_drive::SIZE])?;
-    let (memory, length) = (dir.join(MEMORY), u64::from(size.memory_mib) << 20);
+    guest::create_disk(dir, hardware.disk_mib)?;
+    let (memory, length) = (dir.join(MEMORY), u64::from(hardware.size.memory_mib) << 20);
     files::create(&memory, 0o600)?.set_len(length).map_err(Error::file("make room in", &memory))?;
-    let guest = guest(dir, options, prepared, size);
+    let guest = guest(dir, options, prepared, hardware);
     let start = Instant::now();
     boot_and_save(&guest, &dir.join(DEVICES), options, wanted).map_err(|error| {
         let log = files::tail(&guest.log, MAX_DETAIL).unwrap_or_default();
@@ -200,7 +194,7 @@ fn until_it_waits(qemu: &mut Child, console: &Path, in_time: &dyn Fn() -> bool) 
 }
 
 /// Lets a machine that was started as a copy go on from where its template stopped.
-pub(crate) fn resume(template: &Template, socket: UnixStream, options: &HostOptions) -> Result<(), Error> {
+pub(crate) fn resume(template: &Template, dir: &Path, options: &HostOptions) -> Result<(), Error> {
     let devices = File::open(&template.devices).map_err(failed)?;
-    Monitor::new(socket, options.monitor_timeout).and_then(|mut monitor| monitor.load(devices)).map_err(failed)
+    Monitor::connect(dir, options.monitor_timeout).and_then(|mut monitor| monitor.load(devices)).map_err(failed)
 }

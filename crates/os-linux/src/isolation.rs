@@ -133,7 +133,7 @@ pub fn forbid_devices(mount: impl AsFd) -> io::Result<()> {
     change_mount(mount.as_fd(), c"", libc::AT_EMPTY_PATH | libc::AT_RECURSIVE, (libc::MOUNT_ATTR_NODEV, 0))
 }
 
-fn change_mount(
+pub(crate) fn change_mount(
     directory: BorrowedFd<'_>,
     path: &CStr,
     flags: libc::c_int,

@@ -175,6 +175,12 @@ impl AsFd for Process {
 /// # Errors
 /// When the program cannot be started.
 pub fn spawn_detached(command: &mut Command, options: DetachedOptions) -> io::Result<Process> {
+    detach(command, options);
+    spawn(command)
+}
+
+/// Configures `command` as [`spawn_detached`] describes.
+pub(crate) fn detach(command: &mut Command, options: DetachedOptions) {
     let limit = options.max_file_bytes;
     let prepare = move || {
         rustix::process::setsid()?;
@@ -190,6 +196,9 @@ pub fn spawn_detached(command: &mut Command, options: DetachedOptions) -> io::Re
     unsafe {
         command.pre_exec(prepare);
     }
+}
+
+pub(crate) fn spawn(command: &mut Command) -> io::Result<Process> {
     let child = command.spawn()?;
     let pid = child.id();
     // Not yet reaped, so even if it has ended already its entry is there.

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn commas_in_paths_are_doubled_and_drives_keep_their_order() {
-    let drive = |serial: &str, path: &str| Drive { serial: serial.to_owned(), path: path.into() };
+    let drive = |serial: &str, path: &str| Drive { serial: serial.to_owned(), path: path.into(), writable: false };
     let guest = Guest {
         name: "sw-1".to_owned(),
         acceleration: Acceleration::Tcg,
@@ -15,15 +15,15 @@ fn commas_in_paths_are_doubled_and_drives_keep_their_order() {
         kernel: "/k".into(),
         initramfs: Some("/i".into()),
         command_line: "quiet",
-        network: true,
-        segment: Some(Segment::new(Path::new("/a,b"), "demo")),
+        node_devices: true,
+        descriptors: None,
         drives: vec![drive("cidata", "/a,b/seed"), drive("join", "/join"), drive("image0", "/x.tar")],
         console: "/a,b/console".into(),
         log: "/log".into(),
     };
     let line: Vec<String> = arguments(&guest).iter().map(|one| one.to_string_lossy().into_owned()).collect();
     let at = |text: &str| line.iter().position(|one| one == text);
-    assert!(at("file=/a,,b/seed,if=none,id=d0,format=raw,readonly=on").is_some());
+    assert!(at("driver=file,filename=/a,,b/seed,node-name=d0,locking=off,drop-cache=off,read-only=on").is_some());
     assert!(at("file,id=console,append=on,path=/a,,b/console").is_some());
     let serials = ["cidata", "join", "image0"].map(|serial| {
         line.iter().position(|one| one.ends_with(&format!("serial={serial}"))).expect("the drive is there")
@@ -33,7 +33,7 @@ fn commas_in_paths_are_doubled_and_drives_keep_their_order() {
     // The guest counts its cards in this order.
     let cards = ["virtio-net-pci,netdev=n0,", "virtio-net-pci,netdev=n1,"]
         .map(|card| line.iter().position(|one| one.starts_with(card)).expect("the card is there"));
-    assert!(at("user,id=n0,ipv6=off").is_some() && cards.is_sorted());
+    assert!(cards.is_sorted());
     assert!(at("q35").is_some() && at("-incoming").is_none() && at("-mon").is_none());
     for (memory, shared, waits) in
         [(Memory::Template("/m,m".into()), "on", false), (Memory::Copy("/m,m".into()), "off", true)]
@@ -43,6 +43,6 @@ fn commas_in_paths_are_doubled_and_drives_keep_their_order() {
         assert!(line.iter().any(|one| *one == *object) && line.iter().any(|one| one == "q35,memory-backend=memory"));
         assert_eq!(line.iter().any(|one| one == "-incoming"), waits);
     }
-    let bare = Guest { network: false, segment: None, drives: vec![], ..guest };
-    assert!(!arguments(&bare).iter().any(|one| one == "-netdev" || one == "-drive"));
+    let bare = Guest { node_devices: false, drives: vec![], ..guest };
+    assert!(!arguments(&bare).iter().any(|one| one == "-netdev" || one == "-blockdev"));
 }

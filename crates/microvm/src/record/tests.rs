@@ -5,7 +5,7 @@ use super::*;
 
 fn record() -> Record {
     let process = Some(RecordedProcess { pid: 7, start_ticks: 70 });
-    Record { boot_id: "this".to_owned(), copy: false, process, timings: Timings::default(), lost: None }
+    Record { boot_id: "this".to_owned(), copy: false, network: None, process, timings: Timings::default(), lost: None }
 }
 
 #[test]

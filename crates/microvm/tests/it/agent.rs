@@ -90,7 +90,7 @@ fn main() {
     } else if user_data.contains("\"test\":\"panic\"") {
         return;
     } else if user_data.contains("\"test\":\"modules\"") {
-        for set in ["pod", "nft", "nft-filter"] {
+        for set in ["pod", "nft", "disk", "nft-filter"] {
             load(set);
             say(format!("test: loaded {set}"));
         }

@@ -64,3 +64,12 @@ async fn the_host_is_a_conforming_provider() {
     let dir = host::State::new();
     conformance::run(&Host { state_dir: dir.path().join("state") }).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_host_is_a_conforming_disk_attacher() {
+    let dir = host::State::new();
+    let state_dir = dir.path().join("state");
+    compute_api::disk_conformance::run(&Host { state_dir: state_dir.clone() }, dir.path()).await;
+    assert_eq!(std::fs::read_dir(state_dir.join("networks")).unwrap().count(), 0);
+    assert!(host::all_processes(dir.path()).is_empty(), "the network process exits with the last machine");
+}

@@ -32,14 +32,29 @@ async fn a_qemu_that_ends_at_once_is_lost_in_its_words() {
     let dir = host::State::new();
     let machine = host::id("one");
     let broken = dir.path().join("broken-qemu");
-    fs::write(&broken, "#!/bin/sh\necho 'qemu: no such machine' >&2\nexit 1\n").unwrap();
+    let network_process = r#"case "$*" in *"-M none"*) exec qemu-system-x86_64 "$@";; esac"#;
+    fs::write(&broken, format!("#!/bin/sh\n{network_process}\necho 'qemu: no such machine' >&2\nexit 1\n")).unwrap();
     fs::set_permissions(&broken, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-    let options = HostOptions { qemu: broken, ..host::options(dir.path()) };
+    let options = HostOptions { qemu: broken, ..host::emulated(dir.path()) };
     let provider = HostProvider::open(options).await.unwrap();
     provider.provision(&host::request(&machine, "ready")).await.unwrap();
     let reason = host::lost(&provider, &machine).await;
     assert_eq!(reason, "its QEMU exited with code 1: qemu: no such machine");
     provider.release(&machine).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_machine_is_lost_with_its_network_process_and_the_next_gets_a_new_one() {
+    let dir = host::State::new();
+    let provider = HostProvider::open(host::options(dir.path())).await.unwrap();
+    let (first, second) = (host::id("first"), host::id("second"));
+    provider.provision(&host::request(&first, "ready")).await.unwrap();
+    let [network] = host::all_processes(&dir.path().join("networks"))[..] else { panic!("one network process") };
+    host::kill(network);
+    assert_eq!(host::lost(&provider, &first).await, "the network process of its cluster has exited");
+    provider.provision(&host::request(&second, "ready")).await.unwrap();
+    provider.release(&first).await.unwrap();
+    host::running(&provider, &second).await;
 }
 
 async fn refused(options: HostOptions, change: impl Fn(&mut NodeRequest)) -> ProvisionError {

@@ -102,6 +102,13 @@ pub(crate) fn processes(state_dir: &Path) -> Vec<u32> {
     found
 }
 
+/// IDs of all processes whose output goes to a file below a directory, such as network processes.
+pub(crate) fn all_processes(dir: &Path) -> Vec<u32> {
+    let entries = fs::read_dir("/proc").unwrap().flatten();
+    let ours = entries.filter(|entry| fs::read_link(entry.path().join("fd/1")).is_ok_and(|file| file.starts_with(dir)));
+    ours.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+}
+
 /// A state directory of a test. Whatever still runs in it ends with the test, also with one that
 /// fails.
 pub(crate) struct State {
@@ -120,7 +127,7 @@ impl State {
 
 impl Drop for State {
     fn drop(&mut self) {
-        for pid in processes(self.path()) {
+        for pid in [all_processes(self.path()), processes(self.path())].concat() {
             kill(pid);
         }
     }

@@ -14,6 +14,7 @@ async fn a_guest_finds_its_drives_modules_and_network() {
     let image = dir.path().join("image.tar");
     fs::write(&image, "hello image!").unwrap();
     let mut options = host::emulated(&state_dir);
+    options.default_disk_mib = 8;
     options.image_archives = vec![image];
     let provider = HostProvider::open(options.clone()).await.unwrap();
     provider.prepare(host::SIZE).await.unwrap();
@@ -36,7 +37,7 @@ async fn a_guest_finds_its_drives_modules_and_network() {
     host::running(&provider, &machine).await;
     let console = fs::read_to_string(provider.console(&machine).unwrap()).unwrap();
     for line in [
-        r#"test: drives {"cidata": "vda", "image0": "vdc", "join": "vdb"}"#,
+        r#"test: drives {"cidata": "vda", "image0": "vdc", "join": "vdb", "state": "vdd"}"#,
         "test: network true",
         "test: header \"#socialweb-node\"",
         "test: started as a copy true",
@@ -51,6 +52,9 @@ async fn a_guest_finds_its_drives_modules_and_network() {
     provider.joined(&machine).await;
     for entry in fs::read_dir(&own).unwrap() {
         let path = entry.unwrap().path();
+        if path.ends_with("monitor.sock") {
+            continue;
+        }
         let content = fs::read(&path).unwrap();
         assert!(!content.windows(TOKEN.len()).any(|window| window == TOKEN.as_bytes()), "{}", path.display());
     }

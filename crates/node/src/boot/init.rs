@@ -1,6 +1,6 @@
 //! Process 1: mounts, then an agent process, then orphans until it ends, then power off.
 
-use super::{console, modules::Modules};
+use super::{console, drives, modules::Modules};
 use rustix::mount::{MountFlags, mount, mount_bind, mount_bind_recursive, mount_move};
 use rustix::process::{Resource, Rlimit, WaitOptions, wait};
 use std::fs;
@@ -9,7 +9,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-/// Where the agent keeps images and containers: memory, as the machine has no disk of its own.
+/// The directory of layers, `emptyDir` volumes and logs: the node's disk, or memory if the machine has none.
 pub(crate) const STATE: &str = "/var/lib/socialweb-node";
 
 /// This program, as the agent and the shims of containers are started.
@@ -38,7 +38,7 @@ fn prepare() -> io::Result<()> {
     std::env::set_current_dir("/")?;
     let plain = MountFlags::NOSUID | MountFlags::NODEV;
     let strict = plain | MountFlags::NOEXEC;
-    let mounts: [(&str, &str, &str, MountFlags, &std::ffi::CStr); 9] = [
+    let mounts: [(&str, &str, &str, MountFlags, &std::ffi::CStr); 8] = [
         ("proc", "/proc", "proc", strict, c""),
         ("sysfs", "/sys", "sysfs", strict, c""),
         ("devtmpfs", "/dev", "devtmpfs", MountFlags::NOSUID, c"mode=755"),
@@ -47,7 +47,6 @@ fn prepare() -> io::Result<()> {
         ("tmpfs", "/run", "tmpfs", plain, c"mode=755"),
         ("tmpfs", "/tmp", "tmpfs", plain, c"mode=1777"),
         ("cgroup2", "/sys/fs/cgroup", "cgroup2", strict, c"nsdelegate"),
-        ("tmpfs", STATE, "tmpfs", MountFlags::empty(), c"mode=755,size=80%"),
     ];
     for (source, target, kind, flags, data) in mounts {
         // The kernel makes some of the directories itself.
@@ -69,7 +68,18 @@ fn prepare() -> io::Result<()> {
     fs::create_dir_all("/etc")?;
     fs::write("/etc/resolv.conf", "nameserver 10.0.2.3\n")?;
     fs::write("/etc/hosts", "127.0.0.1 localhost\n")?;
-    Modules::system().load("base")
+    Modules::system().load("base")?;
+    mount_state().map_err(|error| io::Error::new(error.kind(), format!("cannot mount {STATE}: {error}")))
+}
+
+fn mount_state() -> io::Result<()> {
+    fs::create_dir_all(STATE)?;
+    match drives::by_serial(Path::new("/sys/block"), Path::new("/dev"))?.get(node_api::disk::NODE_DISK_SERIAL) {
+        // The disk is a sparse file: unused inode tables read as zeros, and discarded blocks return to the host.
+        Some(disk) => mount(disk, STATE, "ext4", MountFlags::NOATIME, c"discard,noinit_itable,noauto_da_alloc")?,
+        None => mount("tmpfs", STATE, "tmpfs", MountFlags::empty(), c"mode=755,size=80%")?,
+    }
+    Ok(())
 }
 
 /// Starts the agent and reaps whatever is orphaned, until the agent ends.

@@ -1,6 +1,7 @@
 //! A machine without a join secret is a template. The host copies it while it waits, and each copy finds a secret of
 //! its own on the drive.
 
+use super::modules::Modules;
 use super::{console, drives};
 use node_api::{JoinSecret, join_drive};
 use rustix::time::{ClockId, Timespec, clock_settime};
@@ -21,6 +22,8 @@ pub(crate) async fn become_a_copy(drive: &Path) -> io::Result<JoinSecret> {
     // What a copy needs is tried here, since a machine that cannot be a template boots instead.
     set_clock()?;
     os_linux::randomness::reseed(&[0; join_drive::ENTROPY])?;
+    Modules::system().load("disk")?;
+    rustix::fs::sync();
     console::waiting();
     let (entropy, secret) = loop {
         tokio::time::sleep(PAUSE).await;

@@ -1,5 +1,5 @@
 //! The node's nftables: Service addresses become endpoints or refuse, Pod traffic leaves with the
-//! node's address, and of the machine with the API server nobody reaches anything else. The whole table is
+//! node's address, and Pods do not reach the host's registries. The whole table is
 //! replaced in one transaction. It is one of both families, because of the modules that a node has.
 
 use super::address::Cidr;
@@ -96,25 +96,16 @@ pub(crate) fn messages(ranges: Ranges, host: &[SocketAddrV4], forwards: &[Forwar
         chain("forward", "filter", FORWARD, 0),
         chain("output-filter", "filter", OUTPUT, 0),
     ];
-    if let Some(server) = host.first() {
-        // The node connects on behalf of others too: for probes, for proxies, for Pods in its own network.
-        for (hook, open) in [("forward", &host[..1]), ("output-filter", host)] {
-            for place in open {
-                messages.push(rule(hook, |expressions| {
-                    transport(expressions, Protocol::Tcp);
-                    address(expressions, DESTINATION);
-                    equal(expressions, &place.ip().octets());
-                    payload(expressions, 2, 2, 2);
-                    equal(expressions, &place.port().to_be_bytes());
-                    verdict(expressions, ACCEPT);
-                }));
-            }
-            messages.push(rule(hook, |expressions| {
-                address(expressions, DESTINATION);
-                equal(expressions, &server.ip().octets());
-                verdict(expressions, DROP);
-            }));
-        }
+    // The host enforces the egress policy, but cannot tell the traffic of Pods from that of the node.
+    for registry in host.iter().skip(1) {
+        messages.push(rule("forward", |expressions| {
+            transport(expressions, Protocol::Tcp);
+            address(expressions, DESTINATION);
+            equal(expressions, &registry.ip().octets());
+            payload(expressions, 2, 2, 2);
+            equal(expressions, &registry.port().to_be_bytes());
+            verdict(expressions, DROP);
+        }));
     }
     for hook in ["prerouting", "output"] {
         for forward in forwards {

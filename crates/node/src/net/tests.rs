@@ -278,7 +278,7 @@ fn services_become_names_and_forwards() {
     // Three tables, five chains, two endpoints and the API server and a refusal in two chains, two masquerades.
     let messages = |host: &[_]| super::nft::messages(ranges, host, &forwards).len();
     assert_eq!(messages(&[]), 3 + 5 + 2 * 4 + 2);
-    // Pods reach the API server of its machine, and nothing else; the node a registry too.
+    // One rule keeps Pods from the registry.
     let host = ["10.0.2.2:6443".parse().unwrap(), "10.0.2.2:5000".parse().unwrap()];
-    assert_eq!(messages(&host), messages(&[]) + 2 + 3);
+    assert_eq!(messages(&host), messages(&[]) + 1);
 }

@@ -1,6 +1,11 @@
-//! The network that the machines of one cluster share: a multicast group on the host's loopback, which
-//! needs neither privileges nor a process of its own.
+//! The loopback multicast group that connects machines started by release 0.1.0.
+//!
+//! Such machines keep running across an upgrade. If a cluster has one, its network process joins the group, so that old
+//! and new nodes reach each other.
 
+use crate::HostOptions;
+use crate::guest::RECORD;
+use crate::record::Record;
 use ring::digest::{SHA256, digest};
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -33,6 +38,16 @@ impl Segment {
     pub(crate) fn backend(&self) -> String {
         format!("socket,id=n1,mcast={}:{},localaddr=127.0.0.1", self.group, self.port)
     }
+}
+
+/// Whether a recorded machine of this host runs with `backend` among its arguments.
+pub(super) fn is_in_use(options: &HostOptions, backend: &str) -> bool {
+    let machines = std::fs::read_dir(options.machines_dir()).into_iter().flatten().flatten();
+    let records = machines.filter_map(|machine| Record::read(&machine.path().join(RECORD)).ok()?);
+    records.filter(|record| record.network.is_none()).filter_map(|record| record.process).any(|process| {
+        let arguments = std::fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
+        arguments.split(|byte| *byte == 0).any(|argument| argument == backend.as_bytes())
+    })
 }
 
 #[cfg(test)]

@@ -1,0 +1,170 @@
+//! The network of a cluster's machines.
+//!
+//! A VMM has no network access of its own. Each of its two cards is one end of a socket pair. The other ends belong to
+//! the cluster's *network process*: a QEMU without a guest, which runs while the cluster has machines on this host.
+//!
+//! ```text
+//! eth0 --- egress filter --- user-mode NAT (one per machine) --- the host's network
+//! eth1 --------------------- hub (one per cluster) ------------- eth1 of the other machines
+//! ```
+
+pub(crate) mod egress;
+mod legacy;
+mod process;
+
+use crate::monitor::Monitor;
+use crate::{Error, HostOptions, files};
+use egress::Rule;
+use node_api::BootConfig;
+use os_linux::process::ProcessId;
+use os_linux::socket_filter::{self, Instruction};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::net::{SocketAddr, SocketAddrV4, ToSocketAddrs};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixDatagram;
+use std::path::{Path, PathBuf};
+use std::sync::{Condvar, Mutex, PoisonError};
+use std::{fs, io};
+
+/// Subdirectory of a network with one empty file per connected machine.
+const MEMBERS: &str = "members";
+const CLUSTER_HUB: u32 = 0;
+
+/// One end of the two links of a machine.
+#[derive(Debug)]
+pub(crate) struct Links {
+    pub uplink: OwnedFd,
+    pub cluster: OwnedFd,
+}
+
+impl Links {
+    /// Returns the ends of the VMM and the ends of the network process.
+    pub(crate) fn pair(rules: &[Rule]) -> io::Result<(Self, Self)> {
+        let link = |filter: &[Instruction]| -> io::Result<(OwnedFd, OwnedFd)> {
+            let (vmm, network) = UnixDatagram::pair()?;
+            socket_filter::attach_locked(&network, filter)?;
+            Ok((vmm.into(), network.into()))
+        };
+        let create = || Ok((link(&egress::compile(rules))?, link(&egress::ACCEPT_ALL)?));
+        // A datagram socket can address the abstract sockets of the namespace in which it was created.
+        let (uplink, cluster) = match crate::sandbox::mode()? {
+            crate::sandbox::Mode::OwnUser => {
+                os_linux::namespace::within_new(os_linux::namespace::Namespace::Network, create)?
+            }
+            _ => create()?,
+        };
+        Ok((Self { uplink: uplink.0, cluster: cluster.0 }, Self { uplink: uplink.1, cluster: cluster.1 }))
+    }
+}
+
+/// The egress rules of a machine that needs the TCP endpoints `required`.
+pub(crate) fn egress_rules(options: &HostOptions, required: &[SocketAddrV4]) -> Result<Vec<Rule>, Error> {
+    let path = Path::new("/proc/thread-self/net/fib_trie");
+    let routes = fs::read_to_string(path).map_err(Error::file("read the host's addresses from", path))?;
+    Ok(egress::rules(&options.egress, required, &egress::local_addresses(&routes)))
+}
+
+/// The API server and the registries that the operator has configured for a node.
+pub(crate) fn required_endpoints(config: &BootConfig) -> Vec<SocketAddrV4> {
+    let server = (config.server.trim_start_matches("https://"), 443);
+    let insecure = config.insecure_registries.iter().map(|registry| (registry.as_str(), 80));
+    let mirrors = config.registry_mirrors.values().map(|registry| (registry.as_str(), 443));
+    let mut endpoints = BTreeSet::new();
+    for (authority, default_port) in [server].into_iter().chain(insecure).chain(mirrors) {
+        let resolved = if authority.contains(':') {
+            authority.to_socket_addrs()
+        } else {
+            (authority, default_port).to_socket_addrs()
+        };
+        // The node reports a name that does not resolve when it connects.
+        endpoints.extend(resolved.into_iter().flatten().filter_map(|address| match address {
+            SocketAddr::V4(address) if !address.ip().is_loopback() => Some(address),
+            _ => None,
+        }));
+    }
+    endpoints.into_iter().collect()
+}
+
+/// Connects a machine to its cluster's network process, which is started if necessary. After an error the caller must
+/// still call [`disconnect`].
+pub(crate) fn connect(options: &HostOptions, cluster: &str, machine: &str, links: Links) -> Result<ProcessId, Error> {
+    let dir = options.networks_dir().join(&files::sha256(cluster.as_bytes())[..16]);
+    let _lock = NetworkLock::acquire(&dir);
+    files::make_dir(&dir.join(MEMBERS))?;
+    files::create(&dir.join(MEMBERS).join(machine), 0o600)?;
+    let id = process::ensure(&dir, cluster, options)?;
+    let add = || {
+        let mut monitor = Monitor::connect(&dir, options.monitor_timeout)?;
+        monitor.execute("getfd", &json!({"fdname": "uplink"}), Some(links.uplink))?;
+        monitor.execute("getfd", &json!({"fdname": "cluster"}), Some(links.cluster))?;
+        netdevs(machine).iter().try_for_each(|netdev| monitor.execute("netdev_add", netdev, None).map(drop))
+    };
+    add().map_err(|error| process::failure(&dir, &error))?;
+    Ok(id)
+}
+
+/// Removes a machine from its network, and stops the network process after the last one.
+pub(crate) fn disconnect(options: &HostOptions, machine: &str) -> Result<(), Error> {
+    let networks = options.networks_dir();
+    for entry in fs::read_dir(&networks).map_err(Error::file("read", &networks))? {
+        let dir = entry.map_err(Error::file("read", &networks))?.path();
+        let members = dir.join(MEMBERS);
+        if !members.join(machine).exists() {
+            continue;
+        }
+        let _lock = NetworkLock::acquire(&dir);
+        if fs::read_dir(&members).map_err(Error::file("read", &members))?.count() == 1 {
+            process::stop(&dir, options)?;
+            return files::remove(&dir);
+        }
+        // The process may have exited, or may not have these devices. Any that remain are inert.
+        if let Ok(mut monitor) = Monitor::connect(&dir, options.monitor_timeout) {
+            for netdev in netdevs(machine) {
+                let _ = monitor.execute("netdev_del", &json!({"id": netdev["id"]}), None);
+            }
+        }
+        return files::remove(&members.join(machine));
+    }
+    Ok(())
+}
+
+/// The devices of one machine in the network process. Backends come before their hub ports, for deletion too: the frames
+/// queued in a backend refer to its port.
+fn netdevs(machine: &str) -> [Value; 7] {
+    let hash = files::sha256(machine.as_bytes());
+    let id = |role: &str| format!("{role}-{}", &hash[..16]);
+    let hub = 1 + u32::from_str_radix(&hash[..7], 16).expect("a hash is hexadecimal");
+    let port = |role: &str, hub: u32| json!({"type": "hubport", "id": id(&format!("{role}-port")), "hubid": hub, "netdev": id(role)});
+    [
+        json!({"type": "user", "id": id("nat"), "ipv6": false}),
+        json!({"type": "socket", "id": id("uplink"), "fd": "uplink"}),
+        json!({"type": "socket", "id": id("cluster"), "fd": "cluster"}),
+        // An unconnected port is always ready. Without one, a hub stops reading when all other ports are busy.
+        json!({"type": "hubport", "id": id("sink"), "hubid": hub}),
+        port("nat", hub),
+        port("uplink", hub),
+        port("cluster", CLUSTER_HUB),
+    ]
+}
+
+/// Serializes the changes to one network without blocking other networks.
+struct NetworkLock(PathBuf);
+
+static LOCKED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+static UNLOCKED: Condvar = Condvar::new();
+
+impl NetworkLock {
+    fn acquire(dir: &Path) -> Self {
+        let locked = LOCKED.lock().unwrap_or_else(PoisonError::into_inner);
+        drop(UNLOCKED.wait_while(locked, |locked| !locked.insert(dir.to_owned())));
+        Self(dir.to_owned())
+    }
+}
+
+impl Drop for NetworkLock {
+    fn drop(&mut self) {
+        LOCKED.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.0);
+        UNLOCKED.notify_all();
+    }
+}

@@ -1,0 +1,170 @@
+//! The egress policy of a machine: an ordered list of rules, compiled to a socket filter.
+//!
+//! The host kernel applies the filter to every Ethernet frame on its way from the VMM to the network process. It needs no
+//! privileges, and neither the guest nor the VMM can remove it.
+
+#[cfg(test)]
+mod tests;
+
+use ipnet::Ipv4Net;
+use os_linux::socket_filter::Instruction;
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+/// The address at which a guest reaches the host's loopback interface.
+pub(crate) const HOST: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 2);
+/// The address at which a guest reaches the host's resolver.
+const DNS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 0, 2, 3), 53);
+
+/// Networks that lead to the host itself. The operator opens single ports instead.
+const HOST_ALIASES: [Ipv4Net; 4] =
+    [net([0, 0, 0, 0], 8), net([10, 0, 2, 0], 24), net([127, 0, 0, 0], 8), net([224, 0, 0, 0], 3)];
+const LINK_LOCAL: Ipv4Net = net([169, 254, 0, 0], 16);
+const PRIVATE: [Ipv4Net; 6] = [
+    net([10, 0, 0, 0], 8),
+    net([100, 64, 0, 0], 10),
+    net([172, 16, 0, 0], 12),
+    net([192, 0, 0, 0], 24),
+    net([192, 168, 0, 0], 16),
+    net([198, 18, 0, 0], 15),
+];
+
+const fn net([a, b, c, d]: [u8; 4], prefix: u8) -> Ipv4Net {
+    Ipv4Net::new_assert(Ipv4Addr::new(a, b, c, d), prefix)
+}
+
+/// The destinations that machines may reach in addition to the internet, DNS, their API server and their registries.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct EgressOptions {
+    /// TCP ports on the host's loopback interface. Guests reach them at 10.0.2.2.
+    pub host_ports: Vec<u16>,
+    /// Networks. A wider network does not open link-local addresses or the host's own: list those separately.
+    pub networks: Vec<Ipv4Net>,
+}
+
+/// One rule about the destination of an IPv4 packet. The first match applies; a packet without a match is allowed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rule {
+    AllowTcp(SocketAddrV4),
+    AllowUdp(SocketAddrV4),
+    Allow(Ipv4Net),
+    Deny(Ipv4Net),
+}
+
+impl std::fmt::Display for Rule {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::AllowTcp(endpoint) => write!(f, "allow tcp {endpoint}"),
+            Self::AllowUdp(endpoint) => write!(f, "allow udp {endpoint}"),
+            Self::Allow(network) => write!(f, "allow {network}"),
+            Self::Deny(network) => write!(f, "deny {network}"),
+        }
+    }
+}
+
+/// The rules of a machine that needs the TCP endpoints `required`, on a host with the addresses `local`.
+pub(crate) fn rules(options: &EgressOptions, required: &[SocketAddrV4], local: &[Ipv4Net]) -> Vec<Rule> {
+    let mut rules = vec![Rule::AllowUdp(DNS), Rule::AllowTcp(DNS)];
+    rules.extend(required.iter().copied().map(Rule::AllowTcp));
+    rules.extend(options.host_ports.iter().map(|port| Rule::AllowTcp(SocketAddrV4::new(HOST, *port))));
+    rules.extend(HOST_ALIASES.map(Rule::Deny));
+    for protected in local.iter().filter(|local| !local.addr().is_loopback()).chain([&LINK_LOCAL]) {
+        rules.extend(options.networks.iter().copied().filter(|network| protected.contains(network)).map(Rule::Allow));
+        rules.push(Rule::Deny(*protected));
+    }
+    rules.extend(options.networks.iter().copied().map(Rule::Allow));
+    rules.extend(PRIVATE.map(Rule::Deny));
+    rules
+}
+
+/// Extracts the host's own addresses from the text of `/proc/net/fib_trie`.
+pub(crate) fn local_addresses(fib_trie: &str) -> Vec<Ipv4Net> {
+    let (mut found, mut address) = (Vec::new(), "");
+    for line in fib_trie.lines() {
+        match line.split_whitespace().collect::<Vec<_>>()[..] {
+            ["|--", leaf] => address = leaf,
+            [prefix, _, "LOCAL", ..] => found.extend(format!("{address}{prefix}").parse::<Ipv4Net>()),
+            _ => {}
+        }
+    }
+    found.sort();
+    found.dedup();
+    // Transparent proxies route 0.0.0.0/0 to the host for marked packets only.
+    found.retain(|network| network.prefix_len() > 0);
+    found
+}
+
+// Opcodes, from linux/bpf_common.h.
+const LOAD_U32: u16 = 0x20;
+const LOAD_U16: u16 = 0x28;
+const LOAD_U8: u16 = 0x30;
+const AND: u16 = 0x54;
+const JUMP_IF_EQUAL: u16 = 0x15;
+const RETURN: u16 = 0x06;
+
+/// A filter returns the number of bytes to deliver. The limit bounds the queues of the network process.
+const ACCEPT: u32 = 1518;
+const DROP: u32 = 0;
+
+/// The filter of the cluster network, which carries any frame.
+pub(crate) const ACCEPT_ALL: [Instruction; 1] = [(RETURN, 0, 0, ACCEPT)];
+
+/// A field of an Ethernet frame: the opcode that loads it, and its offset.
+type Field = (u16, u32);
+const ETHER_TYPE: Field = (LOAD_U16, 12);
+const VERSION_AND_HEADER_LENGTH: Field = (LOAD_U8, 14);
+const FRAGMENT: Field = (LOAD_U16, 20);
+const PROTOCOL: Field = (LOAD_U8, 23);
+const DESTINATION: Field = (LOAD_U32, 30);
+const DESTINATION_PORT: Field = (LOAD_U16, 36);
+
+/// Holds if `field & mask == value`.
+type Condition = (Field, u32, u32);
+
+/// Compiles rules. The filter accepts ARP, and drops other protocols than IPv4 and packets with IP options.
+pub(crate) fn compile(rules: &[Rule]) -> Vec<Instruction> {
+    const ARP: u32 = 0x0806;
+    const IPV4: u32 = 0x0800;
+    const IPV4_WITHOUT_OPTIONS: u32 = 0x45;
+    const TCP: u32 = 6;
+    const UDP: u32 = 17;
+    let mut program = return_if(&[(ETHER_TYPE, u32::MAX, ARP)], ACCEPT);
+    for ((load, offset), value) in [(ETHER_TYPE, IPV4), (VERSION_AND_HEADER_LENGTH, IPV4_WITHOUT_OPTIONS)] {
+        program.extend([(load, 0, 0, offset), (JUMP_IF_EQUAL, 1, 0, value), (RETURN, 0, 0, DROP)]);
+    }
+    for rule in rules {
+        program.extend(match *rule {
+            Rule::AllowTcp(endpoint) => return_if(&to_endpoint(TCP, endpoint), ACCEPT),
+            Rule::AllowUdp(endpoint) => return_if(&to_endpoint(UDP, endpoint), ACCEPT),
+            Rule::Allow(network) => return_if(&[to_network(network)], ACCEPT),
+            Rule::Deny(network) => return_if(&[to_network(network)], DROP),
+        });
+    }
+    program.extend(ACCEPT_ALL);
+    program
+}
+
+fn to_network(network: Ipv4Net) -> Condition {
+    (DESTINATION, network.netmask().to_bits(), network.network().to_bits())
+}
+
+/// Fragments never match, because reassembly could give the packet another port.
+fn to_endpoint(protocol: u32, endpoint: SocketAddrV4) -> [Condition; 4] {
+    const ALL_BUT_DONT_FRAGMENT: u32 = 0xbfff;
+    [
+        to_network((*endpoint.ip()).into()),
+        (PROTOCOL, u32::MAX, protocol),
+        (FRAGMENT, ALL_BUT_DONT_FRAGMENT, 0),
+        (DESTINATION_PORT, u32::MAX, endpoint.port().into()),
+    ]
+}
+
+/// Returns `verdict` if all conditions hold, and otherwise continues after the returned instructions.
+fn return_if(conditions: &[Condition], verdict: u32) -> Vec<Instruction> {
+    let mut block = vec![(RETURN, 0, 0, verdict)];
+    for &((load, offset), mask, value) in conditions.iter().rev() {
+        let skip = u8::try_from(block.len()).expect("a rule has at most four conditions");
+        block.splice(..0, [(load, 0, 0, offset), (AND, 0, 0, mask), (JUMP_IF_EQUAL, 0, skip, value)]);
+    }
+    block
+}

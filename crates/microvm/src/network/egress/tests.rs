@@ -1,0 +1,80 @@
+//! Runs the compiled filter in the kernel. The frames cross a socket pair and never reach a network.
+
+use super::*;
+use std::os::unix::net::UnixDatagram;
+
+fn frame(protocol: u8, destination: &str) -> Vec<u8> {
+    let destination: SocketAddrV4 = destination.parse().unwrap();
+    let mut frame = vec![0; 60];
+    frame[12..15].copy_from_slice(&[0x08, 0x00, 0x45]);
+    frame[23] = protocol;
+    frame[30..34].copy_from_slice(&destination.ip().octets());
+    frame[36..38].copy_from_slice(&destination.port().to_be_bytes());
+    frame
+}
+
+fn passes(options: &EgressOptions, frame: &[u8]) -> bool {
+    let local = ["203.0.113.7/32".parse().unwrap(), "192.168.1.2/32".parse().unwrap()];
+    let rules = rules(options, &["10.0.2.2:6443".parse().unwrap()], &local);
+    let (sender, receiver) = UnixDatagram::pair().unwrap();
+    os_linux::socket_filter::attach_locked(&receiver, &compile(&rules)).unwrap();
+    receiver.set_nonblocking(true).unwrap();
+    sender.send(frame).unwrap();
+    receiver.recv(&mut [0; 100]).is_ok()
+}
+
+#[track_caller]
+fn check_tcp(options: &EgressOptions, allowed: &str, denied: &str) {
+    for (destinations, expected) in [(allowed, true), (denied, false)] {
+        for destination in destinations.split_whitespace() {
+            assert_eq!(passes(options, &frame(6, destination)), expected, "{destination}");
+        }
+    }
+}
+
+#[test]
+fn the_default_allows_only_the_internet_dns_and_the_api_server() {
+    let options = EgressOptions::default();
+    check_tcp(
+        &options,
+        "198.51.100.1:443 203.0.113.8:22 172.32.0.1:80 10.0.2.2:6443 10.0.2.3:53",
+        "10.0.2.2:22 10.0.2.3:22 10.0.2.4:6443 127.0.0.1:6443 0.0.0.0:22 203.0.113.7:22 10.1.1.1:80 100.64.0.1:80
+         169.254.0.1:80 169.254.255.254:80 172.31.0.1:80 192.168.9.9:80 198.19.0.1:80 239.1.1.1:80 255.255.255.255:80",
+    );
+    assert!(passes(&options, &frame(17, "10.0.2.3:53")));
+    assert!(!passes(&options, &frame(17, "10.0.2.2:6443")));
+    assert!(!passes(&options, &frame(1, "10.1.1.1:0")));
+}
+
+#[test]
+fn a_wide_network_opens_neither_the_host_nor_link_local_addresses() {
+    let mut options = EgressOptions { host_ports: vec![5432], networks: vec!["0.0.0.0/0".parse().unwrap()] };
+    let denied = "10.0.2.2:22 127.0.0.1:22 192.168.1.2:22 169.254.7.7:80";
+    check_tcp(&options, "10.0.2.2:5432 10.1.1.1:80 192.168.1.3:22", denied);
+    options.networks = vec!["192.168.1.2/32".parse().unwrap(), "169.254.7.0/24".parse().unwrap()];
+    check_tcp(&options, "192.168.1.2:22 169.254.7.7:80", "192.168.1.3:22 169.254.8.7:80");
+}
+
+#[test]
+fn fragments_options_and_other_protocols_do_not_match_a_port_rule() {
+    let changed = |offset: usize, bytes: &[u8]| {
+        let mut frame = frame(6, "10.0.2.2:6443");
+        frame[offset..offset + bytes.len()].copy_from_slice(bytes);
+        passes(&EgressOptions::default(), &frame)
+    };
+    assert!(changed(20, &[0x40, 0]), "don't fragment");
+    assert!(changed(12, &[0x08, 0x06]), "ARP");
+    assert!(!changed(20, &[0x20, 0]), "first fragment");
+    assert!(!changed(20, &[0, 1]), "last fragment");
+    assert!(!changed(14, &[0x46]), "IP options");
+    assert!(!changed(12, &[0x86, 0xdd]), "IPv6");
+    assert!(!changed(12, &[0x81, 0x00]), "VLAN");
+    assert!(!passes(&EgressOptions::default(), &frame(6, "10.0.2.2:6443")[..32]), "truncated");
+}
+
+#[test]
+fn local_addresses_are_read_from_the_kernel() {
+    let found = local_addresses(&std::fs::read_to_string("/proc/net/fib_trie").unwrap());
+    assert!(found.contains(&"127.0.0.1/32".parse().unwrap()), "{found:?}");
+    assert!(!found.contains(&"127.255.255.255/32".parse().unwrap()), "a broadcast address: {found:?}");
+}

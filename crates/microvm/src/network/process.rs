@@ -1,0 +1,93 @@
+//! Starts, adopts and stops the network process of a cluster.
+
+use super::{CLUSTER_HUB, legacy};
+use crate::guest::{LOG, process_name};
+use crate::record::{Record, Timings, Verdict, judge};
+use crate::sandbox::{self, cgroup};
+use crate::{Error, HostOptions, files, monitor, qemu};
+use os_linux::jail::{self, Confinement, Network};
+use os_linux::process::{self, DetachedOptions, Process, ProcessId};
+use std::os::fd::AsRawFd;
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io};
+
+const RECORD: &str = "record.json";
+const LIMITS: cgroup::Limits = cgroup::Limits { memory_mib: 1024, cpus: 1, tasks: 32 };
+const MAX_DETAIL_BYTES: u64 = 600;
+
+/// Returns the process of the network in `dir`, and starts it if it does not run.
+pub(super) fn ensure(dir: &Path, cluster: &str, options: &HostOptions) -> Result<ProcessId, Error> {
+    if let Verdict::Hold(id) = judge(&Record::read(&dir.join(RECORD)), &process::boot_id())
+        && Process::open(id).map_err(Error::file("examine the process of", dir))?.is_some()
+    {
+        return Ok(id);
+    }
+    if dir.join(LOG).exists() {
+        stop(dir, options)?;
+    }
+    let id = start(dir, cluster, options)?;
+    let boot_id = process::boot_id().map_err(Error::file("read the boot id of", Path::new("/proc")))?;
+    let timings = Timings::default();
+    Record { boot_id, copy: false, process: Some(id.into()), network: None, timings, lost: None }
+        .write(&dir.join(RECORD))?;
+    Ok(id)
+}
+
+fn start(dir: &Path, cluster: &str, options: &HostOptions) -> Result<ProcessId, Error> {
+    let name = process_name(dir);
+    let log = files::create(&dir.join(LOG), 0o600)?;
+    let listener = monitor::listen(dir).map_err(Error::file("create the monitor socket in", dir))?;
+    let mut command = qemu::base_command(options);
+    command.args(["-name", &qemu::name_argument(&name), "-M", "none", "-accel", "tcg,tb-size=1"]);
+    command.args(qemu::COMMON_ARGUMENTS).args(qemu::monitor_arguments(listener.as_raw_fd()));
+    command.args(["-netdev", &format!("hubport,id=sink,hubid={CLUSTER_HUB}")]);
+    let multicast = legacy::Segment::new(&options.state_dir, cluster).backend();
+    if legacy::is_in_use(options, &multicast) {
+        command.args(["-netdev", &multicast, "-netdev", &format!("hubport,id=legacy,hubid={CLUSTER_HUB},netdev=n1")]);
+    }
+    let cgroups = cgroup::create(&name, LIMITS)?;
+    let spawn = || {
+        command.stdout(log.try_clone()?).stderr(log);
+        let mut jail = sandbox::jail(&options.qemu, Network::Host)?;
+        if let Some(jail) = &mut jail
+            && let Ok(resolver) = fs::canonicalize("/etc/resolv.conf")
+        {
+            jail.bind_file_at(&resolver, Path::new("/etc/resolv.conf"))?;
+        }
+        let limits = DetachedOptions { max_file_bytes: options.max_log_bytes };
+        jail::spawn(command, limits, Confinement { jail, cgroups, inherited: vec![listener] })
+    };
+    let process = spawn().map_err(|source| Error::Program { program: options.qemu.display().to_string(), source })?;
+    let id = process.id();
+    // The process belongs to no single machine, so a thread reaps it.
+    std::thread::spawn(move || {
+        while let Ok(false) = process.wait_ended(Duration::from_secs(3600)) {}
+        let _ = process.reap();
+    });
+    Ok(id)
+}
+
+/// Stops the process, even if it was never recorded.
+pub(super) fn stop(dir: &Path, options: &HostOptions) -> Result<(), Error> {
+    let name = process_name(dir);
+    let kill = || {
+        for process in qemu::find(&name)? {
+            process.kill()?;
+            if !process.wait_ended(options.release_timeout)? {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+        }
+        Ok(())
+    };
+    kill().map_err(Error::file("stop the network process of", dir))?;
+    cgroup::remove(&name);
+    [RECORD, monitor::SOCKET, LOG].iter().try_for_each(|file| files::remove(&dir.join(file)))
+}
+
+/// Adds the end of the process's log to an error of its monitor.
+pub(super) fn failure(dir: &Path, error: &io::Error) -> Error {
+    let log = files::tail(&dir.join(LOG), MAX_DETAIL_BYTES).unwrap_or_default();
+    let detail = format!("{error}; {}", log.trim().replace('\n', "; "));
+    Error::ProgramFailed { program: "the cluster's network process".to_owned(), detail }
+}
