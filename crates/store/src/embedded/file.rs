@@ -1,7 +1,7 @@
 //! The store's files: the lock that keeps other processes out, and the storage below the B-trees.
 
 use super::Options;
-use super::journal::Journal;
+use super::journal::{self, Journal};
 use crate::Error;
 use redb::{BackendError, Database, StorageBackend, WriteTransaction};
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
@@ -74,6 +74,12 @@ impl Directory {
                 .map_err(|cause| failure(&format!("cannot create the data file in {}", self.path.display()), &cause)),
             (Some(_), _) => Ok(()),
         }
+    }
+
+    /// Rejects a journal in an unknown format. Must run before any file is modified.
+    pub(super) fn check_journal_format(&self) -> Result<(), Error> {
+        let path = self.path.join(JOURNAL);
+        journal::check_format(&path).map_err(|cause| failure(&format!("cannot open {}", path.display()), &cause))
     }
 
     /// Removes what was left behind when a data file was being made or shrunk.

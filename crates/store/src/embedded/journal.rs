@@ -8,12 +8,15 @@
 //! A record is a salt, the revision before it, its length, a checksum, and operations. The salt, which the
 //! file begins with, is new whenever that is laid out anew, and known to nobody, so that no value can be made
 //! to look like a record. Records of earlier turns stay behind; their revisions tell that they are old.
+//!
+//! The salt at the start of the file is followed by a magic string and the format version. Every future format must
+//! keep both at these offsets. Release 0.1.0 wrote format 1 with zeros in their place.
 
 use super::file::is_out_of_space;
 use crate::{KeyRange, Op, Txn};
 use bytes::Bytes;
 use std::fs::{File, OpenOptions};
-use std::io;
+use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
@@ -21,6 +24,9 @@ const SALT: usize = 16;
 const HEAD: usize = SALT + 8 + 4 + 4;
 /// Where the first half begins: the block before it is never written again.
 const START: u64 = 4096;
+
+const MAGIC: &[u8; 8] = b"SWCJRNL\0";
+const FORMAT_VERSION: u32 = 1;
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
@@ -104,9 +110,9 @@ impl Journal {
         Ok(turns)
     }
 
-    /// Writes the salt, and zeros, so that records find their blocks.
+    /// Writes the header, and zeros, so that records find their blocks.
     fn lay_out(&mut self) -> io::Result<bool> {
-        let mut blocks = self.salt.to_vec();
+        let mut blocks = [&self.salt[..], MAGIC, &FORMAT_VERSION.to_be_bytes()].concat();
         blocks.resize(usize::try_from(self.missing_bytes()).map_err(io::Error::other)?, 0);
         match self.file.write_all_at(&blocks, 0).and_then(|()| self.file.sync_all()) {
             Ok(()) => self.laid_out = true,
@@ -154,6 +160,27 @@ impl Journal {
         }
         records.sort_by_key(|(after, _)| *after);
         Ok(records)
+    }
+}
+
+/// Rejects a journal in an unknown format, without writing to it. Recovery would mistake its records for torn writes
+/// and discard them.
+pub(super) fn check_format(path: &Path) -> io::Result<()> {
+    let mut header = Vec::new();
+    match File::open(path) {
+        Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(()),
+        file => file?.take(START).read_to_end(&mut header)?,
+    };
+    let after_salt = header.get(SALT..).unwrap_or_default();
+    let version = after_salt.strip_prefix(MAGIC).and_then(<[u8]>::first_chunk).copied().map(u32::from_be_bytes);
+    match version {
+        Some(FORMAT_VERSION) => Ok(()),
+        Some(version) => Err(io::Error::other(format!(
+            "the journal has format {version}, but this program reads format {FORMAT_VERSION}: run the newer release \
+             that wrote it. No file was changed"
+        ))),
+        None if after_salt.iter().all(|byte| *byte == 0) => Ok(()),
+        None => Err(damaged()),
     }
 }
 
@@ -374,6 +401,42 @@ mod tests {
             assert!(left.iter().filter(|(after, _)| *after >= next).all(|last| *last == (next, expected.clone())));
         }
         assert!(synchronised > 100);
+    }
+
+    /// Creates a store whose journal holds one unapplied transaction, and overwrites the header after the salt.
+    fn store_with_header(header: &[u8]) -> tempfile::TempDir {
+        let directory = tempfile::tempdir().unwrap();
+        drop(open_store(&directory).unwrap());
+        let mut journal = Journal::open(&directory.path().join("journal"), 1000).unwrap();
+        assert!(append(&mut journal, 0, &["x"], 0));
+        journal.file.write_all_at(header, SALT as u64).unwrap();
+        directory
+    }
+
+    fn open_store(directory: &tempfile::TempDir) -> Result<crate::embedded::Embedded, crate::Error> {
+        crate::embedded::Embedded::open(directory, crate::embedded::Options::default())
+    }
+
+    #[test]
+    fn format_1_is_replayed_with_or_without_a_version() {
+        for header in [b"SWCJRNL\0\0\0\0\x01", &[0; 12]] {
+            let directory = store_with_header(header);
+            assert_eq!(crate::Store::revision(&open_store(&directory).unwrap()).0, 1);
+        }
+    }
+
+    #[test]
+    fn an_unknown_format_is_rejected_and_no_file_changes() {
+        for (header, expected) in [(b"SWCJRNL\0\0\0\0\x02", "has format 2"), (b"other header", "is damaged")] {
+            let directory = store_with_header(header);
+            std::fs::write(directory.path().join("store.redb.new"), "in progress").unwrap();
+            let read = |name| std::fs::read(directory.path().join(name)).unwrap();
+            let contents = || ["journal", "store.redb", "store.redb.new"].map(read);
+            let before = contents();
+            let error = open_store(&directory).map(drop).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+            assert!(contents() == before);
+        }
     }
 
     #[test]

@@ -85,6 +85,7 @@ impl Embedded {
     /// [`Error::Locked`] when another process, or another value in this one, has it open.
     pub fn open(directory: impl AsRef<Path>, options: Options) -> Result<Self, Error> {
         let directory = Directory::lock(directory.as_ref())?;
+        directory.check_journal_format()?;
         directory.clean()?;
         directory.check()?;
         let mut journal = directory.open_journal(&options)?;
