@@ -4,11 +4,19 @@ use crate::{ApiResource, BoxError, Change, Informer, Key, ObjectKey, Outcome, Qu
 use async_trait::async_trait;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use runtime::{BackoffOptions, TaskPolicy, TaskSet, error_chain};
+use runtime::{BackoffOptions, Shutdown, TaskPolicy, TaskSet, error_chain};
 use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+
+/// A reconcile that runs longer than this is probably blocked, for example on a tenant's webhook. It continues in a
+/// task of its own, and its worker takes the next key.
+const DETACH_AFTER: Duration = Duration::from_millis(100);
+/// Limit on detached reconciles, as a multiple of [`ControllerOptions::workers`].
+const MAX_DETACHED_PER_WORKER: usize = 128;
 
 /// What a reconciler wants next for its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +40,9 @@ pub trait Reconciler<K = ObjectKey>: Send + Sync + 'static {
 #[derive(Clone, Copy, Debug)]
 pub struct ControllerOptions {
     /// Keys worked on at a time, of all clusters; see also [`QueueOptions::per_cluster`].
+    ///
+    /// A reconcile stops counting after 100 ms, so that blocked clusters do not delay the others. Up to 128 such
+    /// reconciles per worker continue in the background. They still count toward their cluster's limit.
     pub workers: usize,
     /// How long one step may take.
     pub timeout: Duration,
@@ -143,6 +154,7 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
 
     /// Starts the workers.
     pub fn spawn(self, tasks: &mut TaskSet, reconciler: Arc<dyn Reconciler<K>>) {
+        let workers = self.options.workers.max(1);
         let runner = Arc::new(Runner {
             name: self.name,
             timeout: self.options.timeout,
@@ -151,25 +163,15 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
             synced: self.synced,
             sweep: Mutex::default(),
             reconciler,
+            grace: self.options.grace,
+            shutdown: tasks.shutdown().clone(),
+            detach_permits: Arc::new(Semaphore::new(workers * MAX_DETACHED_PER_WORKER)),
         });
-        let (shutdown, grace) = (tasks.shutdown().clone(), self.options.grace);
-        for worker in 0..self.options.workers.max(1) {
-            let (runner, shutdown) = (runner.clone(), shutdown.clone());
+        for worker in 0..workers {
+            let runner = runner.clone();
             let policy = TaskPolicy::Restart(BackoffOptions::default());
             tasks.spawn(format!("controller {} {worker}", self.name), policy, move || {
-                let (runner, shutdown) = (runner.clone(), shutdown.clone());
-                async move {
-                    if shutdown.unless_triggered(runner.synced()).await.is_none() {
-                        return Ok(());
-                    }
-                    while let Some(Some(key)) = shutdown.unless_triggered(runner.queue.next()).await {
-                        tokio::select! {
-                            () = runner.work(key) => {}
-                            () = async { shutdown.triggered().await; tokio::time::sleep(grace).await } => {}
-                        }
-                    }
-                    Ok(())
-                }
+                runner.clone().run_worker().map(Ok)
             });
         }
     }
@@ -191,12 +193,46 @@ struct Runner<K> {
     synced: Vec<Synced>,
     sweep: Mutex<Sweeping>,
     reconciler: Arc<dyn Reconciler<K>>,
+    grace: Duration,
+    shutdown: Shutdown,
+    detach_permits: Arc<Semaphore>,
 }
 
 impl<K: Key + fmt::Debug + Send + Sync + 'static> Runner<K> {
     async fn synced(&self) {
         for synced in &self.synced {
             synced().await;
+        }
+    }
+
+    /// Reconciles keys until shutdown.
+    async fn run_worker(self: Arc<Self>) {
+        if self.shutdown.unless_triggered(self.synced()).await.is_none() {
+            return;
+        }
+        let mut detached = JoinSet::new();
+        while let Some(Some(key)) = self.shutdown.unless_triggered(self.queue.next()).await {
+            let mut reconcile = self.clone().work_until_shutdown(key).boxed();
+            let detach = async {
+                tokio::time::sleep(DETACH_AFTER).await;
+                self.detach_permits.clone().acquire_owned().await
+            };
+            tokio::select! {
+                biased;
+                () = &mut reconcile => {}
+                permit = detach => {
+                    detached.spawn(reconcile.map(|()| drop(permit)).boxed());
+                }
+            }
+            while detached.try_join_next().is_some() {}
+        }
+        while detached.join_next().await.is_some() {}
+    }
+
+    async fn work_until_shutdown(self: Arc<Self>, key: K) {
+        tokio::select! {
+            () = self.work(key) => {}
+            () = async { self.shutdown.triggered().await; tokio::time::sleep(self.grace).await } => {}
         }
     }
 

@@ -111,3 +111,38 @@ async fn a_cluster_whose_steps_do_not_end_leaves_workers_to_others() {
     tasks.shutdown().trigger();
     tasks.join(Duration::from_secs(10)).await.expect("they do not keep it from stopping either");
 }
+
+/// Never finishes, and counts the reconciles that started in each cluster.
+#[derive(Default)]
+struct Blocked(Mutex<BTreeMap<Arc<str>, usize>>);
+
+#[async_trait]
+impl Reconciler for Blocked {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
+        *self.0.lock().unwrap().entry(key.cluster.clone()).or_default() += 1;
+        std::future::pending().await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn blocked_clusters_release_their_workers_up_to_a_limit() {
+    let mut tasks = TaskSet::new(Shutdown::new());
+    let options = ControllerOptions::default();
+    let controller = Controller::<ObjectKey>::new("blocked", options);
+    let (queue, blocked) = (controller.queue().clone(), Arc::new(Blocked::default()));
+    controller.spawn(&mut tasks, blocked.clone());
+    let started_within = async |clusters: std::ops::Range<usize>, time| {
+        for cluster in clusters {
+            assert!((0..10).all(|name| queue.add(ObjectKey::new(cluster.to_string(), "n", name.to_string()))));
+        }
+        tokio::time::sleep(time).await;
+        blocked.0.lock().unwrap().values().copied().collect::<Vec<_>>()
+    };
+    let per_cluster = options.queue.per_cluster;
+    assert_eq!(started_within(0..100, Duration::from_secs(3)).await, [per_cluster; 100]);
+    assert_eq!(started_within(100..101, Duration::from_millis(1)).await, [per_cluster; 101]);
+    let total: usize = started_within(101..600, Duration::from_secs(60)).await.iter().sum();
+    assert_eq!(total, options.workers * (1 + MAX_DETACHED_PER_WORKER));
+    tasks.shutdown().trigger();
+    tasks.join(options.grace * 2).await.expect("detached reconciles are cancelled after the grace period");
+}

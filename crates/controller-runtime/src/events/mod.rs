@@ -1,19 +1,22 @@
 //! `EventRecorder`: Kubernetes Events about objects, counted instead of repeated.
 
+mod backlog;
 mod correlate;
 
 pub use correlate::EventOptions;
 
 use crate::{ApiResource, Client, ClientError, Patch};
+use backlog::Backlog;
 use correlate::{Correlator, Decision};
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use runtime::{Backoff, TaskPolicy, TaskSet, error_chain};
 use serde_json::json;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{Mutex, mpsc};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep};
 
 /// Whether an event is good or bad news.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -62,9 +65,7 @@ impl EventRecorder {
     pub fn start(client: &Client, component: &str, options: EventOptions, tasks: &mut TaskSet) -> Self {
         let (recorder, notes) = Self::channel(options.max_pending);
         let writer = Arc::new(Mutex::new(Writer {
-            client: client.clone(),
-            component: component.to_owned(),
-            options,
+            sink: Sink { client: client.clone(), component: component.to_owned(), options },
             correlator: Correlator::new(options),
             notes,
         }));
@@ -132,47 +133,75 @@ pub fn reference<K: ApiResource>(object: &K) -> ObjectReference {
 }
 
 struct Writer {
-    client: Client,
-    component: String,
-    options: EventOptions,
+    sink: Sink,
     correlator: Correlator,
     notes: mpsc::Receiver<Note>,
 }
 
 impl Writer {
-    /// Writes notes until nobody is left to record any. In silence, forgets what is too old to count.
+    /// Writes events until every recorder is dropped. Each cluster has at most one write in flight, so its events stay
+    /// in order and its webhooks delay no other cluster.
     async fn run(&mut self) {
-        loop {
-            // Who remembers nothing has no timer running.
-            let silence = if self.correlator.is_empty() { Duration::MAX } else { self.options.remembered_for };
-            match timeout(silence, self.notes.recv()).await {
-                Ok(Some(note)) => self.write(note).await,
-                Ok(None) => return,
-                Err(_) => self.correlator.sweep(Instant::now()),
+        let options = self.sink.options;
+        let mut backlog = Backlog::new(options.max_pending);
+        let mut writes = FuturesUnordered::<BoxFuture<'_, (Note, bool)>>::new();
+        let mut open = true;
+        while open || !writes.is_empty() {
+            let next = tokio::select! {
+                note = self.notes.recv(), if open => {
+                    open = note.is_some();
+                    note.and_then(|note| backlog.push(note))
+                }
+                Some((note, written)) = writes.next() => {
+                    if !written {
+                        self.correlator.forget(&note);
+                    }
+                    backlog.finish(&note.cluster)
+                }
+                () = sleep(options.remembered_for), if !self.correlator.is_empty() => {
+                    self.correlator.sweep(Instant::now());
+                    None
+                }
+            };
+            if let Some(mut note) = next {
+                truncate(&mut note.message, options.max_message_bytes);
+                let decision = self.correlator.decide(&note, Instant::now());
+                let sink = &self.sink;
+                writes.push(Box::pin(async move {
+                    let written = sink.write(&note, &decision).await;
+                    (note, written)
+                }));
             }
         }
     }
+}
 
-    async fn write(&mut self, mut note: Note) {
-        truncate(&mut note.message, self.options.max_message_bytes);
-        let decision = self.correlator.decide(&note, Instant::now());
+/// Sends events to the API server.
+struct Sink {
+    client: Client,
+    component: String,
+    options: EventOptions,
+}
+
+impl Sink {
+    /// Writes one event, with retries. Returns whether it succeeded.
+    async fn write(&self, note: &Note, decision: &Decision) -> bool {
         let mut backoff = Backoff::new(self.options.backoff);
         while backoff.attempts() < self.options.max_attempts {
-            match self.send(&note, &decision).await {
-                Ok(()) => return,
+            match self.send(note, decision).await {
+                Ok(()) => return true,
                 Err(error) if error.api().is_some_and(|error| error.code < 500 && error.code != 429) => {
-                    // The namespace is gone, or the object's own words make no valid event.
+                    // The namespace is gone, or the event is invalid.
                     tracing::debug!(error = error_chain(&error), "an event was refused");
-                    self.correlator.forget(&note);
-                    return;
+                    return false;
                 }
                 Err(error) => {
                     tracing::debug!(error = error_chain(&error), "an event was not written");
-                    tokio::time::sleep(backoff.next_delay()).await;
+                    sleep(backoff.next_delay()).await;
                 }
             }
         }
-        self.correlator.forget(&note);
+        false
     }
 
     async fn send(&self, note: &Note, decision: &Decision) -> Result<(), ClientError> {

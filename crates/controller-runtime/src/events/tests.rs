@@ -1,5 +1,7 @@
 use super::*;
 use k8s_openapi::api::core::v1::Pod;
+use std::time::Duration;
+use tokio::time::timeout;
 
 fn note(name: &str, message: &str) -> Note {
     Note {
@@ -107,10 +109,42 @@ async fn a_silent_recorder_forgets_by_itself() {
     let (recorder, notes) = EventRecorder::channel(16);
     let client = Client::new(Arc::new(Echo), "c");
     let correlator = Correlator::new(options);
-    let mut writer = Writer { client, component: "test".into(), options, correlator, notes };
+    let mut writer = Writer { sink: Sink { client, component: "test".into(), options }, correlator, notes };
     recorder.record(note("pod", "hello"));
     assert!(timeout(Duration::from_secs(1), writer.run()).await.is_err(), "it waits for more");
     assert_eq!(writer.correlator.remembered(), 1);
     assert!(timeout(options.remembered_for * 2, writer.run()).await.is_err());
     assert!(writer.correlator.is_empty());
+}
+
+/// Never responds in clusters named `blocked-*`, and records the event messages of the others.
+#[derive(Default)]
+struct PartlyBlocked(std::sync::Mutex<Vec<String>>);
+
+#[async_trait::async_trait]
+impl crate::Transport for PartlyBlocked {
+    async fn send(&self, request: http::Request<bytes::Bytes>) -> Result<http::Response<crate::Body>, crate::BoxError> {
+        if request.uri().path().contains("/blocked-") {
+            return std::future::pending().await;
+        }
+        let event: serde_json::Value = serde_json::from_slice(request.body())?;
+        self.0.lock().unwrap().push(event["message"].as_str().unwrap().to_owned());
+        Echo.send(request).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn blocked_clusters_neither_delay_nor_displace_other_events() {
+    let transport = Arc::new(PartlyBlocked::default());
+    let mut tasks = TaskSet::new(runtime::Shutdown::new());
+    let options = EventOptions { max_pending: 64, ..EventOptions::default() };
+    let recorder = EventRecorder::start(&Client::new(transport.clone(), "c"), "test", options, &mut tasks);
+    for number in 0..500 {
+        recorder.record(Note { cluster: format!("blocked-{}", number % 8).into(), ..note("pod", "lost") });
+        sleep(Duration::from_millis(1)).await;
+    }
+    let messages = ["first", "second", "third"];
+    messages.iter().for_each(|message| recorder.record(note("pod", message)));
+    sleep(Duration::from_millis(1)).await;
+    assert_eq!(*transport.0.lock().unwrap(), messages);
 }

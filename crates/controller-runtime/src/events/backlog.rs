@@ -1,0 +1,48 @@
+//! Per-cluster queues of events that wait for an earlier write to the same cluster.
+
+use super::Note;
+use runtime::Shrink as _;
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+pub(super) struct Backlog {
+    /// Has an entry for each cluster with a write in flight.
+    queues: HashMap<Arc<str>, VecDeque<Note>>,
+    /// Events that are queued or in flight.
+    len: usize,
+    capacity: usize,
+}
+
+impl Backlog {
+    pub(super) fn new(capacity: usize) -> Self {
+        Self { queues: HashMap::new(), len: 0, capacity: capacity.max(1) }
+    }
+
+    /// Returns the event if it can be written now, and queues it otherwise. When the backlog is full, the cluster with
+    /// the longest queue loses its oldest event.
+    pub(super) fn push(&mut self, note: Note) -> Option<Note> {
+        if self.len < self.capacity {
+            self.len += 1;
+        } else {
+            tracing::debug!("dropping an event: the backlog is full");
+            self.queues.values_mut().max_by_key(|queue| queue.len())?.pop_front()?;
+        }
+        if let Some(queue) = self.queues.get_mut(&note.cluster) {
+            queue.push_back(note);
+            return None;
+        }
+        self.queues.insert(note.cluster.clone(), VecDeque::new());
+        Some(note)
+    }
+
+    /// Records the end of a cluster's write, and returns its next event.
+    pub(super) fn finish(&mut self, cluster: &str) -> Option<Note> {
+        let next = self.queues.get_mut(cluster)?.pop_front();
+        self.len -= 1;
+        if next.is_none() {
+            self.queues.remove(cluster);
+            self.queues.shrink_if_sparse();
+        }
+        next
+    }
+}
