@@ -98,7 +98,7 @@ pub fn selected_from(kind: &GroupResource, field: &str) -> &'static [&'static st
 pub fn name_rule(kind: &GroupResource) -> NameRule {
     match (kind.group.as_str(), kind.resource.as_str()) {
         ("", "namespaces" | "services") => validation::dns1123_label,
-        (rbac::GROUP, _) => validation::path_segment,
+        (rbac::GROUP, _) | ("policy", "poddisruptionbudgets") => validation::path_segment,
         // `v1.` is a version of the core group.
         ("apiregistration.k8s.io", _) | ("certificates.k8s.io", _) => validation::path_segment,
         ("networking.k8s.io", "ipaddresses") => addresses::address_name,

@@ -80,6 +80,12 @@ fn of_storage(object: &Value) -> Vec<String> {
         told.push(format!("metadata.annotations[{CLASS_ANNOTATION}]: {why}"));
     }
     fraction(&mut told, &object["spec"]["resources"], "requests", "storage", "spec.resources");
+    for source in ["hostPath", "local"].into_iter().filter(|source| is_set(&object["spec"], source)) {
+        told.push(format!(
+            "spec.{source}: the data of this volume is lost when its node is released; use a PersistentVolumeClaim of \
+             the default StorageClass to keep it"
+        ));
+    }
     told
 }
 

@@ -104,7 +104,9 @@ pub(super) fn type_at(schema: &Arc<Schema>, path: &str, root: bool) -> Type {
             Some(values) if schema.properties.is_empty() => {
                 let most =
                     of.and_then(|of| of.max_properties).unwrap_or_else(|| request::max_entries(least_bytes(values)));
-                Type::map(type_at(values, &format!("{path}.@values"), false)).at_most(most)
+                // A schema cannot limit the length of keys, so Kubernetes estimates them as empty. The runtime cost
+                // budget still counts their real length.
+                Type::map_of(Type::STRING.at_most(0), type_at(values, &format!("{path}.@values"), false)).at_most(most)
             }
             _ => {
                 let resource = root || of.is_some_and(|of| of.embedded_resource);

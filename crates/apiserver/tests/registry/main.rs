@@ -18,6 +18,7 @@ mod policies;
 mod quotas;
 mod services;
 mod shapes;
+mod storage_classes;
 mod support;
 mod watches;
 mod webhooks;

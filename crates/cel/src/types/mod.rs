@@ -164,7 +164,9 @@ impl Type {
         Self::map_of(Self::STRING, value)
     }
 
-    pub(crate) fn map_of(key: Self, value: Self) -> Self {
+    /// A map from `key` to `value`.
+    #[must_use]
+    pub fn map_of(key: Self, value: Self) -> Self {
         Self::new(Kind::Map(Arc::new(MapType { key, value })))
     }
 

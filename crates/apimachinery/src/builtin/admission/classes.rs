@@ -1,6 +1,7 @@
 //! The classes that claims and Ingresses get which name none, and whether a class lets claims grow. Source:
 //! upstream's plugins `DefaultStorageClass`, `DefaultIngressClass` and `PersistentVolumeClaimResize`.
 
+use crate::builtin::base::{DEFAULT_STORAGE_CLASS, DISK_PROVISIONER};
 use crate::builtin::quantities::amount;
 use crate::builtin::value::{existing, flag, is_set, set, text};
 use crate::definition::GroupResource;
@@ -54,6 +55,7 @@ impl Classified {
     }
 
     /// Gives a new object that [`is_open`](Self::is_open) the class that is the default: of several, the newest.
+    /// The built-in StorageClass ranks last, whatever its timestamp.
     pub fn complete(self, object: &mut Value, classes: &[Value]) {
         let marks: &[&str] = match self {
             Self::Claims => {
@@ -63,11 +65,13 @@ impl Classified {
         };
         let is_default =
             |class: &&Value| marks.iter().any(|mark| text(&class["metadata"]["annotations"], mark) == "true");
-        let age = |class: &&Value| {
+        let rank = |class: &&Value| {
             let metadata = &class["metadata"];
-            (Reverse(text(metadata, "creationTimestamp").to_owned()), text(metadata, "name").to_owned())
+            let name = text(metadata, "name");
+            let built_in = name == DEFAULT_STORAGE_CLASS && text(class, "provisioner") == DISK_PROVISIONER;
+            (built_in, Reverse(text(metadata, "creationTimestamp").to_owned()), name.to_owned())
         };
-        if let Some(class) = classes.iter().filter(is_default).min_by_key(age)
+        if let Some(class) = classes.iter().filter(is_default).min_by_key(rank)
             && let Some(spec) = existing(object, "spec")
         {
             set(spec, self.field(), text(&class["metadata"], "name"));

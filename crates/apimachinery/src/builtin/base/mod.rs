@@ -27,6 +27,10 @@ pub const NAMESPACES: [&str; 4] = ["default", "kube-node-lease", "kube-public", 
 pub const DEFAULT_SERVICE_ACCOUNT: &str = "default";
 /// Name of the ConfigMap with the serving CA that every namespace has.
 pub const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
+/// Name of the StorageClass that every cluster has. It is the default unless the cluster marks another class.
+pub const DEFAULT_STORAGE_CLASS: &str = "standard";
+/// Provisioner of [`DEFAULT_STORAGE_CLASS`].
+pub const DISK_PROVISIONER: &str = "disk.socialweb.computer";
 
 /// What the base layer needs to know of the server.
 #[derive(Clone, Debug)]
@@ -51,6 +55,7 @@ pub fn objects(params: &BaseParams) -> Vec<Value> {
     objects.extend(NAMESPACES.iter().map(|namespace| root_ca(namespace, &params.root_ca_pem)));
     objects.extend(network::objects(params));
     objects.extend(priority_classes());
+    objects.push(storage_class());
     objects.extend(users::objects());
     objects.extend(components::objects());
     objects.extend(extension::objects(&params.root_ca_pem));
@@ -92,6 +97,21 @@ fn namespace(name: &str) -> Value {
         "metadata": {"name": name, "labels": {super::NAMESPACE_NAME_LABEL: name}},
         "spec": {"finalizers": [super::NAMESPACE_FINALIZER]},
         "status": {"phase": "Active"},
+    })
+}
+
+fn storage_class() -> Value {
+    json!({
+        "apiVersion": "storage.k8s.io/v1",
+        "kind": "StorageClass",
+        "metadata": {
+            "name": DEFAULT_STORAGE_CLASS,
+            "annotations": {"storageclass.kubernetes.io/is-default-class": "true"},
+        },
+        "provisioner": DISK_PROVISIONER,
+        "reclaimPolicy": "Delete",
+        "volumeBindingMode": "Immediate",
+        "allowVolumeExpansion": true,
     })
 }
 
