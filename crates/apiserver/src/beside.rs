@@ -33,7 +33,7 @@ impl Workbench {
         if bytes <= self.small_bytes {
             return Ok(work());
         }
-        let pass = self.gate.enter(Party { cluster: cluster.to_owned(), user: String::new() }).await?;
+        let pass = self.gate.enter(Party::cluster(cluster)).await?;
         let working = runtime::spawn_blocking(move || {
             let _pass = pass;
             work()

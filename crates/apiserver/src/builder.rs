@@ -10,6 +10,7 @@ use crate::backends::proxy;
 use crate::connect::{ConnectHandler, NodeRequestHandler};
 use crate::discovery::Catalog;
 use crate::flow::Gate;
+use crate::keyed_mutex::KeyedMutex;
 use crate::nodes::Joins;
 use crate::options::Options;
 use crate::pki::{self, ServerKeys};
@@ -23,7 +24,6 @@ use runtime::Shutdown;
 use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
 use store::Store;
 
 /// Why a server could not be opened.
@@ -173,8 +173,9 @@ impl ServerBuilder {
                 options.max_wait,
                 options.min_requests_in_flight,
             ),
-            streams: Gate::new(options.max_long_running, 0, Duration::ZERO),
-            grants: tokio::sync::Mutex::default(),
+            streams: Gate::without_queue(options.max_long_running),
+            blocked: Gate::without_queue(options.max_requests_blocked),
+            grants: KeyedMutex::default(),
             stopping: Shutdown::new(),
             registry,
             options,

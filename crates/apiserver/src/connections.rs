@@ -9,7 +9,6 @@ use apimachinery::status::ApiError;
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::Duration;
 use tokio::sync::Notify;
 
 /// Every connection there is. Clones are the same.
@@ -31,7 +30,7 @@ impl Connections {
     /// Room for so many connections of known parties, and so many others.
     pub(crate) fn new(known: usize, strangers: usize) -> Self {
         let strangers = Strangers { most: strangers.max(1), next: 0, all: BTreeMap::new() };
-        Self { known: Gate::new(known, 0, Duration::ZERO), strangers: Arc::new(Mutex::new(strangers)) }
+        Self { known: Gate::without_queue(known), strangers: Arc::new(Mutex::new(strangers)) }
     }
 
     /// Takes a new connection in.

@@ -20,6 +20,7 @@ mod expiry;
 mod expressions;
 mod flow;
 mod idle;
+mod keyed_mutex;
 mod linger;
 mod local;
 mod metrics;

@@ -1,5 +1,6 @@
 //! What nodes use besides the Kubernetes API: joining, renewing their certificate, and the tunnel.
 
+use crate::authentication::tokens::Claims;
 use crate::authentication::{Authenticator, Peer, bearer};
 use crate::authorization::node;
 use crate::pki::{self, Leaf};
@@ -29,18 +30,22 @@ pub(crate) struct Joins {
     pub(crate) lifetime: Duration,
 }
 
-impl Joins {
-    /// Answers a join: with a join token, which is then used up, or with the node's own
-    /// certificate to renew.
-    pub(crate) async fn join(
-        &self,
+/// A node that may request a certificate.
+pub(crate) struct Joiner {
+    user: String,
+    /// The join token, unless the node renews its certificate.
+    token: Option<Claims>,
+}
+
+impl Joiner {
+    /// Verifies the node's join token or its current certificate.
+    pub(crate) async fn authenticate(
         authenticator: &Authenticator,
         cluster: &str,
         node: &str,
         peer: &Peer,
         headers: &HeaderMap,
-        body: &[u8],
-    ) -> Result<Response<Body>, ApiError> {
+    ) -> Result<Self, ApiError> {
         let user = format!("{}{node}", node::USER_PREFIX);
         let token = match bearer(headers) {
             Some(token) => {
@@ -57,6 +62,14 @@ impl Joins {
                 None
             }
         };
+        Ok(Self { user, token })
+    }
+}
+
+impl Joins {
+    /// Issues a node certificate, and invalidates the join token.
+    pub(crate) async fn join(&self, cluster: &str, joiner: Joiner, body: &[u8]) -> Result<Response<Body>, ApiError> {
+        let Joiner { user, token } = joiner;
         let request: JoinRequest =
             serde_json::from_slice(body).map_err(|error| ApiError::bad_request(error.to_string()))?;
         let key = pki::requested_key(&request.certificate_request)

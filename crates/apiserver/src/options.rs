@@ -38,6 +38,9 @@ pub struct Options {
     pub max_requests_in_flight: usize,
     /// Requests from the network that wait for their turn. One user alone gets a third.
     pub max_requests_waiting: usize,
+    /// Requests from the network that are blocked on their tenant, for example on a webhook. They do not count toward
+    /// `max_requests_in_flight`. One user gets at most a third.
+    pub max_requests_blocked: usize,
     /// Requests that a cluster may have in progress at once whatever others ask for. While another one steadily asks for
     /// less than it does, it gets no more than that; and one that floods the server begins nothing while others have so
     /// many in progress.
@@ -101,6 +104,7 @@ impl Default for Options {
             keep_alive: Duration::from_secs(30),
             max_requests_in_flight: 192,
             max_requests_waiting: 3072,
+            max_requests_blocked: 768,
             min_requests_in_flight: std::thread::available_parallelism().map_or(1, |all| all.get().div_ceil(2)),
             max_wait: Duration::from_secs(15),
             max_long_running: 16_384,

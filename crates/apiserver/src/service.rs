@@ -12,7 +12,8 @@ use crate::backends::proxy;
 use crate::bodies;
 use crate::connect::{ConnectHandler, NodeRequestHandler};
 use crate::discovery::Catalog;
-use crate::flow::Gate;
+use crate::flow::{Gate, wait_on_tenant};
+use crate::keyed_mutex::KeyedMutex;
 use crate::metrics;
 use crate::nodes::Joins;
 use crate::options::Options;
@@ -63,8 +64,10 @@ pub(crate) struct Service {
     pub(crate) requests: Gate,
     /// Watches and streams.
     pub(crate) streams: Gate,
-    /// One write of roles and bindings by people at a time: it is checked, then done.
-    pub(crate) grants: tokio::sync::Mutex<()>,
+    /// Requests that are blocked on their tenant and have given up their seat in `requests`.
+    pub(crate) blocked: Gate,
+    /// Serializes the escalation check and the write of roles and bindings, per cluster.
+    pub(crate) grants: KeyedMutex,
     /// Given when the server stops, for `/readyz`.
     pub(crate) stopping: Shutdown,
 }
@@ -79,7 +82,7 @@ impl Service {
             return Err(ApiError::too_large(limit));
         }
         let body = respond::limited(request.into_body(), limit);
-        Ok(body.collect().await.map_err(respond::body_error)?.to_bytes())
+        Ok(wait_on_tenant(body.collect()).await.map_err(respond::body_error)?.to_bytes())
     }
 
     /// Answers a request whose turn it is. Boxed, so that what it can be does not make every future around it large.
@@ -121,7 +124,7 @@ impl Service {
             if context.user.name == USER_ANONYMOUS {
                 return Err(refuse(&context.user, &asked));
             }
-            return self.aggregator.pass_on(&record, &remote, &context.user, request).await;
+            return wait_on_tenant(self.aggregator.pass_on(&record, &remote, &context.user, request).boxed()).await;
         }
         let Some(resource) = context.info.resource.clone() else {
             if context.info.path == "/metrics" && context.info.verb == "get" && cluster == DEFAULT_CLUSTER {
@@ -304,7 +307,7 @@ impl Service {
         }
         context.signer = signers::allowed(&self.authorizer, &self.registry, cluster, &context.user, asked).await?;
         if escalation::applies(&context.user, asked) {
-            let _one = self.grants.lock().await;
+            let _one = wait_on_tenant(self.grants.lock(cluster.as_bytes())).await;
             self.check_grant(&context, cluster, asked, &headers, &body).await?;
             return self.registry.serve(&context, &headers, body).await;
         }

@@ -1,8 +1,10 @@
 //! How much may go on at once: one cluster or user that floods the server does not hold up the others.
 
+mod blocked;
 pub(crate) mod deadline;
 mod queue;
 
+pub(crate) use blocked::{run_seated, wait_on_tenant};
 pub(crate) use queue::Party;
 
 use crate::paths::{self, DEFAULT_CLUSTER};
@@ -33,6 +35,11 @@ impl Party {
     /// Everybody without a credential, of all clusters together: whose path they name is no concern of that cluster.
     pub(crate) fn stranger() -> Self {
         Self { cluster: String::new(), user: USER_ANONYMOUS.to_owned() }
+    }
+
+    /// A cluster as a whole, for work that is not attributed to a user.
+    pub(crate) fn cluster(name: &str) -> Self {
+        Self { cluster: name.to_owned(), user: String::new() }
     }
 
     fn is_stranger(&self) -> bool {
@@ -68,6 +75,14 @@ impl Gate {
     pub(crate) fn with_room(seats: usize, places: usize, patience: Duration, least: usize) -> Self {
         let queue = Arc::new(Mutex::new(Queue::new(seats, places, least)));
         Self { queue, patience, ushered: Arc::default() }
+    }
+
+    /// A gate for permits that are held as long as the tenant wants, so that queueing for one is pointless. The last
+    /// quarter is reserved for clusters that hold few.
+    pub(crate) fn without_queue(seats: usize) -> Self {
+        let gate = Self::new(seats, 0, Duration::ZERO);
+        gate.queue().reserve(seats / 4);
+        gate
     }
 
     /// Waits for the party's turn. The pass is to be kept as long as the request goes on.

@@ -17,6 +17,9 @@ use tokio::time::Instant;
 /// takes longer waits for something else than a processor, for a webhook or for a slow disk.
 pub(super) const STALL: Duration = Duration::from_millis(5);
 
+/// It takes at least this many clusters to exhaust the reserved seats, if there are that many seats.
+const RESERVE_SHARES: usize = 64;
+
 /// Who asks: a user of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Party {
@@ -36,6 +39,8 @@ pub(crate) struct Queue<W> {
     neighbours: Neighbours,
     /// What a cluster may have under way whatever others ask for.
     least: usize,
+    /// See [`Queue::reserve`].
+    reserved: usize,
 }
 
 #[derive(Debug)]
@@ -99,7 +104,21 @@ impl<W> Queue<W> {
     /// So many seats and places. A cluster gets `least` of the seats also while others ask for less.
     pub(crate) fn new(seats: usize, places: usize, least: usize) -> Self {
         let neighbours = Neighbours::new();
-        Self { seats, places, clusters: HashMap::new(), level: Duration::ZERO, tickets: 0, neighbours, least }
+        Self {
+            seats,
+            places,
+            clusters: HashMap::new(),
+            level: Duration::ZERO,
+            tickets: 0,
+            neighbours,
+            least,
+            reserved: 0,
+        }
+    }
+
+    /// Reserves the last `seats` for arrivals of clusters that hold less than one of [`RESERVE_SHARES`] shares of them.
+    pub(crate) fn reserve(&mut self, seats: usize) {
+        self.reserved = seats;
     }
 
     /// Takes a seat, or a place to wait until `waiter` is handed out by [`Self::next`].
@@ -112,7 +131,8 @@ impl<W> Queue<W> {
             .clusters
             .get(&party.cluster)
             .is_some_and(|known| self.is_bounded(&party.cluster, known, now, &OnceCell::new()));
-        let arrival = if user.places == 0 && !bounded && fits(self.seats, cluster.seats, user.seats) {
+        let over_share = self.seats <= self.reserved && cluster.seats >= (self.reserved / RESERVE_SHARES).max(1);
+        let arrival = if user.places == 0 && !bounded && !over_share && fits(self.seats, cluster.seats, user.seats) {
             Arrival::Seated
         } else if fits(self.places, cluster.places, user.places) {
             self.tickets += 1;

@@ -75,3 +75,17 @@ async fn requests_that_never_end_do_not_stop_a_cluster_that_has_neighbours() {
         took = flood => assert!((queue::STALL * 5..queue::STALL * 20).contains(&took), "{took:?}"),
     }
 }
+
+#[tokio::test]
+async fn sixty_greedy_clusters_leave_long_running_permits_for_another() {
+    let gate = Gate::without_queue(crate::Options::default().max_long_running);
+    let mut held = Vec::new();
+    for cluster in 0..60 {
+        while let Ok(permit) = gate.enter(party(&cluster.to_string())).await {
+            held.push(permit);
+        }
+    }
+    for _ in 0..64 {
+        held.push(gate.enter(party("new")).await.unwrap());
+    }
+}

@@ -31,6 +31,10 @@ impl Converter {
 }
 
 impl Kind {
+    pub(super) fn has_conversion_webhook(&self) -> bool {
+        matches!(self.keeping(), Keeping::Custom { converter, .. } if matches!(**converter, Converter::Webhook(_)))
+    }
+
     /// Whether an object is shown as it is kept.
     pub(super) fn shows(&self, object: &Object) -> bool {
         match self.keeping() {

@@ -56,7 +56,9 @@ use crate::admission::Admission;
 use crate::audit::Notes;
 use crate::beside::Workbench;
 use crate::idle::IdleCache;
+use crate::keyed_mutex::KeyedMutex;
 use crate::request::{ClusterScope, RequestContext};
+use crate::webhook::Resolver;
 use apimachinery::auth::UserInfo;
 use apimachinery::definition::{GroupResource, ResourceDefinition};
 use apimachinery::status::ApiError;
@@ -96,7 +98,9 @@ struct Inner {
     records: IdleCache<Arc<LogicalClusterRecord>>,
     workbench: Workbench,
     base: Base,
-    turns: quota::Turns,
+    /// Serializes writers per quota ledger. This only avoids conflicts; the ledger keeps the count correct.
+    quota_locks: KeyedMutex,
+    resolver: Resolver,
     events: events::Recent,
     options: Options,
 }
@@ -125,8 +129,20 @@ impl Registry {
             options.small_compilation_bytes,
         );
         let events = events::Recent::new(options.shared_event_bytes);
-        let turns = quota::Turns::default();
-        let inner = Inner { store, definitions, custom, admission, records, workbench, base, turns, events, options };
+        let (quota_locks, resolver) = (KeyedMutex::default(), Resolver::default());
+        let inner = Inner {
+            store,
+            definitions,
+            custom,
+            admission,
+            records,
+            workbench,
+            base,
+            quota_locks,
+            resolver,
+            events,
+            options,
+        };
         Ok(Self(Arc::new(inner)))
     }
 
@@ -153,6 +169,11 @@ impl Registry {
     /// Where what clusters bring is compiled.
     pub(crate) fn workbench(&self) -> &Workbench {
         &self.0.workbench
+    }
+
+    /// Resolves the host names of webhooks.
+    pub(crate) fn resolver(&self) -> &Resolver {
+        &self.0.resolver
     }
 
     fn events(&self) -> &events::Recent {

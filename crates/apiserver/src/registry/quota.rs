@@ -9,29 +9,16 @@ use super::logical::LogicalClusterRecord;
 use super::value::Stored;
 use super::write::{Target, Wrote};
 use super::{Registry, failure, keys, meta};
+use crate::keyed_mutex::KeyedGuard;
 use apimachinery::builtin::admission::quota::{self, Count};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use bytes::Bytes;
 use serde_json::Value;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use store::{Condition, KeyRange, Op, RangeOptions, Revision, Txn};
-use tokio::sync::{Mutex, MutexGuard};
-
-/// Namespaces that can be written to at the same time, where there are quotas.
-const TURNS: usize = 64;
-
-/// Writers that would only get in each other's way take turns; that they do not miscount, the ledger sees to.
-pub(super) struct Turns(Vec<Mutex<()>>);
-
-impl Default for Turns {
-    fn default() -> Self {
-        Self((0..TURNS).map(|_| Mutex::default()).collect())
-    }
-}
 
 /// A writer's turn, to be kept until its transaction is through.
-pub(super) type Turn<'a> = MutexGuard<'a, ()>;
+pub(super) type Turn<'a> = KeyedGuard<'a>;
 
 /// Whether a kind's objects are quotas.
 fn is_quota(kind: &GroupResource) -> bool {
@@ -40,11 +27,7 @@ fn is_quota(kind: &GroupResource) -> bool {
 
 impl Registry {
     async fn turn(&self, ledger: &Bytes) -> Turn<'_> {
-        let mut hasher = DefaultHasher::new();
-        ledger.hash(&mut hasher);
-        let Turns(turns) = &self.0.turns;
-        let place = usize::try_from(hasher.finish() % TURNS as u64).unwrap_or_default();
-        turns[place].lock().await
+        self.0.quota_locks.lock(ledger).await
     }
 
     async fn ledger(&self, key: &Bytes) -> Result<Option<Revision>, ApiError> {

@@ -97,7 +97,8 @@ impl Registry {
         let mut options = ListOptions::parse(info)?;
         let stored = accept.is_plain();
         // Whoever wants all gets the first objects while others are being read.
-        let flowing = stored && options.limit.is_none();
+        // The background task keeps the request's seat, so it must not wait for a conversion webhook.
+        let flowing = stored && options.limit.is_none() && !kind.has_conversion_webhook();
         if flowing {
             options.limit = Some(self.part());
         }

@@ -6,6 +6,7 @@ use crate::authentication::{Peer, impersonation};
 use crate::authorization::node;
 use crate::bodies;
 use crate::flow::{self, Party, deadline};
+use crate::nodes::Joiner;
 use crate::paths::DEFAULT_CLUSTER;
 use crate::registry::Encoding;
 use crate::request::{ClusterScope, NodePath, Parsed, RequestContext, RequestInfo, parse};
@@ -170,25 +171,26 @@ impl Service {
     ) -> Result<Response<Body>, ApiError> {
         let party = Party::of(&context.info, &context.user);
         let exempt = flow::is_exempt(&context.info, &context.user);
-        if !is_long_running(&context.info) {
-            let time = deadline::of(&context.info, self.options.request_timeout)?;
-            let work = async {
-                let pass = if exempt { None } else { Some(self.requests.enter(party).await?) };
-                let response = self.route(context, request, findings).await?;
-                if let Some(growing) = response.extensions().get::<Growing>() {
-                    growing.hold(pass);
-                }
-                Ok(response)
-            };
-            return deadline::within(time, work).await;
+        let long_running = is_long_running(&context.info);
+        // A watch needs a seat while it starts; other streams need none.
+        let needs_seat = !exempt && (!long_running || context.info.verb == "watch");
+        let timeout = deadline::of(&context.info, self.options.request_timeout);
+        let work = async {
+            let routed = self.route(context, request, findings);
+            if !needs_seat {
+                return routed.await;
+            }
+            let (response, seat) = flow::run_seated(&self.requests, &self.blocked, party.clone(), routed).await?;
+            if let Some(growing) = response.extensions().get::<Growing>() {
+                growing.hold(seat);
+            }
+            Ok(response)
+        };
+        if !long_running {
+            return deadline::within(timeout?, work).await;
         }
         let stream = self.streams.enter(party.clone()).await?;
-        let starting = match context.info.verb == "watch" && !exempt {
-            true => Some(self.requests.enter(party).await?),
-            false => None,
-        };
-        let response = self.route(context, request, findings).await?;
-        drop(starting);
+        let response = work.await?;
         Ok(response.map(|body| Holding::wrap(body, stream, &self.stopping)))
     }
 
@@ -205,9 +207,12 @@ impl Service {
             "join" if request.method() == http::Method::POST => {
                 let headers = request.headers().clone();
                 let work = async {
-                    let _pass = self.requests.enter(Party::stranger()).await?;
-                    let body = self.body(request).await?;
-                    self.joins.join(&self.authenticator, cluster, &path.node, peer, &headers, &body).await
+                    // All unauthenticated clients share this seat, so it must not be held while the body arrives.
+                    let seat = self.requests.enter(Party::stranger()).await?;
+                    let joiner = Joiner::authenticate(&self.authenticator, cluster, &path.node, peer, &headers).await?;
+                    drop(seat);
+                    let join = Box::pin(async { self.joins.join(cluster, joiner, &self.body(request).await?).await });
+                    Ok(flow::run_seated(&self.requests, &self.blocked, Party::cluster(cluster), join).await?.0)
                 };
                 deadline::within(self.options.request_timeout, work).await
             }

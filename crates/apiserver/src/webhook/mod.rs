@@ -6,13 +6,16 @@
 mod answer;
 pub(crate) mod conversion;
 mod network;
+mod resolver;
 #[cfg(test)]
 mod tests;
 mod trust;
 
 pub use network::{Network, NotANetwork};
+pub(crate) use resolver::Resolver;
 
 use crate::backends::{self, Destination, Port};
+use crate::flow::wait_on_tenant;
 use crate::registry::{LogicalClusterRecord, Registry};
 use apimachinery::schema::decode_bytes;
 use bytes::Bytes;
@@ -25,6 +28,7 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use serde_json::Value;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -95,7 +99,7 @@ impl Client {
         limit: Duration,
     ) -> BoxFuture<'a, Result<Value, String>> {
         // A box, because finding a Service reads objects, and reading objects may call a webhook.
-        Box::pin(self.post(registry, record, document, limit))
+        Box::pin(wait_on_tenant(Box::pin(self.post(registry, record, document, limit))))
     }
 
     async fn post(
@@ -112,7 +116,9 @@ impl Client {
             match &self.place {
                 Place::Address { host, port } => {
                     let allowed = &registry.options().webhook_networks;
-                    let stream = self.dial(host, *port, allowed).await.map_err(in_post)?;
+                    let addresses = registry.resolver().resolve(&record.name, host, *port).await;
+                    let addresses = addresses.map_err(|error| in_post(answer::unreachable(&self.authority, &error)))?;
+                    let stream = self.dial(addresses, allowed).await.map_err(in_post)?;
                     self.exchange(stream, &path, document, registry).await
                 }
                 Place::Service { namespace, name, port } => {
@@ -132,10 +138,10 @@ impl Client {
     }
 
     /// Connects to the first address of a host that webhooks may have and that answers.
-    async fn dial(&self, host: &str, port: u16, allowed: &[Network]) -> Result<TcpStream, String> {
+    async fn dial(&self, addresses: Vec<SocketAddr>, allowed: &[Network]) -> Result<TcpStream, String> {
         let unreachable = |error: io::Error| answer::unreachable(&self.authority, &error);
         let mut why = answer::forbidden(&self.authority);
-        for address in tokio::net::lookup_host((host, port)).await.map_err(unreachable)? {
+        for address in addresses {
             if network::may_be_at(address.ip(), allowed) {
                 match TcpStream::connect(address).await {
                     Ok(stream) => return Ok(stream),

@@ -4,6 +4,7 @@
 
 mod audit;
 mod backends;
+mod blocked_tenants;
 mod bodies;
 mod certificates;
 mod connections;
@@ -12,6 +13,7 @@ mod documents;
 #[path = "../registry/hook.rs"]
 mod hook;
 mod issuers;
+mod manifests;
 mod nodes;
 mod permissions;
 mod routes;

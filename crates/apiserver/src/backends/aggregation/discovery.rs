@@ -2,6 +2,7 @@
 
 use super::{Aggregator, Remote};
 use crate::discovery::{Discovered, Served};
+use crate::flow::wait_on_tenant;
 use crate::paths;
 use crate::registry::LogicalClusterRecord;
 use crate::request::RequestInfo;
@@ -129,7 +130,7 @@ impl Aggregator {
             serde_json::from_slice(&body).map_err(|error| error.to_string())
         };
         let late = || "context deadline exceeded (Client.Timeout exceeded while awaiting headers)".to_owned();
-        tokio::time::timeout(PATIENCE, work).await.unwrap_or_else(|_| Err(late()))
+        tokio::time::timeout(PATIENCE, wait_on_tenant(Box::pin(work))).await.unwrap_or_else(|_| Err(late()))
     }
 }
 

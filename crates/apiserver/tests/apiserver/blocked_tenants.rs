@@ -1,0 +1,61 @@
+//! Clusters whose webhooks never respond do not delay other clusters.
+
+use crate::support::{PATIENCE, Running, builder, post, start_with};
+use apiserver::Options;
+use controller_runtime::HttpTransport;
+use serde_json::json;
+use std::net::Ipv4Addr;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+
+const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
+
+/// Creates a cluster and an administrator outside `system:masters`, to whom the escalation check applies.
+async fn tenant(running: &Running, cluster: &str) -> HttpTransport {
+    running.create_cluster(cluster).await;
+    let binding = json!({
+        "metadata": {"name": "owner"},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": "User", "name": "owner"}],
+    });
+    let created = post(&running.admin(cluster).await, &format!("{RBAC}/clusterrolebindings"), binding).await;
+    assert_eq!(created.status, 201, "{}", created.text());
+    running.user(cluster, "owner", &[]).await
+}
+
+/// Blocks a create in more clusters than there are seats, then creates the same object in another cluster.
+async fn create_while_others_are_blocked(prefix: &str, resource: &str) {
+    let running = start_with(builder(Options { max_requests_in_flight: 2, ..Options::default() }).await).await;
+    let webhook = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let configuration = json!({"metadata": {"name": "silent"}, "webhooks": [{
+        "name": "silent.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"], "timeoutSeconds": 30,
+        "clientConfig": {"url": format!("https://{}/", webhook.local_addr().unwrap())},
+        "rules": [{"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": [resource]}],
+    }]});
+    let create = |client: HttpTransport| {
+        let path = format!("{prefix}/namespaces/default/{resource}");
+        async move { post(&client, &path, json!({"metadata": {"name": "x"}})).await.status }
+    };
+    let (mut blocked, mut connections) = (JoinSet::new(), Vec::new());
+    for number in 0..4 {
+        let client = tenant(&running, &format!("blocked-{number}")).await;
+        let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+        assert_eq!(post(&client, path, configuration.clone()).await.status, 201);
+        blocked.spawn(create(client));
+        connections.push(tokio::time::timeout(PATIENCE, webhook.accept()).await.unwrap().unwrap());
+    }
+    assert_eq!(create(tenant(&running, "healthy").await).await, 201);
+    assert!(blocked.try_join_next().is_none(), "a request waited for another cluster's webhook to time out");
+    drop(connections);
+    assert_eq!(blocked.join_all().await, [500; 4]);
+}
+
+#[tokio::test]
+async fn roles_are_created_while_other_clusters_are_blocked() {
+    create_while_others_are_blocked(RBAC, "roles").await;
+}
+
+#[tokio::test]
+async fn quotas_are_created_while_other_clusters_are_blocked() {
+    create_while_others_are_blocked("/api/v1", "resourcequotas").await;
+}
