@@ -10,6 +10,7 @@ pub mod disk;
 pub mod frame;
 pub mod join_drive;
 pub mod tunnel;
+pub mod volume;
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -3,6 +3,7 @@
 use crate::boot::modules::Modules;
 use crate::boot::{console, drives, init, template};
 use crate::container::{Runtime, RuntimeOptions};
+use crate::control_plane::ControlPlane;
 use crate::events::{EventOptions, recorder};
 use crate::identity::{self, Identity, IdentityError, NodeTransport};
 use crate::image::{ImageOptions, Images};
@@ -17,6 +18,7 @@ use crate::node_object::{self, Machine, NodeOptions};
 use crate::pod::context::{Context, PodOptions};
 use crate::pod::machinery::Machinery;
 use crate::pod::manager;
+use crate::pod::persistent::PersistentVolumes;
 use crate::pod::views::Views;
 use crate::tunnel::{self, Streams, TunnelOptions};
 use controller_runtime::{Client, ClientOptions};
@@ -155,6 +157,10 @@ async fn work(options: AgentOptions) -> Result<std::convert::Infallible, BoxErro
     tasks.spawn(named("certificate", async move { transport.keep_valid(options.renew_retry).await }));
     let networks = Arc::new(PodNetworks::new(pods, "/run/netns"));
     let context = Context {
+        persistent: Some(PersistentVolumes::start(
+            ControlPlane::new(client.clone(), &config.node_name),
+            recorder.clone(),
+        )),
         client,
         engine: Arc::new(Machinery { runtime, images, imported: images_ready }),
         networks: Some(networks),

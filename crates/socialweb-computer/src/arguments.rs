@@ -1,6 +1,7 @@
 //! The command line.
 
 mod cluster;
+mod egress;
 mod units;
 
 pub(crate) use cluster::{ClusterCommand, NodeFlags, Setting};
@@ -59,6 +60,8 @@ pub(crate) struct MachineOptions {
     /// Image archives (OCI layout or `docker save`, as tar) that every node gets
     #[arg(long = "image", value_name = "FILE", value_parser = existing_file)]
     pub(crate) images: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(crate) egress: egress::EgressFlags,
 }
 
 /// A file that must be there now: without it a node would fail much later.
@@ -94,6 +97,9 @@ pub(crate) struct ServeOptions {
     /// How long an Event is kept after it was last written; 0 keeps it for ever
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = units::seconds)]
     pub(crate) event_ttl: u32,
+    /// Maximum total capacity of one cluster's persistent volumes
+    #[arg(long, value_name = "SIZE", default_value = "100Gi", value_parser = units::mebibytes)]
+    pub(crate) max_cluster_storage: u32,
     /// AuthenticationConfiguration (apiserver.config.k8s.io/v1) that names OpenID Connect issuers. The field
     /// `clusters` of an issuer names the logical clusters in which its users are valid
     #[arg(long, value_name = "FILE")]

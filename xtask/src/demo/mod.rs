@@ -76,6 +76,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         narrator.kubectl(&kubectl, &["get", "namespaces"])?;
 
         workload(&stage, &narrator, &kubectl, &mut figures, round == 1)?;
+        if round == 1 {
+            persistent_data(&stage, &narrator, &kubectl)?;
+        }
 
         narrator.chapter("The end");
         narrator.program(&["cluster", "delete", "demo"])?;
@@ -145,5 +148,26 @@ fn workload(
     show(&["get", "nodes"])?;
     show(&["get", "namespaces"])?;
     ensure!(kubectl.output(&["get", "ns", "default", "-o", "name"])?.contains("default"), "the API does not answer");
+    Ok(())
+}
+
+/// Runs a Job twice on one volume, with zero nodes in between.
+fn persistent_data(stage: &Stage, narrator: &Narrator<'_>, kubectl: &Kubectl) -> Result<()> {
+    let show = |arguments: &[&str]| narrator.kubectl(kubectl, arguments);
+    let manifest = root().join("examples/counter.yaml");
+    let manifest = manifest.to_str().context("the workspace's path is not UTF-8")?;
+    let titles = ["A Job writes to a volume, and its log outlives the node", "The next node finds the data"];
+    for (earlier_runs, title) in titles.into_iter().enumerate() {
+        narrator.chapter(title);
+        show(&["apply", "-f", manifest])?;
+        show(&["wait", "job/counter", "--for=condition=Complete", "--timeout=120s"])?;
+        until("zero nodes", PATIENCE, || Ok(kubectl.names(&["nodes"])?.is_empty()))?;
+        stage.no_machine()?;
+        show(&["get", "nodes"])?;
+        show(&["logs", "job/counter"])?;
+        let log = kubectl.output(&["logs", "job/counter"])?;
+        ensure!(log.lines().count() == earlier_runs + 1, "the volume has lost data: {log:?}");
+        show(&["delete", "job/counter"])?;
+    }
     Ok(())
 }

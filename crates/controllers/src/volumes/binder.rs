@@ -72,21 +72,9 @@ impl Binder {
         Seen {
             volumes,
             class: self.classes.get(&ObjectKey::new(key.cluster.clone(), "", class)),
-            default_class: self.default_class(&key.cluster),
+            default_class: default_class(&self.classes.in_cluster(&key.cluster)),
             waiting,
         }
-    }
-
-    /// The newest of the classes that are marked, of equals the first by name.
-    fn default_class(&self, cluster: &str) -> Option<String> {
-        let classes = self.classes.in_cluster(cluster).into_iter();
-        let marked =
-            classes.filter(|class| DEFAULT_CLASS.iter().any(|mark| annotation(&class.metadata, mark) == Some("true")));
-        let newest = marked.min_by_key(|class| {
-            let created = class.metadata.creation_timestamp.as_ref().map(|time| time.0);
-            (std::cmp::Reverse(created), name(&class.metadata).to_owned())
-        });
-        newest.and_then(|class| class.metadata.name.clone())
     }
 
     async fn settle_claim(
@@ -95,7 +83,15 @@ impl Binder {
         key: &ObjectKey,
         mut claim: Arc<PersistentVolumeClaim>,
     ) -> Result<(), ClientError> {
-        let plan = claim::plan(&claim, &self.seen(key, &claim));
+        let mut seen = self.seen(key, &claim);
+        if seen.class.is_none() && volume_of(&claim).is_empty() {
+            // The built-in class is in the base layer, which informers do not see.
+            let classes: Vec<StorageClass> = client.list("", &ListOptions::default()).await?;
+            let classes: Vec<_> = classes.into_iter().map(Arc::new).collect();
+            seen.default_class = seen.default_class.or_else(|| default_class(&classes));
+            seen.class = classes.into_iter().find(|class| name(&class.metadata) == class_of(&claim));
+        }
+        let plan = claim::plan(&claim, &seen);
         // The volume first: what is written there cannot be promised to another claim.
         if let Some(volume) = &plan.bind
             && let Some(patch) = volume::bind(volume, &claim)
@@ -207,4 +203,16 @@ async fn release<K: ApiResource>(
     finalizers: Vec<String>,
 ) -> Result<(), ClientError> {
     change(client, store, object, json!({"metadata": {"finalizers": finalizers}})).await.map(drop)
+}
+
+/// The newest of the classes that are marked, of equals the first by name.
+fn default_class(classes: &[Arc<StorageClass>]) -> Option<String> {
+    let marked = classes
+        .iter()
+        .filter(|class| DEFAULT_CLASS.iter().any(|mark| annotation(&class.metadata, mark) == Some("true")));
+    let newest = marked.min_by_key(|class| {
+        let created = class.metadata.creation_timestamp.as_ref().map(|time| time.0);
+        (std::cmp::Reverse(created), name(&class.metadata).to_owned())
+    });
+    newest.and_then(|class| class.metadata.name.clone())
 }

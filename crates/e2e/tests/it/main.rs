@@ -3,6 +3,7 @@
 mod applying;
 mod bad_input;
 mod clients;
+mod confinement;
 mod crashes;
 mod custom;
 mod debugging;
@@ -15,6 +16,7 @@ mod proxies;
 mod stateful;
 mod story;
 mod systemd;
+mod volumes;
 mod workloads;
 
 use anyhow::Result;

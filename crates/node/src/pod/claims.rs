@@ -1,8 +1,10 @@
-//! The volumes behind a Pod's claims, as far as this node can mount them: `hostPath` and `local`.
+//! The volumes behind a Pod's claims, as far as this node can mount them: attached disks, `hostPath` and `local`.
 
+use super::context::Context;
 use super::host_paths::{HostPath, give};
-use controller_runtime::{Client, ClientError};
+use controller_runtime::ClientError;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod, Volume};
+use node_api::volume::DRIVER;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,6 +21,15 @@ pub(crate) enum Backing {
     },
 }
 
+/// The source of a PersistentVolume.
+#[derive(Debug, PartialEq, Eq)]
+enum Source {
+    /// A path that the node has.
+    Path(Backing),
+    /// A disk that the node must attach.
+    Disk { handle: String, mount_options: Vec<String> },
+}
+
 /// The claim that a volume is on, if it is on one.
 pub(crate) fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
     if let Some(source) = &volume.persistent_volume_claim {
@@ -28,8 +39,9 @@ pub(crate) fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
     volume.ephemeral.as_ref().map(|_| format!("{pod}-{}", volume.name))
 }
 
-/// Finds what is behind a claim of a Pod, or why that cannot be mounted.
-pub(crate) async fn find(client: &Client, pod: &Pod, claim: &str) -> Result<Backing, String> {
+/// Resolves a claim of a Pod to a path on the node, and attaches its disk if it has one.
+pub(crate) async fn find(context: &Context, pod: &Pod, claim: &str) -> Result<Backing, String> {
+    let client = &context.client;
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let failed = |why: String| format!("error processing PVC {namespace}/{claim}: {why}");
     let told = |error: ClientError| runtime::error_chain(&error).to_string();
@@ -40,7 +52,20 @@ pub(crate) async fn find(client: &Client, pod: &Pod, claim: &str) -> Result<Back
     let found_volume = found_volume
         .map_err(|error| failed(format!("failed to fetch PV {volume} from API server: {}", told(error))))?
         .ok_or_else(|| failed(format!("failed to fetch PV {volume} from API server: there is none")))?;
-    backing(pod, found.as_ref(), &found_volume).map_err(failed)
+    match source(pod, found.as_ref(), &found_volume).map_err(failed)? {
+        Source::Path(backing) => Ok(backing),
+        Source::Disk { handle, mount_options } => {
+            let persistent = context.persistent.as_ref().ok_or("this node cannot attach disks")?;
+            let path = persistent.acquire(pod, &handle, mount_options).await;
+            Ok(local(pod, path.map_err(|error| failed(runtime::error_chain(&*error)))?))
+        }
+    }
+}
+
+fn local(pod: &Pod, path: PathBuf) -> Backing {
+    let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
+    let policy = security.and_then(|security| security.fs_group_change_policy.as_deref());
+    Backing::Local { path, always: policy != Some("OnRootMismatch") }
 }
 
 /// The volume that a claim is bound to.
@@ -58,7 +83,7 @@ fn volume_of<'a>(claim: Option<&'a PersistentVolumeClaim>, name: &str) -> Result
     volume.ok_or_else(|| "PVC has empty pvc.Spec.VolumeName".to_owned())
 }
 
-fn backing(pod: &Pod, claim: Option<&PersistentVolumeClaim>, volume: &PersistentVolume) -> Result<Backing, String> {
+fn source(pod: &Pod, claim: Option<&PersistentVolumeClaim>, volume: &PersistentVolume) -> Result<Source, String> {
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     let Some(spec) = &volume.spec else { return Err(format!("PV {name} has no spec")) };
     let claimant = spec.claim_ref.as_ref().and_then(|claim| claim.uid.as_deref());
@@ -69,15 +94,17 @@ fn backing(pod: &Pod, claim: Option<&PersistentVolumeClaim>, volume: &Persistent
         return Err(format!("PV {name} is a block device, which this node does not support"));
     }
     if let Some(source) = &spec.host_path {
-        return Ok(Backing::Host(HostPath::of(source)));
+        return Ok(Source::Path(Backing::Host(HostPath::of(source))));
     }
     if let Some(source) = &spec.local {
-        let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
-        let policy = security.and_then(|security| security.fs_group_change_policy.as_deref());
-        return Ok(Backing::Local { path: source.path.clone().into(), always: policy != Some("OnRootMismatch") });
+        return Ok(Source::Path(local(pod, source.path.clone().into())));
+    }
+    if let Some(source) = spec.csi.as_ref().filter(|source| source.driver == DRIVER) {
+        let mount_options = spec.mount_options.clone().unwrap_or_default();
+        return Ok(Source::Disk { handle: source.volume_handle.clone(), mount_options });
     }
     let kind = kind_of(spec);
-    Err(format!("PV {name} is of the kind {kind}, which this node does not support: it mounts hostPath and local"))
+    Err(format!("PV {name} is of the kind {kind}, which this node does not support; use the default StorageClass"))
 }
 
 /// The field of a volume's spec that says what it is made of.
@@ -162,13 +189,16 @@ mod tests {
         let of = |source: Value, uid: &str| {
             let mut volume = json!({"metadata": {"name": "v"}, "spec": {"claimRef": {"uid": uid}, "capacity": {}}});
             volume["spec"].as_object_mut().unwrap().extend(source.as_object().unwrap().clone());
-            backing(&pod(), Some(&claim("Bound", "v")), &test_support::from_value(volume).unwrap())
+            super::source(&pod(), Some(&claim("Bound", "v")), &test_support::from_value(volume).unwrap())
         };
         let host = HostPath { path: "/x".into(), type_: String::new() };
-        assert_eq!(of(json!({"hostPath": {"path": "/x"}}), "c"), Ok(Backing::Host(host)));
-        assert_eq!(of(json!({"local": {"path": "/x"}}), "c"), Ok(Backing::Local { path: "/x".into(), always: true }));
+        assert_eq!(of(json!({"hostPath": {"path": "/x"}}), "c"), Ok(Source::Path(Backing::Host(host))));
+        assert_eq!(
+            of(json!({"local": {"path": "/x"}}), "c"),
+            Ok(Source::Path(Backing::Local { path: "/x".into(), always: true }))
+        );
         let other = of(json!({"nfs": {"server": "s", "path": "/"}}), "c").unwrap_err();
-        assert_eq!(other, "PV v is of the kind nfs, which this node does not support: it mounts hostPath and local");
+        assert_eq!(other, "PV v is of the kind nfs, which this node does not support; use the default StorageClass");
         assert!(of(json!({"local": {"path": "/x"}}), "another").unwrap_err().contains("not bound to the claim"));
         assert!(of(json!({"local": {"path": "/x"}, "volumeMode": "Block"}), "c").unwrap_err().contains("block device"));
     }

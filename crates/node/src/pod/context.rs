@@ -2,6 +2,7 @@
 
 use super::engine::Engine;
 use super::env::{Facts, References};
+use super::persistent::PersistentVolumes;
 use super::views::Views;
 use crate::events::Recorder;
 use crate::net::pods::PodNetworks;
@@ -52,6 +53,8 @@ pub(crate) struct Context {
     /// `None` gives no Pod a network, messages and memory of its own.
     pub(crate) networks: Option<Arc<PodNetworks>>,
     pub(crate) services: Option<ServicesHandle>,
+    /// `None` if the node cannot attach disks.
+    pub(crate) persistent: Option<Arc<PersistentVolumes>>,
     pub(crate) recorder: Recorder,
     pub(crate) views: Views,
     pub(crate) options: PodOptions,

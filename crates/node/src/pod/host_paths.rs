@@ -56,26 +56,35 @@ pub(crate) fn give(dir: &Path, group: u32, always: bool) -> io::Result<()> {
     if !always && root.gid() == group && root.mode() & OF_DIRECTORIES == OF_DIRECTORIES {
         return Ok(());
     }
-    // The directory itself is the last: it says that everything is done.
-    let mut found = vec![dir.to_owned()];
-    let mut at = 0;
-    while let Some(path) = found.get(at).cloned() {
-        if fs::symlink_metadata(&path)?.is_dir() {
-            for entry in fs::read_dir(&path)? {
-                found.push(entry?.path());
-            }
+    let change = |path: &Path, metadata: &Metadata| {
+        let more = if metadata.is_dir() { OF_DIRECTORIES } else { OF_FILES };
+        if metadata.gid() == group && metadata.mode() & more == more {
+            return Ok(());
         }
-        at += 1;
-    }
-    for path in found.iter().rev() {
-        let metadata = fs::symlink_metadata(path)?;
         lchown(path, None, Some(group))?;
-        if !metadata.is_symlink() {
-            let more = if metadata.is_dir() { OF_DIRECTORIES } else { OF_FILES };
-            fs::set_permissions(path, fs::Permissions::from_mode(metadata.mode() & 0o7777 | more))?;
+        if metadata.is_symlink() {
+            return Ok(());
         }
+        fs::set_permissions(path, fs::Permissions::from_mode(metadata.mode() & 0o7777 | more))
+    };
+    // Another Pod that shares the volume may delete files meanwhile.
+    let ignore_deleted = |result: io::Result<()>| match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    };
+    let mut pending = vec![dir.to_owned()];
+    while let Some(next) = pending.pop() {
+        let mut visit = |entry: fs::DirEntry| {
+            let metadata = entry.metadata()?;
+            pending.extend(metadata.is_dir().then(|| entry.path()));
+            change(&entry.path(), &metadata)
+        };
+        ignore_deleted(
+            fs::read_dir(next).and_then(|mut entries| entries.try_for_each(|entry| ignore_deleted(visit(entry?)))),
+        )?;
     }
-    Ok(())
+    // The root comes last, because its ownership records that the change is complete.
+    change(dir, &root)
 }
 
 #[cfg(test)]

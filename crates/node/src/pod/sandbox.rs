@@ -1,9 +1,9 @@
 //! What a Pod needs before its containers: network, what they share, files of `/etc`, volumes.
 
-use super::claims;
 use super::context::{Context, hostname, hosts_file, resolv_conf, uses_host_network, write_file};
 use super::shared::{self, Pause};
 use super::volumes::{self, Content, Tokens};
+use super::{claims, tmpfs};
 use crate::net::pods::PodNetwork;
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use serde_json::json;
@@ -91,7 +91,7 @@ pub(crate) async fn volumes(
         let content = match claims::claim_of(pod, volume) {
             // It stays what it was when the Pod began.
             Some(_) if std::fs::symlink_metadata(&dir).is_ok() => continue,
-            Some(claim) => claims::find(&context.client, pod, &claim).await.map(Content::Claimed),
+            Some(claim) => claims::find(context, pod, &claim).await.map(Content::Claimed),
             None => volumes::content(pod, volume, &references, &fresh, &facts),
         };
         let content =
@@ -101,7 +101,15 @@ pub(crate) async fn volumes(
             continue;
         }
         let name = volume.name.clone();
-        runtime::spawn_blocking(move || volumes::write(&dir, &content, group))
+        // Like the kubelet, do not change the ownership of a claim that the Pod only reads.
+        let group =
+            group.filter(|_| volume.persistent_volume_claim.as_ref().is_none_or(|claim| claim.read_only != Some(true)));
+        let tmpfs_bytes = tmpfs::size(volume, context.memory).filter(|_| context.networks.is_some() && !dir.exists());
+        let write = move || {
+            tmpfs_bytes.map_or(Ok(()), |bytes| tmpfs::mount(&dir, bytes))?;
+            volumes::write(&dir, &content, group)
+        };
+        runtime::spawn_blocking(write)
             .await
             .map_err(|_| "a volume task panicked".to_owned())?
             .map_err(|error| format!("MountVolume.SetUp failed for volume {name:?} : {error}"))?;
@@ -158,7 +166,11 @@ pub(crate) async fn tear_down(context: &Context, uid: &str, sandbox: PodSandbox)
             networks.remove(&network);
         }
         shared::remove(&directory);
+        tmpfs::unmount_all(&directory.join("volumes"));
         let _ = os_linux::tree::remove(&directory.join("volumes"));
     })
     .await;
+    if let Some(persistent) = &context.persistent {
+        persistent.release(uid).await;
+    }
 }

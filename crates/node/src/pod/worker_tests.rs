@@ -166,6 +166,7 @@ fn stack(spec: Value, missing: bool) -> Stack {
         engine: engine.clone(),
         networks: None,
         services: None,
+        persistent: None,
         recorder,
         views: Views::default(),
         options: PodOptions { retry: Duration::from_millis(10), ..PodOptions::default() },

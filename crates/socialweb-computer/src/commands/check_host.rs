@@ -11,7 +11,9 @@ use std::process::ExitCode;
 
 /// Runs the command. Fails when something is missing without which no node can start.
 pub(crate) async fn run(paths: &Paths, output: Format, machines: MachineOptions) -> Result<ExitCode> {
-    let findings = microvm::check_host(&serve::host_options(paths, &machines)?);
+    let mut options = serve::host_options(paths, &machines)?;
+    options.egress = machines.egress.options();
+    let findings = microvm::check_host(&options);
     let value: Vec<_> = findings
         .iter()
         .map(|finding| {

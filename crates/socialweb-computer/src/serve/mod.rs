@@ -1,5 +1,6 @@
 //! `serve`: the whole control plane in one process.
 
+mod cluster_files;
 mod credential;
 mod listen;
 mod node_services;

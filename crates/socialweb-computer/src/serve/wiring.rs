@@ -1,5 +1,6 @@
 //! Putting the components together.
 
+use super::cluster_files::WithFiles;
 use super::credential::{Admin, Kubeconfig};
 use super::node_services::{Router, Services};
 use crate::arguments::{AuditOptions, ServeOptions};
@@ -47,7 +48,10 @@ pub(super) async fn start(
     let (url, node_url) = urls(address);
     let router = Arc::new(Router::default());
     let server = build_server(store, address, options, router.clone()).await?;
-    let logical_clusters: Arc<dyn LogicalClusters> = Arc::new(server.administration());
+    let mut storage = volumes::Options::new(machines.state_dir.clone());
+    storage.max_cluster_bytes = u64::from(options.max_cluster_storage) << 20;
+    let logical_clusters: Arc<dyn LogicalClusters> =
+        Arc::new(WithFiles { inner: Arc::new(server.administration()), state_dir: machines.state_dir.clone() });
 
     let mut tasks = TaskSet::new(shutdown.clone());
     let (serving, stop) = (server.clone(), shutdown.clone());
@@ -76,6 +80,7 @@ pub(super) async fn start(
         move || give_memory_back(stop.clone())
     });
 
+    machines.egress = options.machines.egress.options();
     machines.insecure_registries.clone_from(&options.insecure_registries);
     let provider = Arc::new(HostProvider::open(machines).await.context("cannot open this host's machines")?);
     if !options.no_prepare {
@@ -96,7 +101,9 @@ pub(super) async fn start(
     let informers = Arc::new(Informers::new(&client, InformerOptions::default()));
     let controllers = controllers::Options::new(definitions(), logical_clusters.certificate_authority());
     controllers::run(&client, &informers, controllers, &mut tasks);
-    let services = Services::new();
+    let mut services = Services::new();
+    services
+        .insert(node_api::volume::SERVICE, volumes::start(&client, &informers, provider.clone(), storage, &mut tasks));
     router.set(MachineIndex::new(&informers.of()), services);
     let defaults = clusters::Options::default();
     Clusters {

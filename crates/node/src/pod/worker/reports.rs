@@ -66,10 +66,15 @@ impl Worker {
         let attempt = self.own(name).restarts;
         let file = message_file(&self.context.pod_dir(&self.uid()), name, attempt);
         let (context, reports, name) = (self.context.clone(), self.reports.clone(), name.to_owned());
+        let uid = self.uid();
         self.spawn(async move {
             let status = context.engine.wait(&id).await;
             let message = stop::message(&file, context.options.max_message).await;
             context.engine.remove(&id).await;
+            // The node may be released as soon as the Pod is reported finished.
+            if let Some(persistent) = &context.persistent {
+                persistent.flush(&uid).await;
+            }
             let _ = reports.send(Report::Exited { name, id, status, message }).await;
         });
     }

@@ -1,0 +1,188 @@
+//! The host confines a node, whatever its tenant does in the guest.
+
+use crate::volumes::{claim, pod, shell, start};
+use anyhow::{Context, Result, ensure};
+use e2e::{Artifacts, Kubectl, Stage};
+use os_linux::namespace::{Namespace, within_new};
+use serde_json::{Value, json};
+use std::fs;
+use std::io::{ErrorKind, Write};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// Whether the test runs as root. If not, prints why it is skipped.
+pub(crate) fn is_root(reason: &str) -> bool {
+    let root = fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
+    if !root {
+        eprintln!("skipped: this test needs root because it {reason}");
+    }
+    root
+}
+
+fn run_on_host(script: &str) -> Result<Vec<u8>> {
+    let output = Command::new("sh").args(["-ec", script]).output()?;
+    ensure!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(output.stdout)
+}
+
+fn prepare_host(artifacts: &Artifacts) -> Result<()> {
+    let output = Command::new(&artifacts.program).args(["prepare-host", "--agent"]).arg(&artifacts.agent).output()?;
+    ensure!(output.status.success(), "{output:?}");
+    Ok(())
+}
+
+#[test]
+fn a_privileged_pod_without_guest_rules_reaches_only_allowed_destinations() -> Result<()> {
+    if !is_root("creates network namespaces") {
+        return Ok(());
+    }
+    let artifacts = Artifacts::from_environment()?;
+    // The kernel cannot be fetched from inside the namespace.
+    prepare_host(&artifacts)?;
+    within_new(Namespace::Network, || Ok(check_egress(artifacts)))?
+}
+
+/// Runs in a new network namespace, which is the host. A second one is its LAN and the internet.
+fn check_egress(artifacts: Artifacts) -> Result<()> {
+    let host = Path::new("/proc").join(fs::read_link("/proc/thread-self")?).join("ns/net");
+    let create_lan = || -> Result<_> {
+        run_on_host(&format!(
+            "ip link add lan type veth peer name uplink netns {}; ip link set lan up
+             for a in 198.51.100.2/24 192.168.77.2 192.168.78.2; do ip address add $a dev lan; done",
+            host.display()
+        ))?;
+        Ok(["198.51.100.2:0", "192.168.77.2:0", "192.168.78.2:0"].map(TcpListener::bind))
+    };
+    let [internet, private, allowed_private] = within_new(Namespace::Network, || Ok(create_lan()))??;
+    run_on_host(
+        "ip link set lo up; ip link set uplink up; ip address add 198.51.100.1/24 dev uplink
+         ip route add 192.168.0.0/16 via 198.51.100.2",
+    )?;
+    let [loopback, allowed_loopback, public] = ["127.0.0.1:0", "127.0.0.1:0", "198.51.100.1:0"].map(TcpListener::bind);
+    let allowed_loopback = allowed_loopback?;
+    let port = format!("--node-allow-host-port={}", allowed_loopback.local_addr()?.port());
+    let stage = Stage::set(artifacts.clone(), &[&port, "--node-allow-network=192.168.78.0/24"])?;
+    let kubectl = stage.cluster("egress", &[])?;
+    kubectl.apply(&claim("data", "64Mi").to_string())?;
+    let mut privileged = pod("root", "data");
+    privileged["spec"]["hostNetwork"] = true.into();
+    privileged["spec"]["containers"][0]["securityContext"] = json!({"privileged": true});
+    start(&kubectl, &privileged)?;
+
+    let nft = run_on_host("tar -ch /usr/sbin/nft $(ldd /usr/sbin/nft | grep -o '/[^ ]*')")?;
+    kubectl.run_with(&["exec", "-i", "root", "--", "tar", "-x", "-C", "/"], nft)?.ok()?;
+    ensure!(shell(&kubectl, "root", "/usr/sbin/nft list tables; /usr/sbin/nft flush ruleset")?.contains("socialweb"));
+    for listener in [internet?, allowed_private?, allowed_loopback] {
+        ensure!(is_reachable(&kubectl, &listener)?, "{listener:?} is not reachable");
+    }
+    for listener in [loopback?, public?, private?] {
+        ensure!(!is_reachable(&kubectl, &listener)?, "{listener:?} is reachable");
+    }
+    check_dns(&kubectl)?;
+    ensure!(shell(&kubectl, "root", "/usr/sbin/nft list ruleset")?.is_empty(), "the guest's rules are back");
+
+    let directory = stage.directory().join("state/machines").join(stage.machine()?.id());
+    let rules = fs::read_to_string(directory.join("egress.rules"))?;
+    let link_local: Vec<_> = rules.lines().filter(|rule| rule.contains("169.254")).collect();
+    ensure!(link_local == ["deny 169.254.0.0/16"], "{rules}");
+
+    let vmm = check_namespaces(&stage)?;
+    ensure!(fs::metadata(&vmm)?.uid() >= 0x7000_0000, "the VMM has its own uid");
+    ensure!(finding(&stage, &artifacts.agent, "isolation")?["severity"] == "ok");
+    let has_cgroup = fs::read_to_string(vmm.join("cgroup"))?.contains("/socialweb-sw-");
+    ensure!(has_cgroup == (finding(&stage, &artifacts.agent, "cgroup limits")?["severity"] == "ok"));
+    stage.run(&["cluster", "delete", "egress"])?;
+    stage.strike()
+}
+
+fn is_reachable(kubectl: &Kubectl, listener: &TcpListener) -> Result<bool> {
+    let address = listener.local_addr()?;
+    let ip = if address.ip().is_loopback() { Ipv4Addr::new(10, 0, 2, 2).into() } else { address.ip() };
+    shell(kubectl, "root", &format!("nc -w 3 {ip} {} -e true || true", address.port()))?;
+    listener.set_nonblocking(true)?;
+    match listener.accept() {
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(false),
+        accepted => Ok(accepted.map(|_| true)?),
+    }
+}
+
+/// Takes the address of the host's resolver inside the test's namespace, and expects the guest's query there.
+fn check_dns(kubectl: &Kubectl) -> Result<()> {
+    let configuration = fs::read_to_string("/etc/resolv.conf")?;
+    let resolver =
+        configuration.lines().find_map(|line| line.strip_prefix("nameserver")?.trim().parse::<Ipv4Addr>().ok());
+    let Some(resolver) = resolver.filter(|resolver| !resolver.is_link_local()) else {
+        eprintln!("DNS is not checked: the host has no suitable IPv4 resolver");
+        return Ok(());
+    };
+    run_on_host(&format!("ip address replace {resolver} dev lo"))?;
+    let server = UdpSocket::bind((resolver, 53))?;
+    server.set_read_timeout(Some(e2e::PATIENCE))?;
+    let _client = kubectl.stream(&["exec", "root", "--", "nslookup", "probe.test"])?;
+    let mut query = [0; 512];
+    server.recv(&mut query)?;
+    ensure!(query[12..].starts_with(b"\x05probe\x04test\0"));
+    Ok(())
+}
+
+/// Returns the VMM's directory in `/proc`.
+fn check_namespaces(stage: &Stage) -> Result<PathBuf> {
+    let vmm = PathBuf::from(format!("/proc/{}", stage.machine()?.process()?.context("no VMM")?.pid));
+    for namespace in ["ns/net", "ns/mnt"] {
+        ensure!(fs::read_link(vmm.join(namespace))? != fs::read_link(Path::new("/proc/thread-self").join(namespace))?);
+    }
+    ensure!(vmm.join("root/kernel").exists() && !vmm.join("root").join(stage.directory().strip_prefix("/")?).exists());
+    ensure!(fs::read_to_string(vmm.join("status"))?.contains("CapEff:\t0000000000000000"));
+    Ok(vmm)
+}
+
+fn finding(stage: &Stage, agent: &Path, name: &str) -> Result<Value> {
+    let agent = format!("--agent={}", agent.display());
+    let findings: Vec<Value> = serde_json::from_str(&stage.run(&["check-host", "-o=json", &agent])?)?;
+    findings.into_iter().find(|finding| finding["name"] == name).context("no such finding")
+}
+
+#[test]
+fn serve_runs_nodes_and_volumes_without_root() -> Result<()> {
+    if !is_root("switches to another user") {
+        return Ok(());
+    }
+    let mut artifacts = Artifacts::from_environment()?;
+    prepare_host(&artifacts)?;
+    let home = tempfile::tempdir()?;
+    for path in [&mut artifacts.program, &mut artifacts.agent, &mut artifacts.image] {
+        let copy = home.path().join(path.file_name().context("no file name")?);
+        fs::copy(&*path, &copy)?;
+        *path = copy;
+    }
+    // Gives the stage's directory to the user, and runs the program as that user.
+    let wrapper = r#"#!/bin/sh
+        home=$(dirname "$0")
+        if [ "$1" = serve ]; then
+            mkdir "$home/cache"
+            cp -r "${XDG_CACHE_HOME:-$HOME/.cache}/socialweb-computer/kernels" "$home/cache"
+            chown -R 65534:65534 "$home" "$(dirname "$3")"
+        fi
+        export SOCIALWEB_CACHE="$home/cache" PATH=/usr/bin:/bin
+        exec setpriv --reuid=65534 --regid=65534 --clear-groups "$home/socialweb-computer" "$@""#;
+    artifacts.program = home.path().join("unprivileged");
+    fs::File::create(&artifacts.program)?.write_all(wrapper.as_bytes())?;
+    fs::set_permissions(&artifacts.program, fs::Permissions::from_mode(0o755))?;
+
+    let stage = Stage::set(artifacts.clone(), &[])?;
+    let kubectl = stage.cluster("rootless", &[])?;
+    kubectl.apply(&claim("data", "64Mi").to_string())?;
+    start(&kubectl, &pod("root", "data"))?;
+    ensure!(shell(&kubectl, "root", "echo written > /data/file; sync; cat /data/file")? == "written");
+    ensure!(!is_reachable(&kubectl, &TcpListener::bind("127.0.0.1:0")?)?);
+    let isolation = finding(&stage, &artifacts.agent, "isolation")?;
+    ensure!(isolation["severity"] == "warning", "{isolation}");
+    if run_on_host("setpriv --reuid=65534 --regid=65534 --clear-groups unshare -Urmn true").is_ok() {
+        ensure!(isolation.to_string().contains("its own user, mount and network namespaces"), "{isolation}");
+        ensure!(fs::metadata(check_namespaces(&stage)?)?.uid() == 65534);
+    }
+    stage.run(&["cluster", "delete", "rootless"])?;
+    stage.strike()
+}

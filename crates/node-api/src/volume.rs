@@ -1,0 +1,43 @@
+//! Requests with which a node attaches the persistent volumes of its Pods.
+
+use crate::disk::DiskAddress;
+use serde::{Deserialize, Serialize};
+
+/// The name of the node service.
+pub const SERVICE: &str = "volumes";
+
+/// The provisioner of the default StorageClass, and `spec.csi.driver` of its volumes.
+pub const DRIVER: &str = "disk.socialweb.computer";
+
+/// A request of a node. `handle` is the `spec.csi.volumeHandle` of a PersistentVolume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Request {
+    /// Attaches a volume, or shows its new size to the node. The response is an [`Attachment`].
+    Attach {
+        /// The volume.
+        handle: String,
+    },
+    /// Detaches a volume that the node has unmounted. The response is `null`.
+    Detach {
+        /// The volume.
+        handle: String,
+    },
+    /// Reports the size of a mounted file system. The response is the size of the volume, in bytes.
+    ReportSize {
+        /// The volume.
+        handle: String,
+        /// The size to which the node has grown the file system.
+        bytes: u64,
+    },
+}
+
+/// An attached volume. It holds an ext4 file system, which may be smaller than the disk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Attachment {
+    /// Where the node finds the disk.
+    pub address: DiskAddress,
+    /// The size of the disk.
+    pub bytes: u64,
+}

@@ -1,0 +1,102 @@
+//! The ext4 file system of an attached volume. Every function blocks.
+
+use crate::block;
+use node_api::disk::DiskAddress;
+use rustix::io::Errno;
+use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
+use std::ffi::CString;
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+/// Pods get this subdirectory, because databases refuse to initialize a directory that contains `lost+found`.
+const DATA_DIRECTORY: &str = "data";
+/// The image is sparse: unused inode tables read as zeros, and discarded blocks return to the host.
+const DEFAULT_OPTIONS: &str = "discard,noinit_itable,errors=remount-ro";
+
+#[derive(Clone, Debug)]
+pub(super) struct FileSystem {
+    address: DiskAddress,
+    mount_point: PathBuf,
+}
+
+impl FileSystem {
+    /// Mounts a disk with the `mountOptions` of its PersistentVolume. The kernel replays the journal after a crash.
+    pub(super) fn mount(address: DiskAddress, mount_point: PathBuf, options: &[String]) -> io::Result<Self> {
+        let (flags, data) = parse_options(options);
+        let mounted = block::open(&address).and_then(|device| {
+            fs::create_dir_all(&mount_point)?;
+            mount(&device, &mount_point, "ext4", flags, CString::new(data)?.as_c_str()).map_err(|error| {
+                io::Error::other(format!("cannot mount the ext4 file system with mountOptions {options:?}: {error}"))
+            })
+        });
+        if mounted.is_err() {
+            close(&address);
+        }
+        mounted.map(|()| Self { address, mount_point })
+    }
+
+    /// The directory that Pods mount. On a new volume it is created writable for all users.
+    pub(super) fn data_directory(&self) -> io::Result<PathBuf> {
+        let data = self.mount_point.join(DATA_DIRECTORY);
+        if !data.try_exists()? {
+            let new = data.with_extension("new");
+            fs::create_dir_all(&new)?;
+            fs::set_permissions(&new, Permissions::from_mode(0o777))?;
+            fs::rename(new, &data)?;
+        }
+        Ok(data)
+    }
+
+    pub(super) fn rescan(&self) -> io::Result<()> {
+        block::rescan(&self.address)
+    }
+
+    pub(super) fn grow(&self, bytes: u64) -> io::Result<()> {
+        os_linux::ext4::grow(&self.mount_point, bytes)
+    }
+
+    /// After an error the file system is still mounted.
+    pub(super) fn unmount(&self) -> io::Result<()> {
+        // A container with a hostPath volume may hold a copy of the mount. Unmounting does not flush in that case.
+        if let Err(error) = flush(&self.mount_point) {
+            tracing::warn!(%error, "cannot flush a volume");
+        }
+        match unmount(&self.mount_point, UnmountFlags::empty()) {
+            Ok(()) | Err(Errno::INVAL | Errno::NOENT) => {}
+            Err(error) => return Err(error.into()),
+        }
+        // This also detaches such copies.
+        let _ = fs::remove_dir(&self.mount_point);
+        close(&self.address);
+        Ok(())
+    }
+}
+
+pub(super) fn flush(mount_point: &Path) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(File::open(mount_point)?)?)
+}
+
+fn close(address: &DiskAddress) {
+    if let Err(error) = block::close(address) {
+        tracing::warn!(%error, "cannot remove the device of a volume");
+    }
+}
+
+/// Separates generic mount flags from the options of ext4.
+fn parse_options(options: &[String]) -> (MountFlags, String) {
+    let (mut flags, mut data) = (MountFlags::empty(), vec![DEFAULT_OPTIONS]);
+    for option in options.iter().flat_map(|options| options.split(',')) {
+        match option {
+            "defaults" | "relatime" => {}
+            "noatime" => flags |= MountFlags::NOATIME,
+            "nodiratime" => flags |= MountFlags::NODIRATIME,
+            "nodev" => flags |= MountFlags::NODEV,
+            "noexec" => flags |= MountFlags::NOEXEC,
+            "nosuid" => flags |= MountFlags::NOSUID,
+            other => data.push(other),
+        }
+    }
+    (flags, data.join(","))
+}

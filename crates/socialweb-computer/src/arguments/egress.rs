@@ -1,0 +1,33 @@
+//! Arguments that open destinations to nodes and their Pods.
+
+use clap::Args;
+use microvm::{EgressOptions, Ipv4Net};
+use std::net::Ipv4Addr;
+
+#[derive(Args, Clone)]
+pub(crate) struct EgressFlags {
+    /// TCP port on the host's loopback interface that all clusters' Pods may reach, at 10.0.2.2
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    node_allow_host_port: Vec<u16>,
+    /// Private IPv4 network or address that all clusters' Pods may reach, such as 192.168.1.0/24
+    #[arg(long, value_name = "CIDR", value_parser = network)]
+    node_allow_network: Vec<Ipv4Net>,
+}
+
+impl EgressFlags {
+    pub(crate) fn options(&self) -> EgressOptions {
+        let mut options = EgressOptions::default();
+        options.host_ports.clone_from(&self.node_allow_host_port);
+        options.networks.clone_from(&self.node_allow_network);
+        options
+    }
+}
+
+fn network(text: &str) -> Result<Ipv4Net, &'static str> {
+    let network = text.parse::<Ipv4Net>().or_else(|_| text.parse::<Ipv4Addr>().map(Ipv4Net::from));
+    let network = network.map_err(|_| "expected an IPv4 network such as 192.168.1.0/24, or one address")?.trunc();
+    if network.addr().is_loopback() || network.addr().octets().starts_with(&[10, 0, 2]) && network.prefix_len() >= 24 {
+        return Err("this is the host's loopback interface; open single ports with --node-allow-host-port");
+    }
+    Ok(network)
+}

@@ -1,0 +1,61 @@
+//! Deletes a cluster's files (volumes, retained logs and image grants) together with its objects.
+
+use async_trait::async_trait;
+use controller_runtime::{ClientCredential, LogicalClusterError, LogicalClusters};
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Extends [`LogicalClusters::purge`] to `clusters/<logical cluster>` in the state directory. The `Cluster` keeps its
+/// finalizer until the purge succeeds, so a crash leaves no files behind.
+pub(super) struct WithFiles {
+    pub inner: Arc<dyn LogicalClusters>,
+    pub state_dir: PathBuf,
+}
+
+#[async_trait]
+impl LogicalClusters for WithFiles {
+    async fn purge(&self, cluster: &str) -> Result<(), LogicalClusterError> {
+        self.inner.purge(cluster).await?;
+        if cluster.is_empty() || cluster.starts_with('.') || cluster.contains('/') {
+            return Ok(());
+        }
+        let dir = self.state_dir.join("clusters").join(cluster);
+        let removed = runtime::spawn_blocking(move || std::fs::remove_dir_all(dir)).await;
+        match removed.map_err(io::Error::other).flatten() {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                let reason = format!("cannot delete its files: {error}");
+                Err(LogicalClusterError::Failed { cluster: cluster.to_owned(), reason })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn ready(&self, cluster: &str) -> Result<bool, LogicalClusterError> {
+        self.inner.ready(cluster).await
+    }
+
+    async fn issue_credential(
+        &self,
+        cluster: &str,
+        user: &str,
+        groups: &[String],
+        lifetime: Duration,
+    ) -> Result<ClientCredential, LogicalClusterError> {
+        self.inner.issue_credential(cluster, user, groups, lifetime).await
+    }
+
+    async fn issue_join_token(
+        &self,
+        cluster: &str,
+        node: &str,
+        lifetime: Duration,
+    ) -> Result<String, LogicalClusterError> {
+        self.inner.issue_join_token(cluster, node, lifetime).await
+    }
+
+    fn certificate_authority(&self) -> String {
+        self.inner.certificate_authority()
+    }
+}

@@ -1,0 +1,121 @@
+//! Serves the volume requests of nodes.
+
+use crate::Options;
+use crate::controller::patch_claim_status;
+use crate::files::Files;
+use crate::objects::{self, RESIZE_PENDING, name, quantity};
+use api_values::status::ApiError;
+use async_trait::async_trait;
+use bytes::Bytes;
+use compute_api::{CallingNode, DiskAccess, DiskAttacher, DiskError, NodeService};
+use controller_runtime::{Client, EventRecorder, ListOptions, ObjectKey, Store};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use node_api::volume::{Attachment, Request};
+use serde_json::json;
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+
+pub(crate) struct Attachments {
+    pub client: Client,
+    pub claims: Store<PersistentVolumeClaim>,
+    pub volumes: Store<PersistentVolume>,
+    pub attacher: Arc<dyn DiskAttacher>,
+    pub events: EventRecorder,
+    pub options: Options,
+}
+
+#[async_trait]
+impl NodeService for Attachments {
+    async fn call(&self, node: &CallingNode, body: Bytes) -> Result<Bytes, ApiError> {
+        let request = serde_json::from_slice(&body).map_err(|error| ApiError::bad_request(error.to_string()))?;
+        let files = Files::new(&self.options, &node.cluster);
+        let (Request::Attach { handle } | Request::Detach { handle } | Request::ReportSize { handle, .. }) = &request;
+        let path = files.path(handle).map_err(|error| ApiError::bad_request(error.to_string()))?;
+        let unreadable = |error| file_error(handle, &error);
+        let response = match request {
+            Request::Attach { .. } => {
+                self.authorize(node, handle).await?;
+                let bytes = files.run(handle, Files::commit).await.map_err(unreadable)?;
+                let address = self.attacher.attach(&node.machine, &path, DiskAccess::ReadWrite).await;
+                json!(Attachment { address: address.map_err(disk_error)?, bytes })
+            }
+            Request::Detach { .. } => json!(self.attacher.detach(&node.machine, &path).await.map_err(disk_error)?),
+            Request::ReportSize { bytes, .. } => {
+                let size = files.run(handle, Files::size).await.map_err(unreadable)?;
+                if bytes == size {
+                    self.finish_resize(node, handle, bytes).await?;
+                }
+                json!(size)
+            }
+        };
+        Ok(response.to_string().into())
+    }
+}
+
+impl Attachments {
+    /// The claims that are bound to a volume with this handle.
+    fn claims_of(&self, cluster: &str, handle: &str) -> Vec<Arc<PersistentVolumeClaim>> {
+        let volumes =
+            self.volumes.in_cluster(cluster).into_iter().filter(|volume| objects::handle(volume) == Some(handle));
+        let claims = volumes.filter_map(|volume| {
+            let claim = objects::claim_ref(&volume)?;
+            let key = ObjectKey::new(cluster, claim.namespace.as_deref()?, claim.name.as_deref()?);
+            self.claims.get(&key).filter(|claim| objects::are_bound(&volume, claim))
+        });
+        claims.collect()
+    }
+
+    /// Like Secrets, a volume is available only to a node that has a Pod that uses it.
+    async fn authorize(&self, node: &CallingNode, handle: &str) -> Result<(), ApiError> {
+        let client = self.client.cluster(node.cluster.as_str());
+        let on_node = ListOptions::fields(format!("spec.nodeName={}", node.name));
+        for claim in self.claims_of(&node.cluster, handle) {
+            let namespace = claim.metadata.namespace.as_deref().unwrap_or_default();
+            let pods: Vec<Pod> = client.list(namespace, &on_node).await.map_err(ApiError::internal)?;
+            if pods.iter().any(|pod| uses_claim(pod, name(&claim.metadata))) {
+                return Ok(());
+            }
+        }
+        Err(ApiError::forbidden("", "persistentvolumes", handle, "no Pod on this node uses the volume"))
+    }
+
+    async fn finish_resize(&self, node: &CallingNode, handle: &str, bytes: u64) -> Result<(), ApiError> {
+        let client = self.client.cluster(node.cluster.as_str());
+        for claim in self.claims_of(&node.cluster, handle).iter().filter(|claim| objects::is_resize_pending(claim)) {
+            let size = quantity(bytes);
+            let status =
+                json!({"capacity": {"storage": size}, "conditions": [{"type": RESIZE_PENDING, "$patch": "delete"}]});
+            if patch_claim_status(&client, claim, status).await.map_err(ApiError::internal)? {
+                let message = format!("Node {} has grown the file system to {size}", node.name);
+                self.events.normal(client.cluster_name(), &**claim, "FileSystemResizeSuccessful", message);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn uses_claim(pod: &Pod, claim: &str) -> bool {
+    pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(|volume| match &volume.persistent_volume_claim {
+        Some(source) => source.claim_name == claim,
+        None => volume.ephemeral.is_some() && format!("{}-{}", name(&pod.metadata), volume.name) == claim,
+    })
+}
+
+fn file_error(handle: &str, error: &io::Error) -> ApiError {
+    if error.kind() == ErrorKind::NotFound {
+        return ApiError::new(
+            404,
+            "NotFound",
+            format!("this cluster has no volume {handle:?}; check the volumeHandle"),
+        );
+    }
+    ApiError::unavailable(format!("the host cannot open volume {handle}: {error}"))
+}
+
+fn disk_error(error: DiskError) -> ApiError {
+    if error == DiskError::InUse {
+        let message = "Multi-Attach error: the volume is attached to another node until its Pods there have stopped";
+        return ApiError::new(409, "Conflict", message);
+    }
+    ApiError::unavailable(error.to_string())
+}

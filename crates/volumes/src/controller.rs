@@ -1,0 +1,191 @@
+//! Executes the [`plan`] of a cluster.
+
+use crate::Options;
+use crate::files::Files;
+use crate::objects::{self, FINALIZER, PROVISIONED_BY, RESIZE_PENDING, handle, name, quantity};
+use crate::plan::{PROVISIONING_FAILED, RESIZE_FAILED, Snapshot, Step, plan};
+use api::Cluster;
+use async_trait::async_trait;
+use controller_runtime::{
+    Action, BoxError, Change, Client, DeleteOptions, EventRecorder, ObjectKey, Patch, Reconciler, Store,
+};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
+use node_api::volume::DRIVER;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The storage limits of the clusters that set one, in bytes, by logical cluster.
+#[derive(Clone, Default)]
+pub(crate) struct Limits(Arc<Mutex<BTreeMap<String, u64>>>);
+
+impl Limits {
+    /// Records the limit of a `Cluster`, and returns its key if the limit has changed.
+    pub(crate) fn apply(&self, change: &Change<Cluster>) -> Option<ObjectKey> {
+        let logical = change.object().status.logical_cluster.as_deref()?;
+        let limit = change.after.as_ref().and_then(|cluster| cluster.spec.storage.limit_mi_b);
+        let limit = limit.map(|mib| u64::try_from(mib).unwrap_or_default() << 20);
+        let mut limits = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let previous = match limit {
+            Some(limit) => limits.insert(logical.to_owned(), limit),
+            None => limits.remove(logical),
+        };
+        (previous != limit).then(|| ObjectKey::new(logical, "", ""))
+    }
+
+    fn get(&self, cluster: &str) -> u64 {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(cluster).copied().unwrap_or(u64::MAX)
+    }
+}
+
+pub(crate) struct Provisioner {
+    pub client: Client,
+    pub claims: Store<PersistentVolumeClaim>,
+    pub volumes: Store<PersistentVolume>,
+    pub limits: Limits,
+    pub events: EventRecorder,
+    pub options: Options,
+}
+
+#[async_trait]
+impl Reconciler for Provisioner {
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
+        let cluster = &key.cluster;
+        let (client, files) = (self.client.cluster(cluster.clone()), Files::new(&self.options, cluster));
+        let listed = files.clone();
+        let snapshot = Snapshot {
+            images: runtime::spawn_blocking(move || listed.list()).await??,
+            claims: self.claims.in_cluster(cluster),
+            volumes: self.volumes.in_cluster(cluster),
+            max_bytes: self.limits.get(cluster).min(self.options.max_cluster_bytes),
+            max_volumes: self.options.max_cluster_volumes,
+        };
+        let mut action = Action::Done;
+        for step in plan(&snapshot) {
+            let Err(error) = self.execute(&client, &files, &step).await else { continue };
+            action = Action::After(RETRY_INTERVAL);
+            let message = runtime::error_chain(&*error);
+            match step {
+                Step::Provision { claim, .. } => self.events.warning(cluster, claim, PROVISIONING_FAILED, message),
+                Step::Expand { claim, .. } => self.events.warning(cluster, claim, RESIZE_FAILED, message),
+                Step::Delete(volume) => self.events.warning(cluster, volume, "VolumeFailedDelete", message),
+                _ => tracing::warn!(%cluster, error = message, "cannot update a volume"),
+            }
+        }
+        Ok(action)
+    }
+}
+
+impl Provisioner {
+    async fn execute(&self, client: &Client, files: &Files, step: &Step<'_>) -> Result<(), BoxError> {
+        match *step {
+            Step::Provision { claim, bytes } => self.provision(client, files, claim, bytes).await?,
+            Step::Expand { claim, volume, bytes } => expand(client, files, claim, volume, bytes).await?,
+            Step::Reject { claim, reason, ref message } => {
+                self.events.warning(client.cluster_name(), claim, reason, message)
+            }
+            Step::Commit(handle) => files.run(handle, Files::commit).await.map(drop)?,
+            Step::Discard(handle) => files.run(handle, Files::discard_pending).await?,
+            Step::Adopt(volume) => {
+                let finalizers: Vec<&str> = other_finalizers(volume).chain([FINALIZER]).collect();
+                let metadata = json!({"finalizers": finalizers, "annotations": {PROVISIONED_BY: DRIVER}});
+                patch_metadata(client, volume, metadata).await?;
+            }
+            Step::Retain(volume) => remove(client, volume).await?,
+            Step::Delete(volume) => {
+                // The cache may lag behind a user who has just changed the policy or bound the volume again.
+                let live = client.get::<PersistentVolume>("", name(&volume.metadata)).await?;
+                if live.is_some_and(|live| live.metadata.resource_version == volume.metadata.resource_version) {
+                    files.run(handle(volume).unwrap_or_default(), Files::delete).await?;
+                    remove(client, volume).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn provision(
+        &self,
+        client: &Client,
+        files: &Files,
+        claim: &PersistentVolumeClaim,
+        bytes: u64,
+    ) -> Result<(), BoxError> {
+        let class_name = objects::class_name(claim);
+        let class = client.get::<StorageClass>("", class_name).await?.filter(|class| class.provisioner == DRIVER);
+        let class =
+            class.ok_or_else(|| format!("there is no StorageClass {class_name:?} with the provisioner {DRIVER}"))?;
+        let volume = objects::new_volume(claim, &class, bytes)?;
+        let handle = name(&volume.metadata);
+        files.run(handle, move |files, handle| files.create(handle, bytes)).await?;
+        match client.create(&volume).await {
+            Err(error) if error.is_already_exists() => return Ok(()),
+            created => self.volumes.observe(client.cluster_name(), &created?),
+        }
+        files.run(handle, Files::commit).await?;
+        let message = format!("Successfully provisioned volume {handle}");
+        self.events.normal(client.cluster_name(), claim, "ProvisioningSucceeded", message);
+        Ok(())
+    }
+}
+
+async fn expand(
+    client: &Client,
+    files: &Files,
+    claim: &PersistentVolumeClaim,
+    volume: &PersistentVolume,
+    bytes: u64,
+) -> Result<(), BoxError> {
+    files.run(handle(volume).unwrap_or_default(), move |files, handle| files.grow(handle, bytes)).await?;
+    let capacity = json!({"spec": {"capacity": {"storage": quantity(bytes)}}});
+    client.patch::<PersistentVolume>("", name(&volume.metadata), &Patch::Merge(capacity)).await?;
+    let message = "Waiting for a node that mounts the volume to grow its file system.";
+    let pending = json!({"conditions": [{"type": RESIZE_PENDING, "status": "True", "message": message}]});
+    patch_claim_status(client, claim, pending).await.map(drop)
+}
+
+/// Applies a strategic merge patch. Returns false if the claim has changed since it was read.
+pub(crate) async fn patch_claim_status(
+    client: &Client,
+    claim: &PersistentVolumeClaim,
+    status: Value,
+) -> Result<bool, BoxError> {
+    let patch =
+        Patch::Strategic(json!({"metadata": {"resourceVersion": claim.metadata.resource_version}, "status": status}));
+    let namespace = claim.metadata.namespace.as_deref().unwrap_or_default();
+    unless_changed(client.patch_status::<PersistentVolumeClaim>(namespace, name(&claim.metadata), &patch).await)
+}
+
+/// Deletes a PersistentVolume, or removes the finalizer if it is being deleted.
+async fn remove(client: &Client, volume: &PersistentVolume) -> Result<(), BoxError> {
+    if volume.metadata.deletion_timestamp.is_some() {
+        return patch_metadata(client, volume, json!({"finalizers": other_finalizers(volume).collect::<Vec<_>>()}))
+            .await;
+    }
+    let options =
+        DeleteOptions::default().with_resource_version(volume.metadata.resource_version.clone().unwrap_or_default());
+    unless_changed(client.delete::<PersistentVolume>("", name(&volume.metadata), &options).await).map(drop)
+}
+
+async fn patch_metadata(client: &Client, volume: &PersistentVolume, mut metadata: Value) -> Result<(), BoxError> {
+    metadata["resourceVersion"] = json!(volume.metadata.resource_version);
+    let patch = Patch::Merge(json!({"metadata": metadata}));
+    unless_changed(client.patch::<PersistentVolume>("", name(&volume.metadata), &patch).await).map(drop)
+}
+
+fn other_finalizers(volume: &PersistentVolume) -> impl Iterator<Item = &str> {
+    volume.metadata.finalizers.iter().flatten().map(String::as_str).filter(|finalizer| *finalizer != FINALIZER)
+}
+
+/// A conflict is not an error, because the change that caused it triggers another reconcile.
+fn unless_changed<T>(result: Result<T, controller_runtime::ClientError>) -> Result<bool, BoxError> {
+    match result {
+        Ok(_) => Ok(true),
+        Err(error) if error.is_conflict() || error.is_not_found() => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}

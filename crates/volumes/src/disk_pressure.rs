@@ -1,0 +1,90 @@
+//! Notifies tenants when the host's disk is full.
+//!
+//! Images are sparse, so a guest's write can find the disk full. The VMM then pauses the node, which can no longer report
+//! anything. The Events need space too, so a reserve file exists while there are nodes and is deleted first.
+
+use crate::files::free_bytes;
+use api::NodeClaim;
+use controller_runtime::{EventRecorder, Informers, Store};
+use k8s_openapi::api::core::v1::Pod;
+use runtime::{BackoffOptions, TaskPolicy, TaskSet};
+use rustix::fs::{FallocateFlags, fallocate};
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+const RESERVE_FILE: &str = "disk-reserve";
+const RESERVE_BYTES: u64 = 32 << 20;
+/// The disk is full below this. Deleting the reserve does not get it above the space at which nodes resume.
+const FULL_BYTES: u64 = 16 << 20;
+const RECOVERED_BYTES: u64 = 64 << 20;
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+
+const MESSAGE: &str = "The host's disk is full. A node that writes to a disk or volume is paused until the operator \
+                       frees space. Data that was fsynced is safe.";
+
+pub(crate) fn start(state_dir: PathBuf, informers: &Informers, events: EventRecorder, tasks: &mut TaskSet) {
+    let (nodes, pods) = (informers.of::<NodeClaim>().store().clone(), informers.of::<Pod>().store().clone());
+    let (monitor, shutdown) = (Monitor { state_dir, nodes, pods, events }, tasks.shutdown().clone());
+    tasks.spawn("disk pressure", TaskPolicy::Restart(BackoffOptions::default()), move || {
+        let (monitor, shutdown) = (monitor.clone(), shutdown.clone());
+        async move { shutdown.unless_triggered(monitor.run()).await.unwrap_or(Ok(())) }
+    });
+}
+
+#[derive(Clone)]
+struct Monitor {
+    state_dir: PathBuf,
+    nodes: Store<NodeClaim>,
+    pods: Store<Pod>,
+    events: EventRecorder,
+}
+
+impl Monitor {
+    async fn run(&self) -> Result<(), runtime::BoxError> {
+        let (mut reported, mut had_nodes) = (None::<Instant>, true);
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let has_nodes = !self.nodes.is_empty();
+            if !std::mem::replace(&mut had_nodes, has_nodes) && !has_nodes {
+                continue;
+            }
+            let dir = self.state_dir.clone();
+            let free = runtime::spawn_blocking(move || update_reserve(&dir, has_nodes)).await??;
+            if free >= RECOVERED_BYTES {
+                reported = None;
+            } else if reported.map_or(free < FULL_BYTES, |at| at.elapsed() >= REPEAT_INTERVAL) {
+                self.report();
+                reported = Some(Instant::now());
+            }
+        }
+    }
+
+    fn report(&self) {
+        tracing::error!(directory = %self.state_dir.display(), "the disk is full; nodes that write are paused");
+        for (key, pod) in self.pods.all() {
+            let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+            if !matches!(phase, Some("Succeeded" | "Failed")) {
+                self.events.warning(&key.cluster, &*pod, "HostDiskFull", MESSAGE);
+            }
+        }
+    }
+}
+
+/// Creates or deletes the reserve file, and returns the free space before the change.
+fn update_reserve(dir: &Path, has_nodes: bool) -> io::Result<u64> {
+    let (free, reserve) = (free_bytes(dir)?, dir.join(RESERVE_FILE));
+    if reserve.exists() {
+        if !has_nodes || free < FULL_BYTES {
+            fs::remove_file(reserve)?;
+        }
+    } else if has_nodes
+        && free >= RECOVERED_BYTES + 2 * RESERVE_BYTES
+        && let Err(error) = fallocate(File::create(reserve)?, FallocateFlags::empty(), 0, RESERVE_BYTES)
+    {
+        tracing::debug!(%error, "cannot reserve disk space");
+    }
+    Ok(free)
+}

@@ -1,0 +1,200 @@
+//! The image files of one cluster. Every method blocks.
+//!
+//! An image is `<handle>.pending` until its PersistentVolume exists, and `<handle>.img` afterwards. A pending image has
+//! never been attached, so it may be removed. Any other is removed only by the reclaim policy or with its cluster.
+
+use crate::Options;
+use os_linux::ext4::{self, Durability};
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+const COMMITTED: &str = "img";
+const PENDING: &str = "pending";
+/// The image that is being formatted. A cluster creates one at a time.
+const FORMATTING: &str = "formatting";
+const MAX_HANDLE_LENGTH: usize = 63;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Image {
+    pub bytes: u64,
+    pub pending: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Files {
+    dir: PathBuf,
+    min_free_bytes: u64,
+}
+
+/// Whether a handle can be a file name. Tenants can write any text into a PersistentVolume.
+pub(crate) fn is_valid_handle(handle: &str) -> bool {
+    (1..=MAX_HANDLE_LENGTH).contains(&handle.len()) && handle.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-')
+}
+
+/// The space that unprivileged users have on the disk of `path`.
+pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
+    let disk = rustix::fs::statvfs(path)?;
+    Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+impl Files {
+    pub(crate) fn new(options: &Options, cluster: &str) -> Self {
+        let dir = options.state_dir.join("clusters").join(cluster).join("volumes");
+        Self { dir, min_free_bytes: options.min_free_bytes }
+    }
+
+    /// Runs an operation on one volume, on a blocking thread.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        handle: &str,
+        operation: impl FnOnce(&Self, &str) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let (files, handle) = (self.clone(), handle.to_owned());
+        runtime::spawn_blocking(move || operation(&files, &handle)).await.map_err(io::Error::other)?
+    }
+
+    /// The path of a committed image.
+    pub(crate) fn path(&self, handle: &str) -> io::Result<PathBuf> {
+        if !is_valid_handle(handle) {
+            let rule = format!("a volumeHandle has 1 to {MAX_HANDLE_LENGTH} letters, digits and dashes");
+            return Err(io::Error::new(ErrorKind::InvalidInput, rule));
+        }
+        Ok(self.dir.join(handle).with_extension(COMMITTED))
+    }
+
+    pub(crate) fn list(&self) -> io::Result<BTreeMap<String, Image>> {
+        let mut images = BTreeMap::new();
+        for entry in if_exists(fs::read_dir(&self.dir))?.into_iter().flatten() {
+            let entry = entry?;
+            let name = entry.file_name();
+            if let Some((handle, extension @ (COMMITTED | PENDING))) =
+                name.to_str().and_then(|name| name.split_once('.'))
+            {
+                images
+                    .insert(handle.to_owned(), Image { bytes: entry.metadata()?.len(), pending: extension == PENDING });
+            }
+        }
+        Ok(images)
+    }
+
+    /// Creates a pending image, unless the volume has an image.
+    pub(crate) fn create(&self, handle: &str, bytes: u64) -> io::Result<()> {
+        let committed = self.path(handle)?;
+        let pending = committed.with_extension(PENDING);
+        if pending.try_exists()? || committed.try_exists()? {
+            return Ok(());
+        }
+        self.require_free_space()?;
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
+        let temporary = self.dir.join(FORMATTING);
+        // A new inode, because the mke2fs of a control plane that was killed may still write to the old one.
+        if_exists(fs::remove_file(&temporary))?;
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
+        file.set_len(bytes)?;
+        ext4::format(&temporary, Durability::Journaled)?;
+        file.sync_all()?;
+        fs::rename(&temporary, pending)?;
+        // Every directory below the state directory may be new.
+        self.dir.ancestors().take(4).try_for_each(|dir| File::open(dir)?.sync_all())
+    }
+
+    /// Makes a pending image permanent, and returns the size of the image.
+    pub(crate) fn commit(&self, handle: &str) -> io::Result<u64> {
+        let committed = self.path(handle)?;
+        if !committed.try_exists()? {
+            if_exists(fs::rename(committed.with_extension(PENDING), &committed))?;
+        }
+        File::open(&self.dir)?.sync_all()?;
+        self.size(handle)
+    }
+
+    pub(crate) fn size(&self, handle: &str) -> io::Result<u64> {
+        Ok(fs::metadata(self.path(handle)?)?.len())
+    }
+
+    /// Extends an image to at least `bytes`.
+    pub(crate) fn grow(&self, handle: &str, bytes: u64) -> io::Result<()> {
+        let file = File::options().write(true).open(self.path(handle)?)?;
+        if file.metadata()?.len() < bytes {
+            self.require_free_space()?;
+            file.set_len(bytes)?;
+        }
+        file.sync_all()
+    }
+
+    pub(crate) fn discard_pending(&self, handle: &str) -> io::Result<()> {
+        if_exists(fs::remove_file(self.path(handle)?.with_extension(PENDING))).map(drop)
+    }
+
+    /// Deletes an image that no node has attached.
+    pub(crate) fn delete(&self, handle: &str) -> io::Result<()> {
+        let path = self.path(handle)?;
+        let Some(file) = if_exists(File::open(&path))? else { return self.discard_pending(handle) };
+        file.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => io::Error::other("the volume is still attached to a node"),
+            TryLockError::Error(error) => error,
+        })?;
+        fs::remove_file(path)?;
+        File::open(&self.dir)?.sync_all()
+    }
+
+    fn require_free_space(&self) -> io::Result<()> {
+        let free = free_bytes(self.dir.ancestors().find(|dir| dir.exists()).unwrap_or(&self.dir))?;
+        if free >= self.min_free_bytes {
+            return Ok(());
+        }
+        let (free, needed) = (free >> 20, self.min_free_bytes >> 20);
+        let message =
+            format!("the host's disk is full ({free} MiB free, {needed} MiB needed); its operator must free space");
+        Err(io::Error::new(ErrorKind::StorageFull, message))
+    }
+}
+
+fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::MetadataExt;
+
+    #[test]
+    fn a_committed_image_is_never_reformatted_shrunk_or_deleted_while_attached() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = Files::new(&Options::new(dir.path().to_owned()), "c");
+        files.create("v", 10 << 30).unwrap();
+        assert_eq!(files.list().unwrap()["v"], Image { bytes: 10 << 30, pending: true });
+        assert_eq!(files.commit("v").unwrap(), 10 << 30);
+        let path = files.path("v").unwrap();
+        assert!(fs::metadata(&path).unwrap().blocks() * 512 < 8 << 20, "the image is sparse");
+
+        fs::write(&path, "data").unwrap();
+        files.create("v", 16 << 20).unwrap();
+        files.commit("v").unwrap();
+        files.discard_pending("v").unwrap();
+        files.grow("v", 1).unwrap();
+        let attachment = File::open(&path).unwrap();
+        attachment.lock().unwrap();
+        assert_eq!(files.delete("v").unwrap_err().to_string(), "the volume is still attached to a node");
+        assert_eq!(fs::read(&path).unwrap(), b"data");
+
+        attachment.unlock().unwrap();
+        files.delete("v").unwrap();
+        assert!(files.list().unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_handle_cannot_leave_the_directory_of_its_cluster() {
+        let files = Files::new(&Options::new("/state".into()), "c");
+        for handle in ["", "..", "../../other/volumes/v", "/v", "v.img", &"v".repeat(64)] {
+            assert_eq!(files.path(handle).unwrap_err().kind(), ErrorKind::InvalidInput, "{handle}");
+        }
+    }
+}

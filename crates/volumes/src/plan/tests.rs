@@ -1,0 +1,105 @@
+//! Decisions for small clusters.
+
+use super::*;
+use serde_json::{Value, json};
+
+fn claim(uid: &str, size: &str) -> Value {
+    json!({"metadata": {"name": uid, "uid": uid, "annotations": {PROVISIONER: DRIVER}},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}}})
+}
+
+fn bound_claim(size: &str) -> Value {
+    let mut claim = claim("a", size);
+    claim["spec"]["volumeName"] = "pvc-a".into();
+    claim["status"] = json!({"capacity": {"storage": "1Gi"}});
+    claim
+}
+
+fn volume(policy: &str, phase: &str) -> Value {
+    json!({"metadata": {"name": "pvc-a", "finalizers": [FINALIZER]}, "status": {"phase": phase},
+        "spec": {"csi": {"driver": DRIVER, "volumeHandle": "pvc-a"}, "claimRef": {"uid": "a"},
+            "capacity": {"storage": "1Gi"}, "persistentVolumeReclaimPolicy": policy}})
+}
+
+const COMMITTED: Option<Image> = Some(Image { bytes: 1 << 30, pending: false });
+const PENDING: Option<Image> = Some(Image { bytes: 1 << 30, pending: true });
+
+fn steps(claims: &[Value], volumes: &[Value], image: Option<Image>) -> Vec<String> {
+    let snapshot = Snapshot {
+        claims: claims.iter().map(|claim| Arc::new(test_support::from_value(claim.clone()).unwrap())).collect(),
+        volumes: volumes.iter().map(|volume| Arc::new(test_support::from_value(volume.clone()).unwrap())).collect(),
+        images: image.map(|image| ("pvc-a".to_owned(), image)).into_iter().collect(),
+        max_bytes: 3 << 30,
+        max_volumes: 3,
+    };
+    let describe = |step| match step {
+        Step::Provision { bytes, .. } => format!("provision {}", quantity(bytes)),
+        Step::Expand { bytes, .. } => format!("expand {}", quantity(bytes)),
+        Step::Reject { message, .. } => message,
+        other => format!("{other:?}").split('(').next().unwrap().to_lowercase(),
+    };
+    plan(&snapshot).into_iter().map(describe).collect()
+}
+
+#[test]
+fn concurrent_claims_and_retained_images_share_the_limits() {
+    let claims =
+        [("b", "1.5G"), ("c", "1Gi"), ("d", "8Ei"), ("e", "1"), ("f", "1")].map(|(uid, size)| claim(uid, size));
+    let steps = steps(&claims, &[], COMMITTED);
+    assert_eq!([&steps[0], &steps[3]], ["provision 1431Mi", "provision 16Mi"]);
+    assert!(steps[1].starts_with("1Gi more would exceed the cluster's storage limit of 3Gi (2455Mi in use)"));
+    assert!(steps[1].ends_with("count too: pvc-a") && steps[2].contains("storage limit"), "{steps:?}");
+    assert!(steps[4].contains("maximum of 3 volumes"), "{steps:?}");
+}
+
+#[test]
+fn an_unsupported_claim_is_rejected_with_a_fix() {
+    for (field, value, fix) in [
+        ("accessModes", json!(["ReadWriteMany"]), "use the access mode ReadWriteOnce"),
+        ("volumeMode", json!("Block"), "use Filesystem"),
+        ("dataSource", json!({"kind": "PersistentVolumeClaim", "name": "b"}), "remove dataSource"),
+        ("selector", json!({}), "remove the selector"),
+    ] {
+        let mut claim = claim("a", "1Gi");
+        claim["spec"][field] = value;
+        assert!(steps(&[claim], &[], None)[0].contains(fix), "{field}");
+    }
+}
+
+#[test]
+fn interrupted_provisioning_is_completed_or_undone() {
+    assert_eq!(steps(&[claim("a", "1Gi")], &[], PENDING), ["provision 1Gi"]);
+    assert_eq!(steps(&[claim("a", "1Gi")], &[volume("Delete", "Pending")], PENDING), ["commit"]);
+    assert_eq!(steps(&[], &[], PENDING), ["discard"]);
+    assert!(steps(&[], &[], COMMITTED).is_empty());
+}
+
+#[test]
+fn expansion_stays_within_the_limit() {
+    let expand = |size| steps(&[bound_claim(size)], &[volume("Delete", "Bound")], COMMITTED);
+    assert!(expand("1Gi").is_empty());
+    assert_eq!(expand("3Gi"), ["expand 3Gi"]);
+    assert!(expand("4Gi")[0].starts_with("3Gi more would exceed"));
+}
+
+#[test]
+fn data_is_deleted_only_by_the_delete_policy_and_only_when_unused() {
+    for (policy, phase, deleting, expected) in [
+        ("Delete", "Released", false, "delete"),
+        ("Delete", "Available", true, "delete"),
+        ("Delete", "Available", false, ""),
+        ("Delete", "Bound", true, ""),
+        ("Retain", "Released", false, ""),
+        ("Retain", "Released", true, "retain"),
+    ] {
+        let mut volume = volume(policy, phase);
+        volume["metadata"]["deletionTimestamp"] = json!(deleting.then_some("2026-01-01T00:00:00Z"));
+        assert_eq!(steps(&[], &[volume], COMMITTED).concat(), expected, "{policy} {phase} {deleting}");
+    }
+    let released = || volume("Delete", "Released");
+    assert_eq!(steps(&[], &[released(), volume("Retain", "Bound")], COMMITTED), ["retain"], "a shared handle");
+    assert!(steps(&[bound_claim("1Gi")], &[released()], COMMITTED).is_empty(), "bound again");
+    let mut reused = released();
+    reused["spec"]["claimRef"] = Value::Null;
+    assert!(steps(&[], &[reused], COMMITTED).is_empty(), "the phase is stale");
+}

@@ -1,0 +1,70 @@
+//! Starts the volume controller and the disk monitor.
+
+use crate::attachments::Attachments;
+use crate::controller::{Limits, Provisioner};
+use crate::disk_pressure;
+use api::Cluster;
+use compute_api::{DiskAttacher, NodeService};
+use controller_runtime::{
+    Change, Client, Controller, ControllerOptions, EventOptions, EventRecorder, Informers, ObjectKey,
+};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use runtime::TaskSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// The location and limits of volumes.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// The state directory. Images are in `clusters/<logical cluster>/volumes` below it.
+    pub state_dir: PathBuf,
+    /// Maximum total capacity of one cluster's volumes. A `Cluster` may set a lower limit.
+    pub max_cluster_bytes: u64,
+    /// Maximum number of volumes of one cluster.
+    pub max_cluster_volumes: usize,
+    /// Free space that the host's disk must have to create or expand a volume.
+    pub min_free_bytes: u64,
+}
+
+impl Options {
+    /// The default limits.
+    #[must_use]
+    pub fn new(state_dir: PathBuf) -> Self {
+        Self { state_dir, max_cluster_bytes: 100 << 30, max_cluster_volumes: 128, min_free_bytes: 128 << 20 }
+    }
+}
+
+/// Starts the tasks and returns the node service for [`node_api::volume::SERVICE`]. The caller starts the informers.
+pub fn start(
+    client: &Client,
+    informers: &Informers,
+    attacher: Arc<dyn DiskAttacher>,
+    options: Options,
+    tasks: &mut TaskSet,
+) -> Arc<dyn NodeService> {
+    let (claims, volumes) = (informers.of::<PersistentVolumeClaim>(), informers.of::<PersistentVolume>());
+    let events = EventRecorder::start(client, node_api::volume::DRIVER, EventOptions::default(), tasks);
+    disk_pressure::start(options.state_dir.clone(), informers, events.clone(), tasks);
+    let limits = Limits::default();
+    let provisioner = Provisioner {
+        client: client.clone(),
+        claims: claims.store().clone(),
+        volumes: volumes.store().clone(),
+        limits: limits.clone(),
+        events: events.clone(),
+        options: options.clone(),
+    };
+    Controller::new("volume-provisioner", ControllerOptions::default())
+        .watch(&claims, cluster_key)
+        .watch(&volumes, cluster_key)
+        .watch(&informers.of::<Cluster>(), move |change| limits.apply(change).into_iter().collect())
+        .spawn(tasks, Arc::new(provisioner));
+    let (claims, volumes) = (claims.store().clone(), volumes.store().clone());
+    Arc::new(Attachments { client: client.clone(), claims, volumes, attacher, events, options })
+}
+
+/// All volumes of a cluster share one key, so that concurrent claims cannot exceed its limit.
+fn cluster_key<K>(change: &Change<K>) -> Vec<ObjectKey> {
+    vec![ObjectKey::new(change.key.cluster.clone(), "", "")]
+}
