@@ -174,16 +174,16 @@ fn kernel_package(options: &HostOptions) -> Finding {
         }
         Ok(None) => {}
         Err(error) => {
-            return bad(NAME, Severity::Error, runtime::error_chain(&error), "make the cache directory readable");
+            return bad(NAME, Severity::Error, runtime::error_chain(&error), "check --cache and --kernel");
         }
     }
-    if !has_apt() {
-        return bad(
-            NAME,
-            Severity::Error,
-            "the kernel is not in the cache, and this host has no apt-get to fetch it".to_owned(),
-            "copy the cache directory from a Debian host",
-        );
+    match kernel::check_source(options, &std::env::temp_dir()) {
+        Ok(Some(source)) => return ok(NAME, source),
+        Ok(None) => {}
+        Err(error) => {
+            let fix = "install curl, gpgv, tar, xz and Debian's archive keyring, or pass --kernel";
+            return bad(NAME, Severity::Error, runtime::error_chain(&error), fix);
+        }
     }
     match kernel::available(options, &std::env::temp_dir()) {
         Ok(package) => ok(NAME, format!("{package} can be fetched")),

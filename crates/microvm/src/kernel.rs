@@ -1,9 +1,14 @@
-//! The guests' kernel: Debian's cloud kernel package, reduced to an uncompressed kernel and the few
+//! The guests' kernel: Debian's cloud kernel or the operator's own, reduced to an uncompressed image and the few
 //! modules that a node needs, and kept in the cache directory.
 
 mod archive;
 mod bzimage;
+mod deb;
+mod mirror;
 mod modules;
+mod source;
+#[cfg(test)]
+mod tests;
 
 use crate::{Error, HostOptions, files};
 use serde::{Deserialize, Serialize};
@@ -12,9 +17,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 pub(crate) use archive::available;
+pub(crate) use source::check_source;
+pub use source::{KernelMirror, KernelSource};
 
-/// Changes when [`modules::SETS`] or the layout of the directory does.
-const LAYOUT: u32 = 2;
+/// Changes when the layout of the directory does.
+const LAYOUT: u32 = 3;
+/// Replaced kernels stay for a while, because a running server boots the one that it started with.
+const MAX_CACHED_KERNELS: usize = 4;
 
 const MANIFEST: &str = "kernel.json";
 const IMAGE: &str = "vmlinux";
@@ -34,6 +43,9 @@ pub(crate) struct Kernel {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     layout: u32,
+    /// The value of [`modules::SETS`] when the kernel was stored. A difference invalidates it.
+    #[serde(default)]
+    requested: BTreeMap<String, Vec<String>>,
     /// The package it comes from.
     pub package: String,
     /// That package's version.
@@ -46,60 +58,129 @@ pub(crate) struct Manifest {
     pub sets: BTreeMap<String, Vec<String>>,
 }
 
+/// The result of [`refresh_kernel`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RefreshedKernel {
+    /// The package name, or `local`.
+    pub package: String,
+    /// The package version, or the release of a local kernel.
+    pub version: String,
+    /// Whether it differs from the kernel that was cached before.
+    pub changed: bool,
+}
+
+/// Downloads the kernel package through apt.
+type AptFetch = fn(&HostOptions, &Path) -> Result<archive::Package, Error>;
+
+/// Replaces the cached kernel with the newest one of its source. Providers that are opened later use it. Blocks.
+///
+/// # Errors
+/// When the kernel cannot be fetched or verified, or lacks a module. The cached kernel then stays in use.
+pub fn refresh_kernel(options: &HostOptions) -> Result<RefreshedKernel, Error> {
+    files::make_dir(&options.cache_dir)?;
+    let (path, limit) = (options.cache_dir.join("lock"), options.fetch_timeout);
+    let _lock = files::lock(&path, limit, &|| true)?.ok_or(Error::Locked { path, limit })?;
+    files::remove_unfinished(&kernels_dir(options))?;
+    let before = cached(options)?;
+    let manifest = install(options, archive::fetch_latest)?.manifest;
+    let changed = before.is_none_or(|before| before.manifest != manifest);
+    Ok(RefreshedKernel { package: manifest.package, version: manifest.version, changed })
+}
+
 /// The cached kernel, or a newly fetched one. The caller holds the cache's lock.
 pub(crate) fn ensure(options: &HostOptions) -> Result<Kernel, Error> {
-    if let Some(kernel) = cached(options)? {
-        return Ok(kernel);
-    }
-    let kernels = kernels_dir(options);
+    cached(options)?.map_or_else(|| install(options, archive::fetch), Ok)
+}
+
+fn install(options: &HostOptions, apt: AptFetch) -> Result<Kernel, Error> {
+    let (kernels, pointer) = (kernels_dir(options), pointer(options)?);
     files::make_dir(&kernels)?;
     files::require_free(&kernels, options.min_free_cache_mib)?;
     let work = files::unfinished(&kernels);
-    let made = make(options, &work);
+    let made = make(options, apt, &work);
     files::remove(&work)?;
     let name = made?;
-    files::write_atomically(&kernels.join("current"), &[name.as_bytes()])?;
-    cached(options)?.ok_or_else(|| Error::Kernel("the kernel that was just stored does not verify".to_owned()))
+    files::write_atomically(&pointer, &[name.as_bytes()])?;
+    evict(&kernels, &name)?;
+    load(&kernels.join(name)).ok_or_else(|| Error::Kernel("the kernel that was just stored does not verify".to_owned()))
 }
 
-/// What the cache holds now, verified; `None` when that is nothing or is damaged.
+/// Removes the oldest kernels other than `keep`.
+fn evict(kernels: &Path, keep: &str) -> Result<(), Error> {
+    let entries = fs::read_dir(kernels).map_err(Error::file("read", kernels))?.flatten();
+    let mut others: Vec<_> = entries.filter(|entry| entry.file_name() != keep && entry.path().is_dir()).collect();
+    others.sort_by_cached_key(|entry| entry.metadata().and_then(|dir| dir.modified()).ok());
+    others.iter().rev().skip(MAX_CACHED_KERNELS - 1).try_for_each(|entry| files::remove(&entry.path()))
+}
+
+/// The verified kernel in the cache; `None` if it is missing, damaged or outdated.
 pub(crate) fn cached(options: &HostOptions) -> Result<Option<Kernel>, Error> {
-    let kernels = kernels_dir(options);
-    let current = kernels.join("current");
-    let name = match fs::read_to_string(&current) {
-        Ok(name) => name,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(Error::file("read", &current)(error)),
-    };
-    let dir = kernels.join(name.trim());
-    let Some(manifest) =
-        fs::read(dir.join(MANIFEST)).ok().and_then(|json| serde_json::from_slice::<Manifest>(&json).ok())
-    else {
-        return Ok(None);
-    };
+    let pointer = pointer(options)?;
+    match fs::read_to_string(&pointer) {
+        Ok(name) => Ok(load(&kernels_dir(options).join(name.trim()))),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(Error::file("read", &pointer)(error)),
+    }
+}
+
+/// The file that names the kernel's directory. A local kernel has its own, keyed by content, so that it neither
+/// replaces the downloaded kernel nor goes stale.
+fn pointer(options: &HostOptions) -> Result<PathBuf, Error> {
+    let KernelSource::Local(path) = &options.kernel_source else { return Ok(kernels_dir(options).join("current")) };
+    let file = if path.is_dir() { find_kernel(&path.join("boot"))? } else { path.clone() };
+    Ok(kernels_dir(options).join(format!("local-{}", files::sha256_file(&file)?)))
+}
+
+fn load(dir: &Path) -> Option<Kernel> {
+    let manifest = serde_json::from_slice(&fs::read(dir.join(MANIFEST)).ok()?).ok()?;
     let kernel = Kernel { image: dir.join(IMAGE), modules_dir: dir.join("modules"), manifest };
     let same = |path: &Path, hash: &String| files::sha256_file(path).is_ok_and(|found| found == *hash);
-    let whole = kernel.manifest.layout == LAYOUT
+    let valid = kernel.manifest.layout == LAYOUT
+        && kernel.manifest.requested == requested_modules()
         && same(&kernel.image, &kernel.manifest.image_sha256)
         && kernel.manifest.modules.iter().all(|(name, hash)| same(&kernel.modules_dir.join(name), hash));
-    Ok(whole.then_some(kernel))
+    valid.then_some(kernel)
+}
+
+fn requested_modules() -> BTreeMap<String, Vec<String>> {
+    let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
+    modules::SETS.iter().map(|(set, names)| ((*set).to_owned(), owned(names))).collect()
 }
 
 fn kernels_dir(options: &HostOptions) -> PathBuf {
     options.cache_dir.join("kernels")
 }
 
-/// Fetches and reduces a kernel within `work`, moves the result beside it, and returns its name.
-fn make(options: &HostOptions, work: &Path) -> Result<String, Error> {
-    files::make_dir(work)?;
-    let package = archive::fetch(options, work)?;
-    tracing::info!(package = package.name, version = package.version, "unpacking the guests' kernel");
+/// Returns the directory with the kernel's files, and the package if one was downloaded.
+fn obtain(options: &HostOptions, apt: AptFetch, work: &Path) -> Result<(PathBuf, Option<archive::Package>), Error> {
     let tree = work.join("tree");
-    archive::unpack(&package.file, &tree, work, options)?;
+    let package = match source::select(options, work) {
+        KernelSource::Local(path) if path.is_dir() => return Ok((path, None)),
+        KernelSource::Local(path) => return deb::unpack(&path, &tree, work, options).map(|()| (tree, None)),
+        KernelSource::Mirror(mirror) => {
+            let package = mirror::fetch(&mirror, options, work)?;
+            deb::unpack(&package.file, &tree, work, options)?;
+            package
+        }
+        KernelSource::Auto => {
+            let package = apt(options, work)?;
+            archive::unpack(&package.file, &tree, work, options)?;
+            package
+        }
+    };
+    tracing::info!(package = package.name, version = package.version, "downloaded the guest kernel");
     files::remove(&package.file)?;
+    Ok((tree, Some(package)))
+}
 
-    let boot = tree.join("boot");
-    let compressed = find_kernel(&boot)?;
+/// Fetches and reduces a kernel within `work`, moves the result beside it, and returns its name.
+fn make(options: &HostOptions, apt: AptFetch, work: &Path) -> Result<String, Error> {
+    files::make_dir(work)?;
+    let (tree, package) = obtain(options, apt, work)?;
+    let compressed = find_kernel(&tree.join("boot"))?;
+    let release = compressed.file_name().unwrap_or_default().to_string_lossy().replacen("vmlinuz-", "", 1);
+    let (package, version) = package.map_or(("local".to_owned(), release), |package| (package.name, package.version));
     let bytes = fs::read(&compressed).map_err(Error::file("read", &compressed))?;
     // A kernel that is packed another way boots as it is, only slower.
     let image = bzimage::uncompressed(&bytes).unwrap_or(bytes);
@@ -112,8 +193,9 @@ fn make(options: &HostOptions, work: &Path) -> Result<String, Error> {
     let tree = modules::Tree::read(&tree)?;
     let mut manifest = Manifest {
         layout: LAYOUT,
-        package: package.name,
-        version: package.version,
+        requested: requested_modules(),
+        package,
+        version,
         image_sha256: files::sha256(&image),
         modules: BTreeMap::new(),
         sets: BTreeMap::new(),
@@ -133,8 +215,12 @@ fn make(options: &HostOptions, work: &Path) -> Result<String, Error> {
     let json = serde_json::to_vec_pretty(&manifest).map_err(|error| Error::Kernel(error.to_string()))?;
     files::write_atomically(&result.join(MANIFEST), &[&json])?;
 
-    let name = directory_name(&manifest);
+    let name = format!("{}_{}", directory_name(&manifest), &files::sha256(&json)[..12]);
     let place = kernels_dir(options).join(&name);
+    if load(&place).is_some() {
+        // Unchanged, and possibly in use.
+        return Ok(name);
+    }
     files::remove(&place)?;
     fs::rename(&result, &place).map_err(Error::file("move into place", &place))?;
     files::sync_dir(&kernels_dir(options))?;
@@ -145,16 +231,14 @@ fn directory_name(manifest: &Manifest) -> String {
     let plain = |text: &str| -> String {
         text.chars().map(|c| if c.is_ascii_alphanumeric() || ".+-".contains(c) { c } else { '_' }).collect()
     };
-    format!("{}_{}_{LAYOUT}", plain(&manifest.package), plain(&manifest.version))
+    format!("{}_{}", plain(&manifest.package), plain(&manifest.version))
 }
 
 fn find_kernel(boot: &Path) -> Result<PathBuf, Error> {
-    let missing = || Error::Kernel("the package holds no boot/vmlinuz-*".to_owned());
-    for entry in fs::read_dir(boot).map_err(|_| missing())? {
-        let entry = entry.map_err(Error::file("read", boot))?;
-        if entry.file_name().to_string_lossy().starts_with("vmlinuz-") {
-            return Ok(entry.path());
-        }
+    let entries = fs::read_dir(boot).map_err(Error::file("read the kernel directory", boot))?.flatten();
+    let images: Vec<_> = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("vmlinuz-")).collect();
+    match &images[..] {
+        [image] => Ok(image.path()),
+        _ => Err(Error::Kernel(format!("expected one vmlinuz-* in {}, found {}", boot.display(), images.len()))),
     }
-    Err(missing())
 }

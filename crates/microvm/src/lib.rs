@@ -36,6 +36,7 @@ pub use check::{Finding, Severity, check_host};
 pub use error::Error;
 pub use guest::Size;
 pub use ipnet::Ipv4Net;
+pub use kernel::{KernelMirror, KernelSource, RefreshedKernel, refresh_kernel};
 pub use network::egress::EgressOptions;
 pub use options::{AccelerationChoice, HostOptions};
 pub use prepared::prepare_host as prepare;

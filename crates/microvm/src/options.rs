@@ -1,6 +1,6 @@
 //! Every path, limit and timeout of the host's provider.
 
-use crate::{Acceleration, EgressOptions};
+use crate::{Acceleration, EgressOptions, KernelSource};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -38,6 +38,8 @@ pub struct HostOptions {
     pub qemu: PathBuf,
     /// The Debian package, or meta package, that the kernel comes from.
     pub kernel_package: String,
+    /// The source of the kernel.
+    pub kernel_source: KernelSource,
     /// The most machines at one time; a request beyond is declined.
     pub max_machines: usize,
     /// The most virtual CPUs of one machine.
@@ -93,6 +95,7 @@ impl HostOptions {
             acceleration: AccelerationChoice::Probe,
             qemu: "qemu-system-x86_64".into(),
             kernel_package: "linux-image-cloud-amd64".into(),
+            kernel_source: KernelSource::Auto,
             max_machines: 64,
             max_cpus: 64,
             min_memory_mib: 96,

@@ -36,7 +36,7 @@ impl Lists {
             "-o".to_owned(),
             format!("Dir::Cache={}", root.join("cache").display()),
         ]);
-        tracing::info!("fetching package lists, the host's own do not have the kernel");
+        tracing::info!("fetching package lists");
         program::run(lists.command("apt-get").arg("update"), work, options.fetch_timeout)?;
         Ok(lists)
     }
@@ -55,9 +55,14 @@ pub(crate) fn fetch(options: &HostOptions, work: &Path) -> Result<Package, Error
         Err(error @ Error::Program { .. }) => Err(error),
         Err(first) => {
             tracing::debug!(error = %first, "the host's package lists did not do");
-            fetch_with(&Lists::fresh(options, work)?, options, work)
+            fetch_latest(options, work)
         }
     }
+}
+
+/// Like [`fetch`], but ignores the host's package lists, which may be stale.
+pub(super) fn fetch_latest(options: &HostOptions, work: &Path) -> Result<Package, Error> {
+    fetch_with(&Lists::fresh(options, work)?, options, work)
 }
 
 /// Whether the host's package lists have the kernel; for a check without downloading.
@@ -95,11 +100,11 @@ pub(crate) fn unpack(package: &Path, tree: &Path, work: &Path, options: &HostOpt
 
 /// One package as an index describes it.
 #[derive(Debug, PartialEq, Eq)]
-struct Entry {
-    name: String,
-    version: String,
-    sha256: String,
-    depends: Vec<String>,
+pub(super) struct Entry {
+    pub name: String,
+    pub version: String,
+    pub sha256: String,
+    pub depends: Vec<String>,
 }
 
 /// Follows a meta package to the one that holds the kernel.
@@ -118,12 +123,15 @@ fn show(lists: &Lists, name: &str, options: &HostOptions, work: &Path) -> Result
     parse(&text).ok_or_else(|| Error::Kernel(format!("the package lists do not describe {name}")))
 }
 
+/// The value of a single-line field in a Debian control stanza.
+pub(super) fn field<'a>(stanza: &'a str, name: &str) -> Option<&'a str> {
+    stanza.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
+}
+
 /// The first stanza of a package index.
-fn parse(text: &str) -> Option<Entry> {
+pub(super) fn parse(text: &str) -> Option<Entry> {
     let stanza = text.split("\n\n").next()?;
-    let field = |name: &str| {
-        stanza.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(|value| value.trim().to_owned())
-    };
+    let field = |name| field(stanza, name).map(str::to_owned);
     let depends = field("Depends").unwrap_or_default();
     Some(Entry {
         name: field("Package")?,

@@ -1,6 +1,7 @@
 //! Kernel modules: where they are in a package, what they depend on, and the order to load them.
 
 use crate::{Error, HostOptions, files, program};
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,6 +20,9 @@ pub(super) const SETS: &[(&str, &[&str])] = &[
     ("iso", &["isofs"]),
 ];
 
+/// Modules that newer kernels have renamed, each with an alias that all versions declare.
+const STABLE_ALIASES: &[(&str, &str)] = &[("crc32c_generic", "crypto_crc32c")];
+
 /// A deeper chain of dependencies is a cycle.
 const MAX_DEPTH: usize = 32;
 
@@ -35,13 +39,16 @@ pub(super) struct Module {
 #[derive(Debug)]
 pub(super) struct Tree {
     files: BTreeMap<String, PathBuf>,
+    /// Names and aliases of the built-in modules.
     builtin: BTreeSet<String>,
+    /// Maps aliases to module names. Filled on first use, because that reads every module.
+    aliases: OnceCell<BTreeMap<String, String>>,
 }
 
 impl Tree {
     /// Finds the modules below an unpacked package.
     pub(super) fn read(tree: &Path) -> Result<Self, Error> {
-        let mut found = Self { files: BTreeMap::new(), builtin: BTreeSet::new() };
+        let mut found = Self { files: BTreeMap::new(), builtin: BTreeSet::new(), aliases: OnceCell::new() };
         let mut rest: Vec<PathBuf> =
             ["lib/modules", "usr/lib/modules"].iter().map(|dir| tree.join(dir)).filter(|dir| dir.is_dir()).collect();
         while let Some(dir) = rest.pop() {
@@ -56,6 +63,10 @@ impl Tree {
                 } else if name == "modules.builtin" {
                     let list = fs::read_to_string(&path).map_err(Error::file("read", &path))?;
                     found.builtin.extend(list.lines().filter_map(module_name));
+                } else if name == "modules.builtin.modinfo" {
+                    // Its entries have the form `module.key=value`.
+                    let info = fs::read(&path).map_err(Error::file("read", &path))?;
+                    found.builtin.extend(entries(&info).filter_map(|entry| alias(entry.split_once('.')?.1)));
                 } else if let Some(name) = module_name(name) {
                     found.files.insert(name, path);
                 }
@@ -73,6 +84,37 @@ impl Tree {
         Ok(order)
     }
 
+    /// Finds the module with this name or alias. Returns `None` if it is built in.
+    fn resolve(&self, wanted: &str, work: &Path, options: &HostOptions) -> Result<Option<(&String, &PathBuf)>, Error> {
+        if let Some(module) = self.files.get_key_value(wanted) {
+            return Ok(Some(module));
+        }
+        let stable = STABLE_ALIASES.iter().find(|(name, _)| *name == wanted).map_or(wanted, |(_, alias)| *alias);
+        if self.builtin.contains(wanted) || self.builtin.contains(stable) {
+            return Ok(None);
+        }
+        let aliases = self.aliases(work, options)?;
+        let name = aliases.get(wanted).or_else(|| aliases.get(stable));
+        let name = name.ok_or_else(|| Error::Kernel(format!("{wanted} is neither built in nor a module")))?;
+        Ok(self.files.get_key_value(name))
+    }
+
+    /// Packages have no `modules.alias`: depmod generates it on installation.
+    fn aliases(&self, work: &Path, options: &HostOptions) -> Result<&BTreeMap<String, String>, Error> {
+        if let Some(aliases) = self.aliases.get() {
+            return Ok(aliases);
+        }
+        let mut aliases = BTreeMap::new();
+        // Accelerated variants share the alias of the generic module, but fail to load on a CPU without their feature.
+        for (name, path) in self.files.iter().filter(|(_, path)| !path.to_string_lossy().contains("/kernel/arch/")) {
+            let bytes = read(path, work, options)?;
+            aliases.extend(
+                entries(modinfo(&bytes).unwrap_or_default()).filter_map(alias).map(|alias| (alias, name.clone())),
+            );
+        }
+        Ok(self.aliases.get_or_init(|| aliases))
+    }
+
     fn visit(
         &self,
         name: &str,
@@ -81,10 +123,10 @@ impl Tree {
         work: &Path,
         options: &HostOptions,
     ) -> Result<(), Error> {
-        if self.builtin.contains(name) || order.iter().any(|module| module.name == name) {
+        let Some((name, path)) = self.resolve(name, work, options)? else { return Ok(()) };
+        if order.iter().any(|module| module.name == *name) {
             return Ok(());
         }
-        let path = self.files.get(name).ok_or_else(|| Error::Kernel(format!("the package lacks the module {name}")))?;
         if depth > MAX_DEPTH {
             return Err(Error::Kernel(format!("the module {name} depends on itself")));
         }
@@ -112,11 +154,14 @@ fn read(path: &Path, work: &Path, options: &HostOptions) -> Result<Vec<u8>, Erro
         Some("gz") => "gzip",
         _ => return fs::read(path).map_err(Error::file("read", path)),
     };
-    // The tools write beside their input and drop the suffix.
+    // The tools write beside their input and drop the suffix. The input may be the operator's, so it is copied.
+    let copy = files::unfinished(work).with_extension(path.extension().unwrap_or_default());
+    fs::copy(path, &copy).map_err(Error::file("copy", path))?;
     let mut unpack = Command::new(tool);
-    unpack.args(["-d", "-k", "-f"]).arg(path);
+    unpack.args(["-d", "-k", "-f"]).arg(&copy);
     program::run(&mut unpack, work, options.fetch_timeout)?;
-    let plain = path.with_extension("");
+    files::remove(&copy)?;
+    let plain = copy.with_extension("");
     let bytes = fs::read(&plain).map_err(Error::file("read", &plain))?;
     files::remove(&plain)?;
     Ok(bytes)
@@ -144,9 +189,17 @@ fn modinfo(elf: &[u8]) -> Option<&[u8]> {
     })
 }
 
+fn entries(info: &[u8]) -> impl Iterator<Item = &str> {
+    info.split(|byte| *byte == 0).filter_map(|entry| std::str::from_utf8(entry).ok())
+}
+
+fn alias(entry: &str) -> Option<String> {
+    Some(entry.strip_prefix("alias=")?.replace('-', "_"))
+}
+
 fn depends(info: &[u8]) -> Vec<String> {
-    info.split(|byte| *byte == 0)
-        .filter_map(|entry| std::str::from_utf8(entry).ok()?.strip_prefix("depends="))
+    entries(info)
+        .filter_map(|entry| entry.strip_prefix("depends="))
         .flat_map(|list| list.split(','))
         .filter(|name| !name.is_empty())
         .map(|name| name.replace('-', "_"))
@@ -189,7 +242,7 @@ mod tests {
     fn tree(modules: &[(&str, &str)], builtin: &str) -> (tempfile::TempDir, Tree) {
         let dir = tempfile::tempdir().unwrap();
         let kernel = dir.path().join("lib/modules/6/kernel");
-        fs::create_dir_all(&kernel).unwrap();
+        fs::create_dir_all(kernel.join("arch")).unwrap();
         for (name, depends) in modules {
             fs::write(kernel.join(name), module(depends)).unwrap();
         }
@@ -208,6 +261,15 @@ mod tests {
         let modules = [("a.ko", "b-x,c"), ("b-x.ko", "c,core"), ("c.ko", ""), ("d.ko", "c")];
         let (_dir, tree) = tree(&modules, "kernel/core.ko\nkernel/veth.ko\n");
         assert_eq!(names(&tree, &["a", "veth", "d"]).unwrap(), ["c", "b_x", "a", "d"]);
+    }
+
+    #[test]
+    fn a_renamed_module_is_found_by_alias_or_as_a_built_in() {
+        let info = "\0alias=crypto-crc32c";
+        let (dir, tree) = tree(&[("crc32c-cryptoapi.ko", info), ("arch/crc32c-intel.ko", info)], "");
+        assert_eq!(names(&tree, &["crc32c_generic", "crypto_crc32c"]).unwrap(), ["crc32c_cryptoapi"]);
+        fs::write(dir.path().join("lib/modules/6/modules.builtin.modinfo"), "crc32c.alias=crypto-crc32c\0").unwrap();
+        assert!(names(&Tree::read(dir.path()).unwrap(), &["crc32c_generic"]).unwrap().is_empty());
     }
 
     #[test]

@@ -1,0 +1,41 @@
+//! Unpacks a `.deb` without dpkg. It is an `ar` archive whose member `data.tar*` holds the files.
+
+use crate::{Error, HostOptions, files, program};
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _};
+use std::path::Path;
+use std::process::Command;
+
+/// Unpacks the files of `package` below `tree`.
+pub(super) fn unpack(package: &Path, tree: &Path, work: &Path, options: &HostOptions) -> Result<(), Error> {
+    let mut file = File::open(package).map_err(Error::file("read", package))?;
+    let size = seek_to_data(&mut file).ok_or_else(|| {
+        let path = package.display();
+        Error::Kernel(format!("{path} is neither a .deb nor a directory with boot/vmlinuz-* and lib/modules"))
+    })?;
+    let data = work.join("data");
+    io::copy(&mut file.take(size), &mut files::create(&data, 0o600)?).map_err(Error::file("write", &data))?;
+    files::make_dir(tree)?;
+    // tar detects the compression.
+    let mut tar = Command::new("tar");
+    tar.args(["--no-same-owner", "-xf"]).arg(&data).arg("-C").arg(tree);
+    program::run(&mut tar, work, options.fetch_timeout)?;
+    files::remove(&data)
+}
+
+/// Seeks to the content of the data member, and returns its size.
+fn seek_to_data(file: &mut File) -> Option<u64> {
+    let (mut magic, mut header) = ([0; 8], [0; 60]);
+    file.read_exact(&mut magic).ok()?;
+    if &magic != b"!<arch>\n" {
+        return None;
+    }
+    loop {
+        file.read_exact(&mut header).ok()?;
+        let size: u64 = std::str::from_utf8(&header[48..58]).ok()?.trim().parse().ok()?;
+        if header.starts_with(b"data.tar") {
+            return Some(size);
+        }
+        file.seek_relative(size.next_multiple_of(2).try_into().ok()?).ok()?;
+    }
+}

@@ -1,0 +1,149 @@
+//! Downloads the kernel package from a Debian mirror without apt.
+//!
+//! The chain of trust is apt's: the keyring verifies `InRelease`, which has the SHA-256 of the package index, which has
+//! the SHA-256 of the package. No file is decompressed or parsed before it is verified.
+
+use super::KernelMirror;
+use super::archive::{self, Package, field};
+use crate::{Error, HostOptions, files, program};
+use jiff::Timestamp;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const INDEX: &str = "main/binary-amd64/Packages.xz";
+const MAX_RELEASE_BYTES: u64 = 4 << 20;
+const MAX_INDEX_BYTES: u64 = 64 << 20;
+const MAX_PACKAGE_BYTES: u64 = 256 << 20;
+
+/// Downloads the kernel package into `work`.
+pub(super) fn fetch(mirror: &KernelMirror, options: &HostOptions, work: &Path) -> Result<Package, Error> {
+    let client = Client { mirror, options, work };
+    let index = client.index(&client.release()?)?;
+    let (mut stanza, mut entry) = newest(&index, &options.kernel_package)?;
+    if let Some(image) = entry.depends.iter().find(|name| name.starts_with("linux-image-")) {
+        (stanza, entry) = newest(&index, image)?;
+    }
+    let path = field(stanza, "Filename")
+        .ok_or_else(|| Error::Kernel(format!("the mirror's index names no file for {}", entry.name)))?;
+    let file = client.download(path, "kernel.deb", MAX_PACKAGE_BYTES)?;
+    verify(&file, path, &entry.sha256)?;
+    Ok(Package { name: entry.name, version: entry.version, file })
+}
+
+/// The absolute path of the keyring; gpgv would look for a relative one in its home directory.
+pub(super) fn keyring(mirror: &KernelMirror) -> Result<PathBuf, Error> {
+    fs::canonicalize(&mirror.keyring).map_err(|error| {
+        let path = mirror.keyring.display();
+        Error::Kernel(format!("cannot read {path}: {error}; install debian-archive-keyring or set --kernel-keyring"))
+    })
+}
+
+struct Client<'a> {
+    mirror: &'a KernelMirror,
+    options: &'a HostOptions,
+    work: &'a Path,
+}
+
+impl Client<'_> {
+    /// Returns the signed part of `InRelease`.
+    fn release(&self) -> Result<String, Error> {
+        let keyring = keyring(self.mirror)?;
+        let signed =
+            self.download(&format!("dists/{}/InRelease", self.mirror.suite), "InRelease", MAX_RELEASE_BYTES)?;
+        let mut gpgv = Command::new("gpgv");
+        gpgv.arg("--keyring").arg(&keyring).args(["--output", "-"]).arg(signed);
+        let release = self.run(&mut gpgv).map_err(|error| match error {
+            Error::ProgramFailed { detail, .. } => Error::Kernel(format!(
+                "the mirror's signature does not verify with {}; update the keyring or use another mirror: {detail}",
+                keyring.display()
+            )),
+            other => other,
+        })?;
+        check_release(&release, &self.mirror.suite, Timestamp::now()).map_err(Error::Kernel)?;
+        Ok(release)
+    }
+
+    fn index(&self, release: &str) -> Result<String, Error> {
+        let hashes = release.lines().skip_while(|line| line.trim_end() != "SHA256:").skip(1);
+        let sha256 = hashes
+            .take_while(|line| line.starts_with(' '))
+            .find(|line| line.split_whitespace().nth(2) == Some(INDEX))
+            .and_then(|line| line.split_whitespace().next())
+            .ok_or_else(|| Error::Kernel(format!("the mirror's InRelease has no SHA-256 for {INDEX}")))?;
+        let file = self.download(&format!("dists/{}/{INDEX}", self.mirror.suite), "Packages.xz", MAX_INDEX_BYTES)?;
+        verify(&file, INDEX, sha256)?;
+        self.run(Command::new("xz").arg("-d").arg(&file))?;
+        let file = file.with_extension("");
+        fs::read_to_string(&file).map_err(Error::file("read", &file))
+    }
+
+    fn download(&self, path: &str, name: &str, max_bytes: u64) -> Result<PathBuf, Error> {
+        let (url, file) = (format!("{}/{path}", self.mirror.url.trim_end_matches('/')), self.work.join(name));
+        let mut curl = Command::new("curl");
+        curl.args(["--disable", "--fail", "--silent", "--show-error", "--location", "--globoff", "--retry", "2"]);
+        curl.args(["--proto", "=http,https", "--max-filesize", &max_bytes.to_string(), "--url", &url]);
+        self.run(curl.arg("--output").arg(&file))
+            .map_err(|error| Error::Kernel(format!("cannot download {path} from the mirror: {error}")))?;
+        Ok(file)
+    }
+
+    fn run(&self, command: &mut Command) -> Result<String, Error> {
+        program::run(command, self.work, self.options.fetch_timeout)
+    }
+}
+
+/// Rejects a correctly signed file of another suite or an earlier time, with which a mirror could withhold fixes.
+fn check_release(release: &str, suite: &str, now: Timestamp) -> Result<(), String> {
+    if ![field(release, "Suite"), field(release, "Codename")].contains(&Some(suite)) {
+        return Err(format!("the mirror's InRelease is not for the suite {suite}"));
+    }
+    let Some(until) = field(release, "Valid-Until") else { return Ok(()) };
+    match jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(until.replace("UTC", "+0000")) {
+        Ok(expiry) if now <= expiry => Ok(()),
+        Ok(_) => Err(format!("the mirror's InRelease expired on {until}; check the clock or use another mirror")),
+        Err(error) => Err(format!("the mirror's InRelease has an invalid Valid-Until: {error}")),
+    }
+}
+
+fn verify(file: &Path, name: &str, expected: &str) -> Result<(), Error> {
+    let actual = files::sha256_file(file)?;
+    if actual == expected {
+        return Ok(());
+    }
+    Err(Error::Kernel(format!("{name} has SHA-256 {actual} instead of {expected}; retry or use another mirror")))
+}
+
+/// Finds the highest version of a package. The numbers alone order the kernel versions within one suite.
+fn newest<'a>(index: &'a str, name: &str) -> Result<(&'a str, archive::Entry), Error> {
+    let numbers = |version: &str| -> Vec<u64> {
+        version.split(|c: char| !c.is_ascii_digit()).filter_map(|digits| digits.parse().ok()).collect()
+    };
+    index
+        .split("\n\n")
+        .filter(|stanza| field(stanza, "Package") == Some(name))
+        .filter_map(|stanza| Some((stanza, archive::parse(stanza)?)))
+        .max_by_key(|(_, entry)| numbers(&entry.version))
+        .ok_or_else(|| Error::Kernel(format!("the mirror has no package {name}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_release_must_be_current_and_for_the_suite() {
+        let release = "Suite: stable\nCodename: one\nValid-Until: Sat, 03 Jan 2026 10:00:00 UTC\n";
+        let check = |suite, now: &str| check_release(release, suite, now.parse().unwrap());
+        assert_eq!(check("stable", "2026-01-03T09:00:00Z"), Ok(()));
+        assert!(check("one", "2026-01-03T11:00:00Z").unwrap_err().contains("expired"));
+        assert!(check("two", "2026-01-03T09:00:00Z").unwrap_err().contains("not for the suite"));
+    }
+
+    #[test]
+    fn the_highest_version_is_selected() {
+        let stanzas = ["6.1.99-1", "6.1.100-2", "6.1.100-1"].map(|v| format!("Package: k\nVersion: {v}\nSHA256: 0\n"));
+        assert_eq!(newest(&stanzas.join("\n"), "k").unwrap().1.version, "6.1.100-2");
+        assert!(newest(&stanzas[0], "other").is_err());
+    }
+}

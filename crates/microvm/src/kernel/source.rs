@@ -1,0 +1,67 @@
+//! Selects the source of the guest kernel.
+
+use super::archive;
+use crate::{Error, HostOptions, program};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// The source of the guest kernel.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KernelSource {
+    /// The host's apt sources if they provide the kernel package, otherwise the default [`KernelMirror`].
+    #[default]
+    Auto,
+    /// A Debian mirror, read without apt.
+    Mirror(KernelMirror),
+    /// A kernel `.deb`, or a directory with one `boot/vmlinuz-*` and its `lib/modules`.
+    Local(PathBuf),
+}
+
+/// A Debian package repository.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KernelMirror {
+    /// The HTTP or HTTPS URL that contains `dists` and `pool`.
+    pub url: String,
+    /// The directory below `dists`.
+    pub suite: String,
+    /// The binary OpenPGP keyring that verifies the suite's `InRelease` file.
+    pub keyring: PathBuf,
+}
+
+impl Default for KernelMirror {
+    fn default() -> Self {
+        Self {
+            url: "https://deb.debian.org/debian-security".to_owned(),
+            suite: "bookworm-security".to_owned(),
+            keyring: "/usr/share/keyrings/debian-archive-keyring.gpg".into(),
+        }
+    }
+}
+
+/// Replaces [`KernelSource::Auto`] with the default mirror on a host whose apt cannot provide the kernel.
+pub(super) fn select(options: &HostOptions, work: &Path) -> KernelSource {
+    // Debian's package lists may be missing or stale; `archive::fetch` then downloads new ones.
+    let is_debian =
+        || std::fs::read_to_string("/etc/os-release").is_ok_and(|text| text.lines().any(|line| line == "ID=debian"));
+    let has_apt = || is_debian() && Path::new("/usr/bin/apt-get").exists() || archive::available(options, work).is_ok();
+    match &options.kernel_source {
+        KernelSource::Auto if !has_apt() => KernelSource::Mirror(KernelMirror::default()),
+        source => source.clone(),
+    }
+}
+
+/// Checks the prerequisites of the source without downloading, and describes it. `None` means that apt is the source.
+pub(crate) fn check_source(options: &HostOptions, work: &Path) -> Result<Option<String>, Error> {
+    match select(options, work) {
+        KernelSource::Auto => Ok(None),
+        KernelSource::Local(path) => Ok(Some(format!("it will be read from {}", path.display()))),
+        KernelSource::Mirror(mirror) => {
+            for tool in ["curl", "gpgv", "tar", "xz"] {
+                program::run(Command::new(tool).arg("--version"), work, options.fetch_timeout)?;
+            }
+            super::mirror::keyring(&mirror)?;
+            Ok(Some(format!("it will be downloaded from {}", mirror.url)))
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Invalidation and eviction of cached kernels.
+
+use super::*;
+
+/// Options for a local kernel in `root` that has every module built in.
+fn local_kernel(root: &Path) -> HostOptions {
+    fs::create_dir_all(root.join("boot")).unwrap();
+    fs::create_dir_all(root.join("lib/modules/1")).unwrap();
+    fs::write(root.join("boot/vmlinuz-1"), "image").unwrap();
+    let builtin: String = requested_modules().into_values().flatten().map(|name| name + ".ko\n").collect();
+    fs::write(root.join("lib/modules/1/modules.builtin"), builtin).unwrap();
+    HostOptions { kernel_source: KernelSource::Local(root.to_owned()), ..HostOptions::new("", root.join("cache"), "") }
+}
+
+#[test]
+fn a_cached_kernel_without_a_module_set_is_rebuilt() {
+    let root = tempfile::tempdir().unwrap();
+    let options = local_kernel(root.path());
+    for layout in [2, LAYOUT] {
+        let Kernel { image, mut manifest, .. } = ensure(&options).unwrap();
+        manifest.layout = layout;
+        manifest.sets.remove("disk");
+        manifest.requested.remove("disk");
+        fs::write(image.with_file_name(MANIFEST), serde_json::to_vec(&manifest).unwrap()).unwrap();
+        assert!(ensure(&options).unwrap().manifest.sets.contains_key("disk"));
+    }
+}
+
+#[test]
+fn a_changed_local_kernel_is_read_again_and_old_ones_are_evicted() {
+    let root = tempfile::tempdir().unwrap();
+    let options = local_kernel(root.path());
+    let images = ["a", "b", "c", "d", "e", "f"].map(|content| {
+        fs::write(root.path().join("boot/vmlinuz-1"), content).unwrap();
+        let image = ensure(&options).unwrap().image;
+        assert_eq!(fs::read_to_string(&image).unwrap(), content);
+        image
+    });
+    assert_eq!(images.iter().filter(|image| image.exists()).count(), MAX_CACHED_KERNELS);
+}
+
+#[test]
+fn an_unusable_local_kernel_is_explained() {
+    let root = tempfile::tempdir().unwrap();
+    let mut options = local_kernel(root.path());
+    let second = root.path().join("boot/vmlinuz-2");
+    fs::write(&second, "a bare image").unwrap();
+    assert!(ensure(&options).unwrap_err().to_string().contains("found 2"));
+    options.kernel_source = KernelSource::Local(second);
+    assert!(ensure(&options).unwrap_err().to_string().contains("neither a .deb nor a directory"));
+}
