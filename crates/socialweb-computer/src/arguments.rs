@@ -6,6 +6,7 @@ mod units;
 
 pub(crate) use cluster::{ClusterCommand, NodeFlags, Setting};
 
+use crate::commands::refresh_kernel::KernelFlags;
 use crate::output::Format;
 use crate::paths::Paths;
 use clap::{Args, Parser, Subcommand};
@@ -42,6 +43,8 @@ pub(crate) enum Command {
     CheckHost(MachineOptions),
     /// Make now what the first node would wait for: its kernel, its image, and a machine that has booted
     PrepareHost(MachineOptions),
+    /// Download the newest guest kernel into the cache
+    RefreshKernel(KernelFlags),
     /// Print the version
     Version,
     /// Print a shell's completion script
@@ -54,9 +57,11 @@ pub(crate) enum Command {
 /// Where machines come from.
 #[derive(Args, Clone)]
 pub(crate) struct MachineOptions {
-    /// The node agent, a static executable [default: socialweb-node beside this program]
+    /// The node agent, a static executable [default: the embedded one, or socialweb-node beside this program]
     #[arg(long, value_name = "FILE", env = "SOCIALWEB_AGENT", value_parser = existing_file)]
     pub(crate) agent: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) kernel: KernelFlags,
     /// Image archives (OCI layout or `docker save`, as tar) that every node gets
     #[arg(long = "image", value_name = "FILE", value_parser = existing_file)]
     pub(crate) images: Vec<PathBuf>,

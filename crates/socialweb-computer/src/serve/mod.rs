@@ -1,7 +1,9 @@
 //! `serve`: the whole control plane in one process.
 
+mod agent;
 mod cluster_files;
 mod credential;
+mod file_limit;
 mod listen;
 mod node_services;
 mod wiring;
@@ -24,6 +26,7 @@ const LEAVE: Duration = Duration::from_secs(2);
 pub(crate) async fn run(paths: &Paths, options: ServeOptions) -> Result<ExitCode> {
     let begin = Instant::now();
     runtime::logging::init(options.log_format.parse()?, &runtime::logging::filter_from_env(options.log.as_deref()))?;
+    file_limit::raise();
     let state = paths.state()?;
     private_directory(&state)?;
     let shutdown = Shutdown::new();
@@ -69,11 +72,9 @@ pub(crate) fn usual_size() -> Size {
 
 /// How this host runs machines.
 pub(crate) fn host_options(paths: &Paths, machines: &MachineOptions) -> Result<HostOptions> {
-    let agent = match &machines.agent {
-        Some(agent) => std::path::absolute(agent)?,
-        None => std::env::current_exe().context("cannot tell where this program is")?.with_file_name("socialweb-node"),
-    };
+    let agent = agent::locate(machines.agent.as_deref(), &paths.cache()?)?;
     let mut options = HostOptions::new(paths.state()?, paths.cache()?, agent);
     options.image_archives = machines.images.iter().map(std::path::absolute).collect::<Result<_, _>>()?;
+    options.kernel_source = machines.kernel.source();
     Ok(options)
 }

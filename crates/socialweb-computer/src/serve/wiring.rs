@@ -146,7 +146,7 @@ async fn build_server(
         event_lifetime: Duration::from_secs(options.event_ttl.into()),
         authentication_config: options.authentication_config.clone(),
         audit: audit(&options.audit),
-        ..apiserver::Options::default()
+        ..super::file_limit::server_defaults()
     };
     server_options.serving_addresses.push(HOST_FROM_GUEST.into());
     server_options.serving_addresses.push(KUBERNETES_SERVICE.into());

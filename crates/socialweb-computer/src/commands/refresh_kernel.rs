@@ -1,0 +1,56 @@
+//! `refresh-kernel`, and the flags that select the guest kernel.
+
+use crate::output::Format;
+use crate::paths::Paths;
+use anyhow::Result;
+use clap::Args;
+use microvm::{HostOptions, KernelMirror, KernelSource};
+use serde_json::json;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+#[derive(Args, Clone)]
+pub(crate) struct KernelFlags {
+    /// Your own guest kernel: a .deb, or a directory with boot/vmlinuz-* and lib/modules
+    #[arg(long, value_name = "PATH", value_parser = |path: &str| std::fs::canonicalize(path))]
+    #[arg(conflicts_with_all = ["kernel_mirror", "kernel_suite", "kernel_keyring"])]
+    kernel: Option<PathBuf>,
+    /// Debian mirror from which to download the guest kernel without apt [default: Debian's security archive]
+    #[arg(long, value_name = "URL")]
+    kernel_mirror: Option<String>,
+    /// Suite of that mirror [default: bookworm-security]
+    #[arg(long, value_name = "SUITE")]
+    kernel_suite: Option<String>,
+    /// OpenPGP keyring that verifies that mirror [default: /usr/share/keyrings/debian-archive-keyring.gpg]
+    #[arg(long, value_name = "FILE")]
+    kernel_keyring: Option<PathBuf>,
+}
+
+impl KernelFlags {
+    pub(crate) fn source(&self) -> KernelSource {
+        let default = KernelMirror::default();
+        match self.clone() {
+            Self { kernel: Some(path), .. } => KernelSource::Local(path),
+            Self { kernel_mirror: None, kernel_suite: None, kernel_keyring: None, .. } => KernelSource::Auto,
+            flags => KernelSource::Mirror(KernelMirror {
+                url: flags.kernel_mirror.unwrap_or(default.url),
+                suite: flags.kernel_suite.unwrap_or(default.suite),
+                keyring: flags.kernel_keyring.unwrap_or(default.keyring),
+            }),
+        }
+    }
+}
+
+/// Runs the command.
+pub(crate) fn run(paths: &Paths, output: Format, flags: &KernelFlags) -> Result<ExitCode> {
+    // Only the cache directory is used.
+    let mut options = HostOptions::new(PathBuf::new(), paths.cache()?, PathBuf::new());
+    options.kernel_source = flags.source();
+    let microvm::RefreshedKernel { package, version, changed, .. } = microvm::refresh_kernel(&options)?;
+    output.print(&json!({"package": package, "version": version, "changed": changed}), || {
+        let state =
+            if changed { "is now the guest kernel; restart `serve` to use it for new nodes" } else { "is up to date" };
+        format!("{package} {version} {state}\n")
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
