@@ -11,6 +11,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const GUEST: &str = "x86_64-unknown-linux-gnu";
+/// Controls the build script of `socialweb-computer`.
+pub(crate) const EMBED_AGENT: &str = "SOCIALWEB_EMBED_AGENT";
+/// The programs of the package `idunn`.
+pub(crate) const IDUNN_PROGRAMS: [&str; 3] = ["idunn", "idunn-keeper", "idunn-provision"];
 
 /// Builds or fetches what is not there yet.
 pub(crate) fn make(purpose: For) -> Result<Artifacts> {
@@ -53,7 +57,7 @@ pub(crate) fn agent(flags: &[&str]) -> Result<PathBuf> {
 pub(crate) fn idunn(purpose: For) -> Result<Programs> {
     build("Idunn", "idunn", purpose)?;
     let directory = purpose.directory();
-    for program in ["idunn", "idunn-keeper", "idunn-provision"] {
+    for program in IDUNN_PROGRAMS {
         link(&directory.join(program))?;
     }
     Ok(Programs::in_directory(directory))
@@ -84,7 +88,12 @@ fn build(what: &str, package: &str, purpose: For) -> Result<()> {
         For::Release => &["build", "--release", "--package", package, "--bins"],
         For::Tests => &["build", "--workspace", "--bins", "--test", "e2e"],
     };
-    step(&format!("building {what}"), &mut cargo(arguments), "Mend what the compiler reports.")
+    let mut command = cargo(arguments);
+    if purpose == For::Release {
+        // `make` builds the agent separately.
+        command.env(EMBED_AGENT, "off");
+    }
+    step(&format!("building {what}"), &mut command, "Mend what the compiler reports.")
 }
 
 /// Where people find what was built, wherever cargo builds.

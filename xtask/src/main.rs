@@ -1,4 +1,4 @@
-//! The project's own commands: `cargo xtask check | test | e2e | demo | bench`.
+//! The project's own commands: `cargo xtask check | test | e2e | demo | bench | dist`.
 
 mod artifacts;
 mod bench;
@@ -6,6 +6,7 @@ mod check;
 mod clients;
 mod debian;
 mod demo;
+mod dist;
 mod host;
 mod layers;
 mod licences;
@@ -36,6 +37,8 @@ enum Command {
     Bench(bench::Options),
     /// Build or fetch what the demo and the end-to-end tests run, and print where it is
     Artifacts,
+    /// Build the release tarball and Debian package into target/dist
+    Dist,
 }
 
 fn main() -> ExitCode {
@@ -46,6 +49,7 @@ fn main() -> ExitCode {
         Command::Demo(options) => demo::run(&options),
         Command::Bench(options) => bench::run(&options),
         Command::Artifacts => artifacts::print(),
+        Command::Dist => dist::run(),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

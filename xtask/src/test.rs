@@ -2,9 +2,10 @@
 
 use crate::artifacts::For;
 use crate::step::{build_once, cargo, step};
-use crate::{artifacts, check, clients, debian, host};
+use crate::{artifacts, check, clients, debian, dist, host};
 use anyhow::{Result, ensure};
 use clap::Args;
+use std::process::Command;
 
 /// Each end-to-end test has a control plane and machines of its own.
 const E2E_THREADS: u32 = 3;
@@ -22,6 +23,8 @@ pub(crate) struct EndToEndOptions {
     ///
     /// `systemd` boots a Debian in a machine of its own, and has Idunn deploy there with systemd. On a host without KVM it
     /// takes several minutes, so it runs only when it is named.
+    ///
+    /// `install` runs `cargo install --git` and `cargo xtask dist`, then a Pod from each result. It needs a release build.
     filter: Option<String>,
     /// The Debian that `systemd` boots [default: this host's]
     #[arg(long, value_name = "CODENAME")]
@@ -68,10 +71,22 @@ pub(crate) fn end_to_end(options: &EndToEndOptions) -> Result<()> {
     }
     ensure!(options.debian.is_none(), "`--debian` is for `systemd`");
     host::packages()?;
+    if options.filter.as_deref() == Some("install") {
+        return dist::test_installations();
+    }
     suite(options.filter.as_deref())
 }
 
 fn suite(filter: Option<&str>) -> Result<()> {
+    step(
+        "end-to-end tests",
+        &mut suite_command(filter)?,
+        "The failing test is named above; run it alone with `cargo xtask e2e <name>`.",
+    )
+}
+
+/// Builds the artifacts, and returns the command that runs the end-to-end tests.
+pub(crate) fn suite_command(filter: Option<&str>) -> Result<Command> {
     let artifacts = artifacts::make(For::Tests)?;
     let clients = clients::fetch(&artifacts.kubectl)?;
     let (variable, artifacts) = artifacts.to_variable()?;
@@ -86,9 +101,5 @@ fn suite(filter: Option<&str>) -> Result<()> {
         .env(e2e::Tools::variable(), clients)
         .env(idunn_variable, idunn)
         .env("RUST_LIB_BACKTRACE", "0");
-    step(
-        "end-to-end tests",
-        &mut command,
-        "The failing test is named above; run it alone with `cargo xtask e2e <name>`.",
-    )
+    Ok(command)
 }

@@ -15,6 +15,17 @@ const STOP: Duration = Duration::from_secs(30);
 /// Lines of the log that are worth showing.
 const LAST_LINES: usize = 80;
 
+/// How `serve` is started.
+#[derive(Debug, Default)]
+pub(crate) struct Launch {
+    /// A command that precedes the program.
+    pub(crate) launcher: Vec<String>,
+    /// Additional flags.
+    pub(crate) flags: Vec<String>,
+    /// Whether the program must find its own node agent.
+    pub(crate) installed: bool,
+}
+
 /// A running `serve`. It is killed when this is dropped; machines live on.
 #[derive(Debug)]
 pub(crate) struct Server {
@@ -23,17 +34,23 @@ pub(crate) struct Server {
 
 impl Server {
     /// Starts it and waits until it answers.
-    pub(crate) fn start(artifacts: &Artifacts, directory: &Path, flags: &[String]) -> Result<Self> {
+    pub(crate) fn start(artifacts: &Artifacts, directory: &Path, launch: &Launch) -> Result<Self> {
         let state = state(directory);
         // They are there after an earlier run, and are written when it answers.
         let credential = state.join("admin.kubeconfig");
         let _ = fs::remove_file(&credential);
         let log = File::options().create(true).append(true).open(log_file(directory))?;
-        let child = Command::new(&artifacts.program)
-            .arg("serve")
-            .args([Path::new("--state"), &state, Path::new("--agent"), &artifacts.agent])
+        let mut words = launch.launcher.iter().map(Path::new).chain([artifacts.program.as_path()]);
+        let mut command = Command::new(words.next().context("the command is empty")?);
+        command.args(words).args(["serve", "--state"]).arg(&state);
+        if launch.installed {
+            command.current_dir(directory).env_remove("SOCIALWEB_AGENT");
+        } else {
+            command.arg("--agent").arg(&artifacts.agent);
+        }
+        let child = command
             .args([Path::new("--image"), &artifacts.image])
-            .args(flags)
+            .args(&launch.flags)
             .stdout(log.try_clone()?)
             .stderr(log)
             .spawn()

@@ -3,16 +3,20 @@
 use crate::artifacts::Artifacts;
 use crate::kubectl::Kubectl;
 use crate::machines::{self, Machine};
+use crate::package::PackageFormat;
 use crate::program;
-use crate::server::{self, Server};
+use crate::server::{self, Launch, Server};
 use crate::wait::{PATIENCE, until};
 use anyhow::{Context, Result, ensure};
 use std::cell::RefCell;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use tempfile::TempDir;
+
+/// The environment variable with the absolute path of the program that [`Stage::installed`] runs.
+pub const INSTALLED_PROGRAM_VARIABLE: &str = "E2E_INSTALLED_PROGRAM";
 
 /// Longer than any of our commands waits.
 const LONGEST_COMMAND: Duration = Duration::from_secs(180);
@@ -22,7 +26,7 @@ const LONGEST_COMMAND: Duration = Duration::from_secs(180);
 #[derive(Debug)]
 pub struct Stage {
     artifacts: Artifacts,
-    flags: Vec<String>,
+    launch: Launch,
     server: RefCell<Option<Server>>,
     struck: bool,
     /// Dropped last: everything else is in it.
@@ -35,12 +39,56 @@ impl Stage {
     /// # Errors
     /// When it does not come up.
     pub fn set(artifacts: Artifacts, flags: &[&str]) -> Result<Self> {
-        let directory = tempfile::Builder::new().prefix("socialweb-computer-").tempdir()?;
-        fs::create_dir(server::state(directory.path()))?;
-        let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
-        let stage = Self { artifacts, flags, server: RefCell::default(), struck: false, directory };
+        Self::launched_by(artifacts, &[], flags)
+    }
+
+    /// Like [`Stage::set`], but starts `serve` through a command that executes its arguments, such as `prlimit`.
+    ///
+    /// # Errors
+    /// When the server does not start.
+    pub fn launched_by(artifacts: Artifacts, launcher: &[&str], flags: &[&str]) -> Result<Self> {
+        let mut stage = Self::new(artifacts, flags)?;
+        stage.launch.launcher = launcher.iter().map(|word| (*word).to_owned()).collect();
         stage.start()?;
         Ok(stage)
+    }
+
+    /// Like [`Stage::set`], but runs an installed build without `--agent`: the program that
+    /// [`INSTALLED_PROGRAM_VARIABLE`] names, or else one from a tarball of the artifacts.
+    ///
+    /// # Errors
+    /// When packaging fails or the server does not start.
+    pub fn installed(artifacts: Artifacts, flags: &[&str]) -> Result<Self> {
+        match std::env::var_os(INSTALLED_PROGRAM_VARIABLE) {
+            Some(program) => Self::new(artifacts, flags)?.start_installed(program.into()),
+            None => Self::packaged(artifacts, PackageFormat::Tarball, flags),
+        }
+    }
+
+    /// Packs the artifacts, unpacks the package outside the checkout, and runs that program without `--agent`.
+    ///
+    /// # Errors
+    /// When packaging fails or the server does not start.
+    pub fn packaged(artifacts: Artifacts, format: PackageFormat, flags: &[&str]) -> Result<Self> {
+        let programs = [artifacts.program.clone(), artifacts.agent.clone()];
+        let stage = Self::new(artifacts, flags)?;
+        let package = format.pack(&programs, 1, stage.directory())?;
+        let program = format.unpack(&package, &stage.directory().join("installed"))?;
+        stage.start_installed(program)
+    }
+
+    fn new(artifacts: Artifacts, flags: &[&str]) -> Result<Self> {
+        let directory = tempfile::Builder::new().prefix("socialweb-computer-").tempdir()?;
+        fs::create_dir(server::state(directory.path()))?;
+        let launch = Launch { flags: flags.iter().map(|flag| (*flag).to_owned()).collect(), ..Launch::default() };
+        Ok(Self { artifacts, launch, server: RefCell::default(), struck: false, directory })
+    }
+
+    fn start_installed(mut self, program: PathBuf) -> Result<Self> {
+        self.artifacts.program = program;
+        self.launch.installed = true;
+        self.start()?;
+        Ok(self)
     }
 
     /// Starts the control plane, on the state that is there.
@@ -48,7 +96,7 @@ impl Stage {
     /// # Errors
     /// When it does not come up.
     pub fn start(&self) -> Result<()> {
-        let server = Server::start(&self.artifacts, self.directory(), &self.flags)?;
+        let server = Server::start(&self.artifacts, self.directory(), &self.launch)?;
         *self.server.borrow_mut() = Some(server);
         Ok(())
     }
@@ -104,6 +152,16 @@ impl Stage {
         let file = kubeconfig.to_str().context("the temporary directory's path is not UTF-8")?;
         self.run(&["cluster", "kubeconfig", cluster, "--file", file])?;
         Ok(Kubectl::new(&self.artifacts.kubectl, self.directory(), kubeconfig))
+    }
+
+    /// A kubectl for the root workspace, which holds the Cluster and NodeClaim objects.
+    #[must_use]
+    pub fn root_kubectl(&self) -> Kubectl {
+        Kubectl::new(
+            &self.artifacts.kubectl,
+            self.directory(),
+            server::state(self.directory()).join("admin.kubeconfig"),
+        )
     }
 
     /// The machines that the control plane keeps, the oldest first.

@@ -10,12 +10,15 @@ mod debugging;
 mod draining;
 mod idunn;
 mod in_cluster;
+mod installed;
 mod isolation;
+mod kernel;
 mod network;
 mod proxies;
 mod stateful;
 mod story;
 mod systemd;
+mod upgrade;
 mod volumes;
 mod workloads;
 

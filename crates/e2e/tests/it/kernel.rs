@@ -1,0 +1,116 @@
+//! The guest kernel is refreshed through apt or from a signed loopback mirror, or supplied by the operator.
+
+use crate::installed::run_a_pod;
+use anyhow::{Context, Result, ensure};
+use e2e::{Artifacts, Stage};
+use serde_json::Value;
+use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+fn output(command: &mut Command) -> Result<String> {
+    let output = command.output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+fn shell(directory: &Path, script: &str) -> Result<String> {
+    output(Command::new("sh").args(["-ec", script]).current_dir(directory).env("GNUPGHOME", directory.join("gnupg")))
+}
+
+/// Serves a directory over HTTP until the test process exits, and returns its URL.
+fn serve(root: PathBuf) -> Result<String> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let url = format!("http://{}", listener.local_addr()?);
+    let respond = move |mut stream: TcpStream| -> Result<()> {
+        let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+        let head: String = lines.take_while(|line| !line.is_empty()).collect();
+        let body = fs::read(root.join(head.split(' ').nth(1).context("no path")?.trim_start_matches('/')))?;
+        write!(stream, "HTTP/1.0 200 OK\r\nContent-Length: {}\r\n\r\n", body.len())?;
+        Ok(stream.write_all(&body)?)
+    };
+    std::thread::spawn(move || listener.incoming().flatten().for_each(|stream| drop(respond(stream))));
+    Ok(url)
+}
+
+/// The directory and manifest of the cached kernel.
+fn current(root: &Path) -> Result<(PathBuf, Value)> {
+    let directory = root.join("cache/kernels").join(fs::read_to_string(root.join("cache/kernels/current"))?);
+    let manifest = serde_json::from_slice(&fs::read(directory.join("kernel.json"))?)?;
+    Ok((directory, manifest))
+}
+
+/// Repackages the cached kernel as version 99 in `tree`, and publishes it in `mirror`, signed by `keyring.gpg`.
+fn publish(root: &Path) -> Result<()> {
+    let (_, manifest) = current(root)?;
+    let requested = manifest["requested"].as_object().context("no module sets")?.values();
+    let files =
+        requested.filter_map(Value::as_array).flatten().filter_map(Value::as_str).map(|name| format!("{name}.ko"));
+    let builtin: Vec<_> = files.filter(|file| manifest["modules"][file].is_null()).collect();
+    fs::write(root.join("modules.builtin"), builtin.join("\n"))?;
+    let script = r#"
+        kernel=cache/kernels/$(cat cache/kernels/current) index=main/binary-amd64/Packages.xz
+        umask 022
+        mkdir -p tree/DEBIAN tree/boot tree/lib/modules/99 mirror/dists/test/main/binary-amd64 gnupg tools
+        cp $kernel/vmlinux tree/boot/vmlinuz-99
+        cp $kernel/modules/* modules.builtin tree/lib/modules/99
+        xz -0 tree/lib/modules/99/overlay.ko
+        printf 'Package: linux-image-99\nVersion: 99\nArchitecture: amd64\n' > tree/DEBIAN/control
+        dpkg-deb -Znone --build tree mirror/kernel.deb
+        sum() { sha256sum $1 | cut -d' ' -f1; }
+        {
+            printf 'Package: linux-image-cloud-amd64\nVersion: 99\nDepends: linux-image-99 (= 99)\nSHA256: 0\n\n'
+            cat tree/DEBIAN/control
+            printf 'Filename: kernel.deb\nSHA256: %s\n' $(sum mirror/kernel.deb)
+        } | xz > mirror/dists/test/$index
+        for tool in curl gpgv tar xz; do ln -s $(command -v $tool) tools; done
+        trap 'gpgconf --kill gpg-agent' EXIT
+        gpg --batch --passphrase '' --quick-generate-key mirror ed25519 sign never
+        gpg --export > keyring.gpg
+        cd mirror/dists/test
+        printf 'Suite: test\nSHA256:\n %s %s %s\n' $(sum $index) $(wc -c < $index) $index | gpg --clearsign > InRelease
+    "#;
+    shell(root, script).map(drop)
+}
+
+#[test]
+fn the_kernel_is_refreshed_verified_and_replaceable() -> Result<()> {
+    let (artifacts, directory) = (Artifacts::from_environment()?, tempfile::tempdir()?);
+    let root = directory.path();
+    let refresh = || {
+        let mut command = Command::new(&artifacts.program);
+        command.args(["refresh-kernel", "--cache", "cache"]).current_dir(root);
+        command
+    };
+    output(&mut refresh())?;
+    let from_apt = current(root)?;
+    publish(root)?;
+
+    // Neither apt nor dpkg is on this PATH.
+    let mut from_mirror = refresh();
+    from_mirror.env_clear().env("PATH", root.join("tools")).args(["--kernel-mirror", &serve(root.join("mirror"))?]);
+    from_mirror.args(["--kernel-suite", "test", "--kernel-keyring", "keyring.gpg"]);
+    for (file, corrupt, expected) in [
+        ("keyring.gpg", "truncate -s0", "signature does not verify"),
+        ("mirror/dists/test/InRelease", "sed -i s/amd64/arm64/", "signature does not verify"),
+        ("mirror/dists/test/main/binary-amd64/Packages.xz", "truncate -s+4", "Packages.xz has SHA-256"),
+        ("mirror/kernel.deb", "truncate -s-1", "kernel.deb has SHA-256"),
+    ] {
+        shell(root, &format!("cp {file} intact; {corrupt} {file}"))?;
+        let error = output(&mut from_mirror).err().with_context(|| format!("a corrupt {file} was accepted"))?;
+        ensure!(error.to_string().contains(expected), "{file}: {error}");
+        ensure!(current(root)? == from_apt, "a failed refresh changed the cache");
+        fs::rename(root.join("intact"), root.join(file))?;
+    }
+    ensure!(output(&mut from_mirror)?.contains("linux-image-99 99 is now the guest kernel"));
+    ensure!(output(&mut from_mirror)?.contains("is up to date"));
+    ensure!(current(root)?.1["image_sha256"] == from_apt.1["image_sha256"]);
+    ensure!(from_apt.0.exists(), "a running server still needs the previous kernel");
+
+    let [cache, tree] = ["own-cache", "tree"].map(|name| root.join(name).display().to_string());
+    run_a_pod(Stage::set(artifacts, &["--cache", &cache, "--kernel", &tree])?)?;
+    ensure!(!root.join("own-cache/kernels/current").exists(), "a kernel was downloaded despite --kernel");
+    Ok(())
+}

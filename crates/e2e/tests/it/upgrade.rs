@@ -1,0 +1,92 @@
+//! A state directory that release 0.1.0 wrote opens completely. `fixtures/state-0.1.0/README.md` describes it.
+
+use anyhow::{Context, Result, ensure};
+use e2e::{Artifacts, PATIENCE, Stage, until};
+use serde_json::{Value, json};
+use std::fs;
+use std::process::Command;
+
+const STATE: &[u8] = include_bytes!("fixtures/state-0.1.0/state.tar.xz");
+const OBJECTS: &str = include_str!("fixtures/state-0.1.0/objects.jsonl");
+
+/// Whether `actual` has every field of `recorded`. Later releases may add fields.
+fn contains(actual: &Value, recorded: &Value) -> bool {
+    match (actual, recorded) {
+        (_, Value::Object(fields)) => fields.iter().all(|(name, field)| contains(&actual[name], field)),
+        (Value::Array(actual), Value::Array(items)) => {
+            actual.len() == items.len() && actual.iter().zip(items).all(|(actual, item)| contains(actual, item))
+        }
+        _ => actual == recorded,
+    }
+}
+
+fn check_recorded_objects(stage: &Stage) -> Result<()> {
+    for line in OBJECTS.lines() {
+        let mut entry: Value = serde_json::from_str(line)?;
+        let mut recorded = entry["object"].take();
+        let text = |value: &Value| value.as_str().map(str::to_owned).context("a recorded field is missing");
+        let kubectl = match text(&entry["cluster"])?.as_str() {
+            "root" => stage.root_kubectl(),
+            cluster => stage.kubectl(cluster)?,
+        };
+        let actual = kubectl.get(&format!("{}/{}", text(&recorded["kind"])?, text(&recorded["metadata"]["name"])?))?;
+        // Controllers may write any object, and the status of these kinds follows the lost node.
+        recorded["metadata"]["resourceVersion"] = actual["metadata"]["resourceVersion"].clone();
+        if ["Cluster", "Deployment", "ReplicaSet"].iter().any(|kind| recorded["kind"] == *kind) {
+            recorded["status"] = json!({});
+        }
+        ensure!(contains(&actual, &recorded), "recorded: {recorded}\nactual:   {actual}");
+    }
+    Ok(())
+}
+
+#[test]
+fn the_state_of_release_0_1_0_opens_completely() -> Result<()> {
+    // The recorded port may be in use.
+    let stage = Stage::set(Artifacts::from_environment()?, &["--listen", "127.0.0.1:0"])?;
+    stage.crash();
+    fs::remove_dir_all(stage.directory().join("state"))?;
+    fs::write(stage.directory().join("state.tar.xz"), STATE)?;
+    ensure!(Command::new("tar").args(["-xof", "state.tar.xz"]).current_dir(stage.directory()).status()?.success());
+    let lost_machine = stage.machine()?.id();
+    stage.start()?;
+
+    check_recorded_objects(&stage)?;
+    ensure!(stage.root_kubectl().names(&["clusters"])?.len() == 3, "the deleted cluster stays deleted");
+    let custom = stage.kubectl("custom")?;
+    custom.run(&["get", "clusterrole/view"])?.refused("NotFound")?;
+    custom.run(&["create", "secret", "generic", "third"])?.refused("exceeded quota")?;
+    custom
+        .run(&["patch", "pool/pool-1", "--type=merge", "-p", r#"{"spec":{"size":0}}"#])?
+        .refused("must be positive")?;
+
+    let create = ["create", "--dry-run=server", "-f", "-", "-o"];
+    let token = custom.output(&["get", "secret/token", "-o", "go-template={{.data.token | base64decode}}"])?;
+    let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
+    let review = custom.run_with(&[&create[..], &["jsonpath={.status.authenticated}"]].concat(), review.to_string())?;
+    ensure!(review.ok()? == "true", "the stored ServiceAccount token is rejected");
+
+    // `shop` has its own class named `standard`, which is not a default.
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "new"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
+    let arguments = [&create[..], &["jsonpath={.spec.storageClassName}"]].concat();
+    for (cluster, expected) in [("custom", "zonal"), ("empty", "standard"), ("shop", "")] {
+        let class = stage.kubectl(cluster)?.run_with(&arguments, claim.to_string())?.ok()?;
+        ensure!(class == expected, "{cluster} defaults to the class {class:?}");
+    }
+
+    // The recorded VM is gone: it is released, and the Deployment runs on a new node with its claim and Secret.
+    let shop = stage.kubectl("shop")?;
+    until("the release of the recorded VM", PATIENCE, || {
+        Ok(stage.machines()?.iter().all(|machine| machine.id() != lost_machine))
+    })?;
+    until("the Pod on a new node", PATIENCE, || {
+        let pods = shop.list(&["pods"])?;
+        Ok(pods.iter().any(|pod| pod["status"]["phase"] == "Running")
+            && shop.run(&["exec", "deploy/web", "--", "cat", "/password/value"])?.output == "fixture-only")
+    })?;
+    ensure!(shop.get("pvc/data")?["status"]["phase"] == "Bound");
+    stage.run(&["cluster", "delete", "shop"])?;
+    stage.no_machine()?;
+    stage.strike()
+}
