@@ -1,1 +1,25 @@
-//! The host's cache of container images.
+//! The host's container images.
+//!
+//! The host pulls each image once, flattens its layers into an EROFS file system and attaches that file read-only to
+//! the nodes that need it. [`Store`] holds the files, and [`ImageService`] answers the nodes.
+
+mod grants;
+mod guard;
+mod http;
+mod keyed;
+mod options;
+mod pull;
+mod rootfs;
+mod service;
+mod store;
+
+pub use http::{InvalidProxy, parse_proxy};
+pub use oci::Error;
+pub use options::{CacheLimits, Options};
+pub use service::ImageService;
+pub use store::{Listed, Source, Store};
+
+/// Locks a mutex whose value is valid after every single change, and therefore after a panic.
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}

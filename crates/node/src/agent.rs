@@ -6,7 +6,7 @@ use crate::container::{Runtime, RuntimeOptions};
 use crate::control_plane::ControlPlane;
 use crate::events::{EventOptions, recorder};
 use crate::identity::{self, Identity, IdentityError, NodeTransport};
-use crate::image::{ImageOptions, Images};
+use crate::image::{ImageManager, ImageOptions, Images};
 use crate::net::address::Cidr;
 use crate::net::cluster;
 use crate::net::dns_server::{self, DnsOptions, SharedZone};
@@ -107,7 +107,6 @@ async fn work(options: AgentOptions) -> Result<std::convert::Infallible, BoxErro
     let dns: Ipv4Addr = config.cluster_dns.parse()?;
 
     let log_root = state.join("logs");
-    let images = images.pulling(image_options(&config, options.resolver))?;
     let runtime = Runtime::open(RuntimeOptions::new(state.join("run"), &log_root, "/sys/fs/cgroup/pods"))?;
     let (imported, images_ready) = watch::channel(false);
 
@@ -155,6 +154,9 @@ async fn work(options: AgentOptions) -> Result<std::convert::Infallible, BoxErro
     let streams = Streams { runtime: runtime.clone(), views: views.clone(), log_root: log_root.clone() };
     tasks.spawn(named("tunnel", tunnel::run(config.clone(), transport.clone(), streams, TunnelOptions::default())));
     tasks.spawn(named("certificate", async move { transport.keep_valid(options.renew_retry).await }));
+    let control_plane = ControlPlane::new(client.clone(), &config.node_name);
+    let images = Arc::new(ImageManager::new(config.clone(), control_plane, &state, images));
+    tasks.spawn(named("image-gc", images.clone().collect_garbage(runtime.clone())));
     let networks = Arc::new(PodNetworks::new(pods, "/run/netns"));
     let context = Context {
         persistent: Some(PersistentVolumes::start(
@@ -188,15 +190,6 @@ async fn work(options: AgentOptions) -> Result<std::convert::Infallible, BoxErro
 
 fn named(name: &'static str, work: impl Future<Output = ()> + Send + 'static) -> BoxFuture<'static, &'static str> {
     work.map(move |()| name).boxed()
-}
-
-fn image_options(config: &BootConfig, resolver: SocketAddr) -> ImageOptions {
-    ImageOptions {
-        insecure_registries: config.insecure_registries.clone(),
-        mirrors: config.registry_mirrors.iter().map(|(host, other)| (host.clone(), vec![other.clone()])).collect(),
-        name_servers: vec![resolver],
-        ..ImageOptions::default()
-    }
 }
 
 /// The API server's address, if it is one, and the registries beside it.

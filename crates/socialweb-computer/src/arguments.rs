@@ -2,6 +2,7 @@
 
 mod cluster;
 mod egress;
+pub(crate) mod images;
 mod units;
 
 pub(crate) use cluster::{ClusterCommand, NodeFlags, Setting};
@@ -37,6 +38,9 @@ pub(crate) enum Command {
     /// Create, list, show, update and delete clusters
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    /// Import, list and remove container images
+    #[command(subcommand)]
+    Image(images::ImageCommand),
     /// Whether the control plane runs, and what it holds
     Status,
     /// What this host can do, and what to install
@@ -62,7 +66,7 @@ pub(crate) struct MachineOptions {
     pub(crate) agent: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) kernel: KernelFlags,
-    /// Image archives (OCI layout or `docker save`, as tar) that every node gets
+    /// Image archives (OCI layout or `docker save`, as tar) that `serve` imports for every cluster
     #[arg(long = "image", value_name = "FILE", value_parser = existing_file)]
     pub(crate) images: Vec<PathBuf>,
     #[command(flatten)]
@@ -91,9 +95,11 @@ pub(crate) struct ServeOptions {
     /// Do not prepare the kernel and the guest image before the first node needs them
     #[arg(long)]
     pub(crate) no_prepare: bool,
-    /// Plain-HTTP registries that nodes may pull from
+    /// Plain-HTTP registries that images may be pulled from
     #[arg(long = "insecure-registry", value_name = "HOST:PORT")]
     pub(crate) insecure_registries: Vec<String>,
+    #[command(flatten)]
+    pub(crate) image_flags: images::ImageFlags,
     /// How long an unneeded node is kept, in clusters that do not set --hold
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = units::seconds)]
     pub(crate) hold: u32,

@@ -9,6 +9,7 @@ mod custom;
 mod debugging;
 mod draining;
 mod idunn;
+mod images;
 mod in_cluster;
 mod installed;
 mod isolation;

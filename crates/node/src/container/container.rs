@@ -30,6 +30,7 @@ pub(super) struct Container {
     pub(super) id: String,
     pub(super) directory: PathBuf,
     pub(super) cgroup: PathBuf,
+    pub(super) layers: Vec<PathBuf>,
     pub(super) pid: i32,
     pub(super) process: Arc<OwnedFd>,
     pub(super) terminal: Option<Arc<OwnedFd>>,

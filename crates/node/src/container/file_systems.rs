@@ -106,6 +106,10 @@ pub(super) fn enter(root: &Path, plan: &Plan) -> Result<Entered, String> {
     if !plan.privileged {
         os_linux::isolation::forbid_devices(&root).map_err(|error| format!("forbid devices: {error}"))?;
     }
+    for volume in &plan.image_volumes {
+        make_image_volume(&root, volume, plan)
+            .map_err(|error| format!("create the image's volume {}: {error}", volume.display()))?;
+    }
     let own = |target: &str| !plan.binds.iter().any(|bind| bind.target == Path::new(target));
     let mut missing = Vec::new();
     for file_system in KERNEL_FILE_SYSTEMS.iter().filter(|file_system| own(file_system.target)) {
@@ -222,6 +226,19 @@ fn copy_devices(from: &Path, to: &OwnedFd) -> std::io::Result<()> {
 /// Mounts a device of the node, because a container can use none that is a file of its own.
 fn give_device(root: &RootDir, device: &Path) -> std::io::Result<()> {
     Ok(attach(copy(CWD, device)?, root.make_file(device)?)?)
+}
+
+/// Creates a volume that the image declares. Under a read-only root it becomes a mount of its own, which stays writable
+/// and has the image's files and ownership without a copy.
+fn make_image_volume(root: &RootDir, path: &Path, plan: &Plan) -> std::io::Result<()> {
+    let volume = match root.open_at(path, OFlags::PATH) {
+        Err(Errno::NOENT) => root.make_directory(path, &|_| None)?,
+        found => found?,
+    };
+    if plan.read_only_root && rustix::fs::fstat(&volume)?.st_ino != rustix::fs::fstat(root)?.st_ino {
+        attach(copy(&volume, Path::new(""))?, volume)?;
+    }
+    Ok(())
 }
 
 fn lend(root: &RootDir, bind: &BindMount, privileged: bool) -> std::io::Result<()> {

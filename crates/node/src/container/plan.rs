@@ -40,6 +40,8 @@ pub(super) struct Plan {
     /// Parents before what is mounted below them.
     pub(super) binds: Vec<BindMount>,
     pub(super) read_only_root: bool,
+    /// Directories that the image declares as volumes and that no other mount covers.
+    pub(super) image_volumes: Vec<PathBuf>,
     /// It may use every device of the node and write `/sys`.
     pub(super) privileged: bool,
     /// Files of the kernel that tell or change too much are hidden or read-only.
@@ -73,6 +75,7 @@ pub(super) fn plan(spec: &ContainerSpec, options: &RuntimeOptions, id: &str) -> 
         pid: spec.pid_namespace.clone(),
         binds: binds(spec)?,
         read_only_root: spec.read_only_root,
+        image_volumes: image_volumes(spec),
         privileged: security.privileged,
         masked: !security.privileged && !security.unmasked,
         sysctls: sysctls(spec)?,
@@ -209,6 +212,14 @@ pub(super) fn swapped(name: &str) -> String {
         same => same,
     };
     name.chars().map(other).collect()
+}
+
+fn image_volumes(spec: &ContainerSpec) -> Vec<PathBuf> {
+    let covered = |path: &Path| {
+        ["/proc", "/sys", "/dev"].iter().any(|kernel| path.starts_with(kernel))
+            || spec.mounts.iter().any(|mount| path.starts_with(&mount.target))
+    };
+    spec.image.config.volumes.keys().map(|path| Path::new("/").join(path)).filter(|path| !covered(path)).collect()
 }
 
 fn binds(spec: &ContainerSpec) -> Result<Vec<BindMount>, Error> {

@@ -1,6 +1,6 @@
 //! The containers of the node: their start, their end, and everything between.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -92,6 +92,7 @@ impl Runtime {
             id: id.clone(),
             directory,
             cgroup: cgroup.clone(),
+            layers: spec.image.layers.clone(),
             pid: launched.pid,
             process: launched.process,
             terminal: launched.terminal,
@@ -215,6 +216,11 @@ impl Runtime {
     /// The ids of all containers that were not removed.
     pub fn ids(&self) -> Vec<String> {
         self.containers().keys().cloned().collect()
+    }
+
+    /// The image layers of all containers that were not removed.
+    pub(crate) fn layers_in_use(&self) -> HashSet<PathBuf> {
+        self.containers().values().flat_map(|container| container.layers.clone()).collect()
     }
 
     /// What the container uses now.

@@ -3,89 +3,33 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
-use flate2::bufread::MultiGzDecoder;
+use oci::layer::{Entry, Kind, Metadata, Summary};
+use oci::{Error, ImageOptions, IoContext};
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::Errno;
-use tar::EntryType;
 
-use super::digest::{Digest, DigestReader};
-use super::error::{Error, IoContext};
-use super::options::ImageOptions;
 use crate::rootdir::{NewEntry, RootDir, open_no_follow, remove_entry};
-
-/// What a layer turned out to be.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Unpacked {
-    /// Digest of the bytes as they came.
-    pub(super) blob: Digest,
-    /// Digest of the archive without compression.
-    pub(super) diff_id: Digest,
-    /// Bytes of all files.
-    pub(super) size: u64,
-}
 
 /// Unpacks an archive, compressed or not, into an empty directory. `lower` are the layers below, the
 /// lowest first: directories that the archive leaves out get owner and mode from there.
 pub(super) fn unpack(
-    blob: impl Read,
+    mut blob: impl Read,
     directory: &Path,
     lower: &[PathBuf],
     options: &ImageOptions,
-) -> Result<Unpacked, Error> {
-    let mut blob = BufReader::new(DigestReader::new(blob, options.max_layer_bytes));
-    let start = blob.fill_buf().context("read a layer")?;
-    let compression = match start {
-        [0x1f, 0x8b, ..] => Compression::Gzip,
-        [0x28, 0xb5, 0x2f, 0xfd, ..] => {
-            return Err(Error::Malformed("layers compressed with zstd are not supported".into()));
-        }
-        _ => Compression::None,
-    };
-    // Headers and padding come on top of the files, at most two blocks and a long name each.
-    let limit = options.max_unpacked_bytes.saturating_mul(2).saturating_add(1 << 20);
-    let (diff_id, blob, size) = match compression {
-        Compression::Gzip => {
-            let (diff_id, decoder, size) = archive(MultiGzDecoder::new(blob), limit, directory, lower, options)?;
-            (diff_id, decoder.into_inner(), size)
-        }
-        Compression::None => archive(blob, limit, directory, lower, options)?,
-    };
-    // What the buffer holds has been counted; the rest is read to the end.
-    let (blob, _) = blob.into_inner().finish().context("read a layer")?;
-    Ok(Unpacked { blob, diff_id, size })
-}
-
-enum Compression {
-    None,
-    Gzip,
-}
-
-fn archive<R: Read>(
-    reader: R,
-    limit: u64,
-    directory: &Path,
-    lower: &[PathBuf],
-    options: &ImageOptions,
-) -> Result<(Digest, R, u64), Error> {
+) -> Result<Summary, Error> {
     let lower = lower.iter().rev().map(|path| RootDir::open(path)).collect::<Result<Vec<_>, _>>();
     let mut unpacker = Unpacker {
         root: RootDir::open(directory).context("open a layer's directory")?,
         lower: lower.context("open a lower layer")?,
         parent: None,
-        entries_left: options.max_layer_entries,
-        bytes_left: options.max_unpacked_bytes,
     };
-    let mut archive = tar::Archive::new(DigestReader::new(reader, limit));
-    for entry in archive.entries().context("read a layer")? {
-        unpacker.entry(&mut entry.context("read a layer")?)?;
-    }
-    let (diff_id, reader) = archive.into_inner().finish().context("read a layer")?;
-    Ok((diff_id, reader, options.max_unpacked_bytes - unpacker.bytes_left))
+    oci::layer::read(&mut blob, options, &mut |entry, content| unpacker.entry(entry, content))
 }
 
 struct Unpacker {
@@ -94,16 +38,6 @@ struct Unpacker {
     lower: Vec<RootDir>,
     /// The directory used last; entries of one directory mostly follow each other.
     parent: Option<(PathBuf, OwnedFd)>,
-    entries_left: u64,
-    bytes_left: u64,
-}
-
-/// Owner, permissions and time of an entry.
-struct Metadata {
-    uid: u32,
-    gid: u32,
-    mode: u32,
-    modified: i64,
 }
 
 const OPAQUE: &str = "trusted.overlay.opaque";
@@ -112,21 +46,8 @@ const WHITEOUT_OPAQUE: &[u8] = b".wh..wh..opq";
 const WHITEOUT_META: &[u8] = b".wh..wh.";
 
 impl Unpacker {
-    fn entry(&mut self, entry: &mut tar::Entry<'_, impl Read>) -> Result<(), Error> {
-        self.entries_left = self.entries_left.checked_sub(1).ok_or(Error::TooLarge("the number of a layer's files"))?;
-        let kind = entry.header().entry_type();
-        if matches!(kind, EntryType::XGlobalHeader) {
-            return Ok(());
-        }
-        let path = safe_path(&entry.path_bytes())?;
-        let header = entry.header();
-        let number = |value: io::Result<u64>| u32::try_from(value.map_err(Error::malformed)?).map_err(Error::malformed);
-        let metadata = Metadata {
-            uid: number(header.uid())?,
-            gid: number(header.gid())?,
-            mode: header.mode().map_err(Error::malformed)? & 0o7777,
-            modified: i64::try_from(header.mtime().unwrap_or(0)).unwrap_or(0),
-        };
+    fn entry(&mut self, Entry { path, kind, metadata }: Entry, content: &mut dyn Read) -> Result<(), Error> {
+        let path = Path::new(OsStr::from_bytes(&path));
         let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
             // The root directory itself.
             let root = self.root.open_at(Path::new("."), OFlags::RDONLY | OFlags::DIRECTORY);
@@ -138,37 +59,34 @@ impl Unpacker {
             return whiteout(&parent, &name, OsStr::from_bytes(hidden)).context("remove a file in a layer");
         }
         match kind {
-            EntryType::Directory => {
+            Kind::Directory => {
                 directory(&parent, &name, &metadata).context("unpack a directory")?;
                 // It may have taken the place of something else.
                 self.parent = None;
             }
-            EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
-                self.bytes_left =
-                    self.bytes_left.checked_sub(entry.size()).ok_or(Error::TooLarge("the content of a layer"))?;
+            Kind::File(_) => {
                 replace(&parent, &name).context("unpack a file")?;
-                file(&parent, &name, &metadata, entry).context("unpack a file")?;
+                file(&parent, &name, &metadata, content).context("unpack a file")?;
             }
-            EntryType::Symlink => {
-                let target = link_target(entry)?;
+            Kind::Symlink(target) => {
                 replace(&parent, &name).context("unpack a link")?;
                 rustix::fs::symlinkat(OsStr::from_bytes(&target), &parent, &name).context("unpack a link")?;
                 own(&parent, &name, &metadata).context("unpack a link")?;
                 self.parent = None;
             }
-            EntryType::Link => {
-                let target = safe_path(&link_target(entry)?)?;
+            Kind::HardLink(target) => {
+                let target = PathBuf::from(OsString::from_vec(target));
                 replace(&parent, &name).context("unpack a hard link")?;
                 self.hard_link(&target, &parent, &name).context("unpack a hard link")?;
             }
-            EntryType::Fifo => {
+            Kind::Fifo => {
                 replace(&parent, &name).context("unpack a pipe")?;
                 let mode = Mode::from_raw_mode(metadata.mode);
                 rustix::fs::mknodat(&parent, &name, FileType::Fifo, mode, 0).context("unpack a pipe")?;
                 own(&parent, &name, &metadata).context("unpack a pipe")?;
             }
-            // Root file systems are mounted without devices; others are no files.
-            _ => {}
+            // Root file systems are mounted without devices.
+            Kind::CharDevice(..) | Kind::BlockDevice(..) => {}
         }
         Ok(())
     }
@@ -215,21 +133,6 @@ fn describe(lower: &[RootDir], path: &Path) -> Option<NewEntry> {
     None
 }
 
-/// The path of an entry without `.` and leading `/`. One that leads upwards is refused rather than
-/// clamped, because no tool writes such entries in good faith.
-fn safe_path(bytes: &[u8]) -> Result<PathBuf, Error> {
-    let path = Path::new(OsStr::from_bytes(bytes));
-    if bytes.contains(&0) || path.components().any(|component| component == Component::ParentDir) {
-        return Err(Error::Malformed(format!("entry {:?} leads out of the layer", String::from_utf8_lossy(bytes))));
-    }
-    crate::rootdir::clean(path).context("read a layer")
-}
-
-fn link_target(entry: &tar::Entry<'_, impl Read>) -> Result<Vec<u8>, Error> {
-    let target = entry.link_name_bytes().filter(|target| !target.is_empty());
-    Ok(target.ok_or_else(|| Error::Malformed("a link without target".into()))?.into_owned())
-}
-
 fn whiteout(parent: &OwnedFd, name: &OsStr, hidden: &OsStr) -> io::Result<()> {
     if name.as_bytes() == WHITEOUT_OPAQUE {
         return Ok(rustix::fs::fsetxattr(parent, OPAQUE, b"y", XattrFlags::empty())?);
@@ -269,27 +172,15 @@ fn directory(parent: &OwnedFd, name: &OsStr, metadata: &Metadata) -> io::Result<
     apply(&made, metadata)
 }
 
-fn file(parent: &OwnedFd, name: &OsStr, metadata: &Metadata, entry: &mut tar::Entry<'_, impl Read>) -> io::Result<()> {
+fn file(parent: &OwnedFd, name: &OsStr, metadata: &Metadata, content: &mut dyn Read) -> io::Result<()> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let mut file = File::from(rustix::fs::openat(parent, name, flags, Mode::from_raw_mode(0o600))?);
-    io::copy(entry, &mut file)?;
+    io::copy(content, &mut file)?;
     apply(&file, metadata)?;
-    if let Some(extensions) = entry.pax_extensions()? {
-        for extension in extensions {
-            let extension = extension?;
-            let Some(name) = extension.key_bytes().strip_prefix(b"SCHILY.xattr.") else { continue };
-            // Others belong to the file system or to security modules of another machine.
-            if name == b"security.capability" || name.starts_with(b"user.") {
-                match rustix::fs::fsetxattr(
-                    &file,
-                    OsStr::from_bytes(name),
-                    extension.value_bytes(),
-                    XattrFlags::empty(),
-                ) {
-                    Ok(()) | Err(Errno::OPNOTSUPP) => {}
-                    Err(error) => return Err(error.into()),
-                }
-            }
+    for (name, value) in &metadata.xattrs {
+        match rustix::fs::fsetxattr(&file, OsStr::from_bytes(name), value, XattrFlags::empty()) {
+            Ok(()) | Err(Errno::OPNOTSUPP) => {}
+            Err(error) => return Err(error.into()),
         }
     }
     let time = Timespec { tv_sec: metadata.modified, tv_nsec: 0 };

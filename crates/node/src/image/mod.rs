@@ -1,21 +1,18 @@
-//! Images of containers: where they come from, and their unpacked layers.
+//! Container images on a node: file systems that the host attaches, and layers that the node unpacks itself.
 
-mod archive;
-mod digest;
-mod error;
+mod attached;
+mod direct;
 mod layer;
+mod manager;
 mod model;
-mod options;
-mod reference;
+pub(crate) mod pull_secrets;
 mod registry;
 mod store;
 
 #[cfg(test)]
 mod tests;
 
-pub use digest::{Digest, InvalidDigest};
-pub use error::Error;
-pub use model::{ImageConfig, ImageSummary, PreparedImage, PullPolicy, RegistryAuth};
-pub use options::{DEFAULT_REGISTRY, ImageOptions};
-pub use reference::Reference;
+pub(crate) use manager::ImageManager;
+pub use model::{ImageSummary, PreparedImage, PullPolicy};
+pub use oci::{DEFAULT_REGISTRY, Digest, Error, ImageConfig, ImageOptions, InvalidDigest, Reference, RegistryAuth};
 pub use store::Images;

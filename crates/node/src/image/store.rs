@@ -1,26 +1,26 @@
 //! The images of this node.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
-use super::archive::{Archive, ArchivedImage};
-use super::digest::Digest;
-use super::error::{Error, IoContext};
+use oci::archive::{Archive, ArchivedImage};
+use oci::registry::{Client, Contents, Warn};
+use oci::{Digest, Document, Error, ImageOptions, IoContext, Reference, RegistryAuth, blocking};
+
 use super::layer;
-use super::model::{Document, ImageSummary, PreparedImage, PullPolicy, RegistryAuth};
-use super::options::ImageOptions;
-use super::reference::Reference;
-use super::registry::Registry;
+use super::model::{ImageSummary, PreparedImage, PullPolicy};
+use super::registry::Http;
 
 /// The store. Cheap to clone; all clones are one store.
 #[derive(Clone)]
 pub struct Images {
     inner: Arc<Inner>,
-    registry: Arc<Registry>,
+    http: Arc<Http>,
 }
 
 struct Inner {
@@ -45,6 +45,8 @@ struct Stored {
     repo_digest: Option<String>,
     /// Each layer together with those below it.
     chain: Vec<Digest>,
+    /// `None` for an imported image, which cannot be pulled again and is never collected.
+    last_used: Option<Instant>,
 }
 
 #[derive(Clone)]
@@ -65,7 +67,7 @@ impl Images {
         fs::create_dir_all(&layers).context("make the image store")?;
         fs::set_permissions(directory, std::os::unix::fs::PermissionsExt::from_mode(0o700))
             .context("make the image store")?;
-        let registry = Arc::new(Registry::new(options.clone())?);
+        let http = Arc::new(Http::new(options.clone())?);
         let inner = Inner {
             directory: layers,
             options,
@@ -73,12 +75,12 @@ impl Images {
             changes: tokio::sync::Mutex::default(),
             temporary: AtomicU64::new(0),
         };
-        Ok(Self { inner: Arc::new(inner), registry })
+        Ok(Self { inner: Arc::new(inner), http })
     }
 
     /// The same store, which from here on finds registries as these options say.
     pub fn pulling(self, options: ImageOptions) -> Result<Self, Error> {
-        Ok(Self { registry: Arc::new(Registry::new(options)?), ..self })
+        Ok(Self { http: Arc::new(Http::new(options)?), ..self })
     }
 
     /// Adds every image of an archive: a tar of an OCI layout or what `docker save` writes, in a file
@@ -115,19 +117,13 @@ impl Images {
             return Err(Error::NotPresent(reference.to_owned()));
         }
         let name = Reference::parse(reference, &self.inner.options.default_registry)?;
-        let _changes = self.inner.changes.lock().await;
-        // Another Pod may have pulled it meanwhile.
-        if policy != PullPolicy::Always
-            && let Some(image) = self.find(reference)
-        {
-            return Ok(image);
-        }
-        self.pull(&name, auth).await
+        let warn = |warning: String| tracing::info!(reference, warning, "retrying a pull");
+        self.pull(&name, auth.cloned().as_slice(), &warn).await
     }
 
     /// The image of this name or id, if it is in the store.
     pub fn find(&self, reference: &str) -> Option<PreparedImage> {
-        let index = self.index();
+        let mut index = self.index();
         let id = match Digest::try_from(reference.to_owned()) {
             Ok(id) => id,
             Err(_) => {
@@ -135,6 +131,9 @@ impl Images {
                 index.names.get(&name.to_string())?.clone()
             }
         };
+        if let Some(last_used) = &mut index.images.get_mut(&id)?.last_used {
+            *last_used = Instant::now();
+        }
         index.prepared(&id)
     }
 
@@ -148,50 +147,88 @@ impl Images {
     pub async fn remove(&self, id: &str) -> Result<(), Error> {
         let _changes = self.inner.changes.lock().await;
         let id = Digest::try_from(id.to_owned())?;
-        let unused: Vec<Layer> = {
-            let mut index = self.index();
-            index.images.remove(&id);
-            index.names.retain(|_, image| *image != id);
-            let used: BTreeSet<Digest> = index.images.values().flat_map(|image| image.chain.clone()).collect();
-            index.layers.extract_if(|layer, _| !used.contains(layer)).map(|(_, layer)| layer).collect()
-        };
-        blocking(move || unused.iter().try_for_each(|layer| fs::remove_dir_all(&layer.path)).context("remove a layer"))
-            .await
+        self.index().images.remove(&id);
+        self.remove_orphans().await
     }
 
-    async fn pull(&self, name: &Reference, auth: Option<&RegistryAuth>) -> Result<PreparedImage, Error> {
-        let mut source = self.registry.resolve(name, auth).await?;
-        let config = source.config().await?;
-        let document: Document = serde_json::from_slice(&config).map_err(Error::malformed)?;
-        let id = source.manifest.config.clone();
-        let layers = source.manifest.layers.clone();
-        if layers.len() != document.rootfs.diff_ids.len() {
-            return Err(Error::Malformed("the image has not as many layers as its configuration says".into()));
+    /// Forgets a name, because it now refers to an image of the host.
+    pub(super) fn untag(&self, name: &Reference) {
+        self.index().names.remove(&name.to_string());
+    }
+
+    /// Removes pulled images, least recently used first, while `has_pressure` holds. An image stays if a container
+    /// uses its top layer or has used it within `min_age`.
+    pub(super) async fn collect(
+        &self,
+        in_use: &HashSet<PathBuf>,
+        min_age: Duration,
+        has_pressure: impl Fn() -> bool,
+    ) -> Result<(), Error> {
+        // The layers of a running pull belong to no image yet.
+        let Ok(_changes) = self.inner.changes.try_lock() else { return Ok(()) };
+        while has_pressure() {
+            let removed = self.index().remove_oldest(in_use, min_age);
+            self.remove_orphans().await?;
+            if !removed {
+                break;
+            }
         }
+        Ok(())
+    }
+
+    /// Removes the names and layers that belong to no image.
+    async fn remove_orphans(&self) -> Result<(), Error> {
+        let unused: Vec<Layer> = {
+            let Index { images, names, layers } = &mut *self.index();
+            names.retain(|_, id| images.contains_key(id));
+            let used: BTreeSet<&Digest> = images.values().flat_map(|image| &image.chain).collect();
+            layers.extract_if(|layer, _| !used.contains(layer)).map(|(_, layer)| layer).collect()
+        };
+        blocking(move || {
+            unused.iter().try_for_each(|layer| os_linux::tree::remove(&layer.path)).context("remove a layer")
+        })
+        .await
+    }
+
+    /// Resolves a name at its registry, then downloads and unpacks the layers that the store lacks.
+    pub(super) async fn pull(
+        &self,
+        name: &Reference,
+        credentials: &[RegistryAuth],
+        warn: Warn<'_>,
+    ) -> Result<PreparedImage, Error> {
+        let client = Client { transport: &*self.http, options: &self.http.options, warn };
+        let mut remote = client.resolve(name, credentials).await?;
+        let repo_digest = remote.repo_digest();
+        let _changes = self.inner.changes.lock().await;
+        if let Some(image) = self.find(&repo_digest) {
+            self.index().names.insert(name.to_string(), image.id.clone().try_into()?);
+            return Ok(image);
+        }
+        let Contents { id, document, layers } = remote.contents().await?;
         let mut chain: Vec<Digest> = Vec::new();
-        for (blob, diff_id) in layers.iter().zip(document.rootfs.diff_ids.clone()) {
-            let below = chain.clone();
-            chain.push(chain_id(chain.last(), &diff_id));
-            if self.index().layers.contains_key(&chain[chain.len() - 1]) {
-                continue;
+        for layer in layers {
+            let next = chain_id(chain.last(), &layer.diff_id);
+            if !self.index().layers.contains_key(&next) {
+                let file = Arc::new(self.unlinked_file().context("store a layer")?);
+                remote.download(&layer, file.clone()).await?;
+                let (images, below) = (self.clone(), chain.clone());
+                blocking(move || images.unpack(file, &below, &layer.diff_id, None)).await?;
             }
-            let mut attempt = 0;
-            loop {
-                let reader = source.blob(blob).await?;
-                let (images, below, blob, diff_id) = (self.clone(), below.clone(), blob.clone(), diff_id.clone());
-                match blocking(move || images.unpack(reader, &below, &diff_id, Some(&blob))).await {
-                    Err(error) if error.is_retryable() && attempt < self.inner.options.retries => {
-                        tracing::info!(error = %runtime::error_chain(&error), "transfer of a layer failed, again");
-                        attempt += 1;
-                    }
-                    result => break result?,
-                }
-            }
+            chain.push(next);
         }
-        let repo_digest = format!("{}@{}", name.name(), source.manifest.digest);
         let names = vec![name.to_string(), repo_digest.clone()];
-        self.add(id.clone(), Stored { document, repo_digest: Some(repo_digest), chain }, names)?;
+        let stored = Stored { document, repo_digest: Some(repo_digest), chain, last_used: Some(Instant::now()) };
+        self.add(id.clone(), stored, names)?;
         self.index().prepared(&id).ok_or_else(|| Error::NotFound { reference: name.to_string() })
+    }
+
+    /// Creates a file that is freed when it is closed. The caller holds `changes`.
+    fn unlinked_file(&self) -> io::Result<File> {
+        let path = self.inner.directory.join("download");
+        let file = File::options().read(true).write(true).create(true).truncate(true).open(&path)?;
+        fs::remove_file(path)?;
+        Ok(file)
     }
 
     fn import(&self, archive: &Archive, image: ArchivedImage) -> Result<(), Error> {
@@ -209,7 +246,7 @@ impl Images {
             Some(format!("{}@{digest}", name.name()))
         });
         names.extend(repo_digest.clone());
-        self.add(image.id, Stored { document: image.document, repo_digest, chain }, names)
+        self.add(image.id, Stored { document: image.document, repo_digest, chain, last_used: None }, names)
     }
 
     fn add(&self, id: Digest, image: Stored, names: Vec<String>) -> Result<(), Error> {
@@ -218,7 +255,8 @@ impl Images {
             return Err(Error::TooLarge("the number of images"));
         }
         index.names.extend(names.into_iter().map(|name| (name, id.clone())));
-        index.images.insert(id, image);
+        let imported = index.images.get(&id).is_some_and(|present| present.last_used.is_none());
+        index.images.insert(id, Stored { last_used: image.last_used.filter(|_| !imported), ..image });
         Ok(())
     }
 
@@ -269,6 +307,16 @@ impl Images {
 const NAME_DIGITS: usize = 24;
 
 impl Index {
+    /// Removes the least recently used image that may be collected. Returns whether there was one.
+    fn remove_oldest(&mut self, in_use: &HashSet<PathBuf>, min_age: Duration) -> bool {
+        let candidates = self.images.iter().filter_map(|(id, image)| {
+            let top = image.chain.last().and_then(|layer| self.layers.get(layer));
+            let last_used = image.last_used.filter(|time| time.elapsed() >= min_age)?;
+            top.is_none_or(|layer| !in_use.contains(&layer.path)).then(|| (last_used, id.clone()))
+        });
+        candidates.min().and_then(|(_, id)| self.images.remove(&id)).is_some()
+    }
+
     fn layers(&self, image: &Stored) -> Option<Vec<&Layer>> {
         image.chain.iter().map(|layer| self.layers.get(layer)).collect()
     }
@@ -298,10 +346,6 @@ fn chain_id(below: Option<&Digest>, diff_id: &Digest) -> Digest {
         None => diff_id.clone(),
         Some(below) => Digest::of(format!("{below} {diff_id}").as_bytes()),
     }
-}
-
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {
-    runtime::spawn_blocking(work).await.map_err(io::Error::other).context("unpack an image")?
 }
 
 /// Removed unless it was renamed.

@@ -7,11 +7,8 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use super::digest::Digest;
-use super::error::Error;
 use super::layer::unpack;
-use super::reference::Reference;
-use super::{ImageOptions, Images, PullPolicy};
+use super::{Digest, Error, ImageOptions, Images, PullPolicy, Reference};
 
 /// Writes tar archives, also malformed ones.
 pub(super) struct Tar(tar::Builder<Vec<u8>>);
@@ -303,7 +300,7 @@ fn digests_are_exactly_of_one_form() {
 pub(super) fn documents(layers: &[Vec<u8>], blobs: &[Vec<u8>]) -> (Vec<u8>, Vec<u8>) {
     let diff_ids: Vec<_> = layers.iter().map(|layer| Digest::of(layer)).collect();
     let config = json!({
-        "architecture": super::model::ARCHITECTURE, "os": "linux",
+        "architecture": oci::ARCHITECTURE, "os": "linux",
         "config": { "Entrypoint": ["/bin/app"], "Cmd": null, "Env": ["A=b"], "User": "web" },
         "rootfs": { "type": "layers", "diff_ids": diff_ids },
     });

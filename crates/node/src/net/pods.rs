@@ -105,6 +105,9 @@ fn make(network: &PodNetwork, bridge: u32, gateway: Ipv4Addr, prefix: u8) -> io:
         mount_bind("/proc/thread-self/ns/net", &network.namespace)?;
         let namespace = File::open(&network.namespace)?;
         node.add_pair(&network.link, bridge, "eth0", namespace.as_raw_fd())?;
+        // Images built for Docker and containerd bind low ports and ping without capabilities.
+        fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")?;
+        fs::write("/proc/sys/net/ipv4/ping_group_range", "0 2147483647")?;
         let mut pod = Links::open()?;
         pod.up("lo")?;
         pod.add_address(link::index("eth0")?, network.address, prefix)?;

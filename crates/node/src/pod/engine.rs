@@ -1,16 +1,24 @@
 //! What a worker needs of images and containers, so that it can be tested without either.
 
 use crate::container::{ContainerSpec, ExitStatus, Started};
-use crate::image::{PreparedImage, PullPolicy, RegistryAuth};
+use crate::image::{PreparedImage, RegistryAuth};
 use async_trait::async_trait;
+use oci::registry::Warn;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// Images and containers.
 #[async_trait]
 pub(crate) trait Engine: Send + Sync + 'static {
-    /// Gets an image, unpacked.
-    async fn image(&self, name: &str, policy: PullPolicy, auth: Option<RegistryAuth>) -> Result<PreparedImage, String>;
+    /// Returns an image that is available without contacting a registry.
+    async fn find_image(&self, name: &str) -> Result<Option<PreparedImage>, String>;
+    /// Pulls an image, trying the credentials in order.
+    async fn pull_image(
+        &self,
+        name: &str,
+        credentials: Vec<RegistryAuth>,
+        warn: Warn<'_>,
+    ) -> Result<PreparedImage, String>;
     /// Starts a container.
     async fn start(&self, spec: &ContainerSpec) -> Result<Started, String>;
     /// Starts the container that holds the processes of all others of a Pod; its ID.

@@ -2,10 +2,12 @@
 
 use super::engine::Engine;
 use crate::container::{ContainerSpec, ExecSpec, ExitStatus, Runtime, Started, pause_container};
-use crate::image::{Images, PreparedImage, PullPolicy, RegistryAuth};
+use crate::image::{ImageManager, PreparedImage, RegistryAuth};
 use async_trait::async_trait;
+use oci::registry::Warn;
 use rustix::process::Signal;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
@@ -17,17 +19,26 @@ const MAX_OUTPUT: u64 = 8 * 1024;
 #[derive(Clone)]
 pub(crate) struct Machinery {
     pub(crate) runtime: Runtime,
-    pub(crate) images: Images,
+    pub(crate) images: Arc<ImageManager>,
     /// Whether the preloaded images are in.
     pub(crate) imported: watch::Receiver<bool>,
 }
 
 #[async_trait]
 impl Engine for Machinery {
-    async fn image(&self, name: &str, policy: PullPolicy, auth: Option<RegistryAuth>) -> Result<PreparedImage, String> {
+    async fn find_image(&self, name: &str) -> Result<Option<PreparedImage>, String> {
         // An image may be among those that are being imported.
         let _ = self.imported.clone().wait_for(|imported| *imported).await;
-        self.images.ensure(name, policy, auth.as_ref()).await.map_err(|error| runtime::error_chain(&error).to_string())
+        self.images.find(name).await.map_err(|error| runtime::error_chain(&*error))
+    }
+
+    async fn pull_image(
+        &self,
+        name: &str,
+        credentials: Vec<RegistryAuth>,
+        warn: Warn<'_>,
+    ) -> Result<PreparedImage, String> {
+        self.images.pull(name, credentials, warn).await.map_err(|error| runtime::error_chain(&*error))
     }
 
     async fn start(&self, spec: &ContainerSpec) -> Result<Started, String> {

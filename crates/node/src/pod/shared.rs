@@ -7,10 +7,9 @@ use super::sandbox::PodSandbox;
 use crate::container::NODE_NAMESPACES;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use os_linux::namespace::{Namespace, within_new};
-use rustix::mount::{UnmountFlags, mount_bind, unmount};
+use rustix::mount::{MountFlags, UnmountFlags, mount, mount_bind, unmount};
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::Mutex;
@@ -108,14 +107,15 @@ pub(super) fn make(directory: &Path) -> io::Result<()> {
     remove(directory);
     let (memory, namespace) = (directory.join(SHM_DIRECTORY), directory.join(IPC_FILE));
     fs::create_dir_all(&memory)?;
-    // All that the node keeps is in memory, and bounded together.
-    fs::set_permissions(&memory, fs::Permissions::from_mode(0o1777))?;
+    // The pages count against the memory limit of the container that writes them.
+    mount("shm", &memory, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, c"mode=1777,size=80%")?;
     File::create(&namespace)?;
     within_new(Namespace::Ipc, || Ok(mount_bind("/proc/thread-self/ns/ipc", &namespace)?))
 }
 
 /// Undoes [`make`]; what is gone already is no error. Blocking.
 pub(super) fn remove(directory: &Path) {
+    let _ = unmount(directory.join(SHM_DIRECTORY), UnmountFlags::DETACH);
     let _ = os_linux::tree::remove(&directory.join(SHM_DIRECTORY));
     let _ = unmount(directory.join(IPC_FILE), UnmountFlags::DETACH);
 }

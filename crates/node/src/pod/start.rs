@@ -11,7 +11,7 @@ use super::shared::{SHM, joined, shared_memory};
 use super::volumes::sub_path;
 use super::worker::Report;
 use crate::container::{BindMount, ContainerSpec, Resources, Seccomp, Security, UserSpec, logs};
-use crate::image::{PreparedImage, PullPolicy, RegistryAuth};
+use crate::image::{PreparedImage, PullPolicy, pull_secrets};
 use crate::net::pods::PodNetwork;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, Secret};
@@ -95,10 +95,14 @@ async fn pull(context: &Context, pod: &Pod, spec: &Container) -> Result<Prepared
         Some("Never") => PullPolicy::Never,
         _ => PullPolicy::IfNotPresent,
     };
-    let auth = registry_auth(context, pod, name).await;
+    let failed = |error: String| {
+        context.recorder.pod(pod, about, true, "Failed", format!("Failed to pull image {name:?}: {error}"));
+        context.recorder.pod(pod, about, true, "Failed", "Error: ErrImagePull");
+        Failure("ErrImagePull", format!("failed to pull image {name:?}: {error}"))
+    };
     let present = match policy {
         PullPolicy::Always => None,
-        _ => context.engine.image(name, PullPolicy::Never, None).await.ok(),
+        _ => context.engine.find_image(name).await.map_err(failed)?,
     };
     if let Some(image) = present {
         let message = format!("Container image {name:?} already present on machine");
@@ -112,64 +116,28 @@ async fn pull(context: &Context, pod: &Pod, spec: &Container) -> Result<Prepared
     }
     context.recorder.pod(pod, about, false, "Pulling", format!("Pulling image {name:?}"));
     let began = std::time::Instant::now();
-    match context.engine.image(name, policy, auth).await {
-        Ok(image) => {
-            let message = format!("Successfully pulled image {name:?} in {:?}", began.elapsed());
-            context.recorder.pod(pod, about, false, "Pulled", message);
-            Ok(image)
-        }
-        Err(error) => {
-            let message = format!("failed to pull image {name:?}: {error}");
-            context.recorder.pod(pod, about, true, "Failed", format!("Failed to pull image {name:?}: {error}"));
-            context.recorder.pod(pod, about, true, "Failed", "Error: ErrImagePull");
-            Err(Failure("ErrImagePull", message))
-        }
-    }
+    let credentials = pull_secrets::credentials(&read_pull_secrets(context, pod).await, name);
+    let warn = |cause| context.recorder.pod(pod, about, true, "PullRetry", format!("Pulling image {name:?}: {cause}"));
+    let image = context.engine.pull_image(name, credentials, &warn).await.map_err(failed)?;
+    let message = format!("Successfully pulled image {name:?} in {:?}", began.elapsed());
+    context.recorder.pod(pod, about, false, "Pulled", message);
+    Ok(image)
 }
 
-/// The credential for an image's registry among the Pod's pull secrets.
-async fn registry_auth(context: &Context, pod: &Pod, image: &str) -> Option<RegistryAuth> {
+/// Reads the Pod's pull secrets, and records an Event for each that is unavailable.
+async fn read_pull_secrets(context: &Context, pod: &Pod) -> Vec<Secret> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let secrets = pod.spec.as_ref()?.image_pull_secrets.as_ref()?;
-    for reference in secrets {
-        let Ok(Some(secret)) = context.client.get::<Secret>(namespace, &reference.name).await else { continue };
-        let data = secret.data.as_ref().and_then(|data| data.get(".dockerconfigjson"));
-        if let Some(auth) = data.and_then(|data| docker_auth(&data.0, image)) {
-            return Some(auth);
+    let references = pod.spec.as_ref().and_then(|spec| spec.image_pull_secrets.as_deref()).unwrap_or_default();
+    let mut secrets = Vec::new();
+    for reference in references {
+        if let Ok(Some(secret)) = context.client.get(namespace, &reference.name).await {
+            secrets.push(secret);
+        } else {
+            let message = format!("Cannot read the image pull secret {:?}; pulling without it", reference.name);
+            context.recorder.pod(pod, None, true, "FailedToRetrieveImagePullSecret", message);
         }
     }
-    None
-}
-
-/// The registry that an image's name means.
-pub(crate) fn registry(image: &str) -> &str {
-    match image.split_once('/') {
-        Some((first, _)) if first.contains(['.', ':']) || first == "localhost" => first,
-        _ => "docker.io",
-    }
-}
-
-/// The credential for an image's registry in a `.dockerconfigjson`.
-pub(crate) fn docker_auth(config: &[u8], image: &str) -> Option<RegistryAuth> {
-    use base64::Engine;
-    let config: serde_json::Value = serde_json::from_slice(config).ok()?;
-    let wanted = registry(image);
-    let (_, entry) = config["auths"].as_object()?.iter().find(|(key, _)| {
-        let host = key.trim_start_matches("https://").trim_start_matches("http://");
-        let host = host.split('/').next().unwrap_or_default();
-        host == wanted || (wanted == "docker.io" && host == "index.docker.io")
-    })?;
-    let text = |field: &str| entry[field].as_str().map(str::to_owned);
-    if let Some(token) = text("registrytoken") {
-        return Some(RegistryAuth::Bearer(token));
-    }
-    if let (Some(username), Some(password)) = (text("username"), text("password")) {
-        return Some(RegistryAuth::Basic { username, password });
-    }
-    let both = base64::engine::general_purpose::STANDARD.decode(text("auth")?).ok()?;
-    let both = String::from_utf8(both).ok()?;
-    let (username, password) = both.split_once(':')?;
-    Some(RegistryAuth::Basic { username: username.to_owned(), password: password.to_owned() })
+    secrets
 }
 
 async fn build(context: &Context, job: &Job, spec: &Container, image: PreparedImage) -> Result<ContainerSpec, String> {
@@ -398,32 +366,4 @@ async fn hook(context: &Context, job: &Job, id: &str) {
 /// The address at which a Pod's containers are reached.
 pub(crate) fn address(context: &Context, network: Option<&PodNetwork>) -> String {
     network.map_or_else(|| context.host.clone(), |network| network.address.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{RegistryAuth, docker_auth, registry};
-
-    #[test]
-    fn registries_of_names() {
-        for (image, expected) in [
-            ("nginx", "docker.io"),
-            ("a/b:1", "docker.io"),
-            ("localhost/x", "localhost"),
-            ("10.0.2.2:5000/x", "10.0.2.2:5000"),
-            ("ghcr.io/a/b", "ghcr.io"),
-        ] {
-            assert_eq!(registry(image), expected);
-        }
-    }
-
-    #[test]
-    fn pull_secrets_by_registry() {
-        let config = br#"{"auths":{"https://ghcr.io/v1":{"auth":"dTpw"},"r:5":{"username":"a","password":"b"}}}"#;
-        let basic = |u: &str, p: &str| Some(RegistryAuth::Basic { username: u.into(), password: p.into() });
-        assert_eq!(docker_auth(config, "ghcr.io/x/y"), basic("u", "p"));
-        assert_eq!(docker_auth(config, "r:5/y"), basic("a", "b"));
-        assert_eq!(docker_auth(config, "nginx"), None);
-        assert_eq!(docker_auth(b"{", "nginx"), None);
-    }
 }

@@ -6,7 +6,7 @@ use super::views::Views;
 use super::worker::{Desired, run};
 use crate::container::{ContainerSpec, ExitStatus, Started};
 use crate::events::{EventOptions, recorder};
-use crate::image::{ImageConfig, PreparedImage, PullPolicy, RegistryAuth};
+use crate::image::{ImageConfig, PreparedImage, RegistryAuth};
 use async_trait::async_trait;
 use bytes::Bytes;
 use controller_runtime::{Body, BoxError, Client, Transport};
@@ -14,6 +14,7 @@ use http_body_util::{BodyExt, Full};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use oci::registry::Warn;
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -78,8 +79,12 @@ impl Fake {
 
 #[async_trait]
 impl Engine for Fake {
-    async fn image(&self, _: &str, policy: PullPolicy, _: Option<RegistryAuth>) -> Result<PreparedImage, String> {
-        if self.missing || policy == PullPolicy::Never {
+    async fn find_image(&self, _: &str) -> Result<Option<PreparedImage>, String> {
+        Ok(None)
+    }
+
+    async fn pull_image(&self, _: &str, _: Vec<RegistryAuth>, _: Warn<'_>) -> Result<PreparedImage, String> {
+        if self.missing {
             return Err("not there".into());
         }
         Ok(PreparedImage {

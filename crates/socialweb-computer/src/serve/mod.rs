@@ -4,6 +4,7 @@ mod agent;
 mod cluster_files;
 mod credential;
 mod file_limit;
+pub(crate) mod images;
 mod listen;
 mod node_services;
 mod wiring;
@@ -74,7 +75,6 @@ pub(crate) fn usual_size() -> Size {
 pub(crate) fn host_options(paths: &Paths, machines: &MachineOptions) -> Result<HostOptions> {
     let agent = agent::locate(machines.agent.as_deref(), &paths.cache()?)?;
     let mut options = HostOptions::new(paths.state()?, paths.cache()?, agent);
-    options.image_archives = machines.images.iter().map(std::path::absolute).collect::<Result<_, _>>()?;
     options.kernel_source = machines.kernel.source();
     Ok(options)
 }

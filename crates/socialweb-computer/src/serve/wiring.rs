@@ -44,6 +44,8 @@ pub(super) async fn start(
     options: &ServeOptions,
     shutdown: Shutdown,
 ) -> Result<ControlPlane> {
+    let state = machines.state_dir.clone();
+    let images = super::images::prepare(&state, options).await?;
     let address = listener.local_addr()?;
     let (url, node_url) = urls(address);
     let router = Arc::new(Router::default());
@@ -104,6 +106,7 @@ pub(super) async fn start(
     let mut services = Services::new();
     services
         .insert(node_api::volume::SERVICE, volumes::start(&client, &informers, provider.clone(), storage, &mut tasks));
+    services.insert(oci::protocol::SERVICE, super::images::service(images, &state, provider.clone(), options));
     router.set(MachineIndex::new(&informers.of()), services);
     let defaults = clusters::Options::default();
     Clusters {
@@ -119,6 +122,7 @@ pub(super) async fn start(
             max_node_memory_mib: options.node_limits.max_node_memory,
             max_node_disk_mib: options.node_limits.max_node_disk,
             insecure_registries: options.insecure_registries.clone(),
+            registry_mirrors: super::images::node_endpoints(&options.image_flags, HOST_FROM_GUEST),
             ..defaults
         },
     }

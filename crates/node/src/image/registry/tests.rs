@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
+use http::{Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -14,13 +14,9 @@ use hyper_util::rt::TokioIo;
 use serde_json::json;
 use tokio::net::TcpListener;
 
-use super::auth::{Challenge, challenge, token_url};
-use super::http::Url;
 use super::resolver;
-use crate::image::digest::Digest;
-use crate::image::error::Error;
 use crate::image::tests::{Tar, documents, gzip};
-use crate::image::{ImageOptions, Images, PullPolicy, RegistryAuth};
+use crate::image::{Digest, Error, ImageOptions, Images, PullPolicy, RegistryAuth};
 
 /// What the registry has and what it was asked.
 #[derive(Default)]
@@ -77,7 +73,7 @@ impl TestRegistry {
 
 fn answer(content: &mut Content, address: SocketAddr, request: &Request<Incoming>) -> Response<Full<Bytes>> {
     let path = request.uri().path().to_owned();
-    content.asked.push(path.clone());
+    content.asked.push(format!("{} {path}", request.method()));
     let status = |status: StatusCode| Response::builder().status(status);
     let empty = Full::new(Bytes::new());
     let authorization = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
@@ -110,7 +106,7 @@ fn answer(content: &mut Content, address: SocketAddr, request: &Request<Incoming
         content.cuts -= 1;
         return Response::new(Full::new(Bytes::from(bytes[..bytes.len() / 2].to_vec())));
     }
-    Response::new(Full::new(bytes.into()))
+    status(StatusCode::OK).header("docker-content-digest", Digest::of(&bytes).as_str()).body(bytes.into()).unwrap()
 }
 
 /// An image `team/app:1` behind an index, and its id.
@@ -121,7 +117,7 @@ fn image() -> (HashMap<String, Vec<u8>>, String) {
     let platform = |architecture: &str, digest: Digest| json!({ "digest": digest, "platform": { "os": "linux", "architecture": architecture } });
     let index = json!({ "manifests": [
         platform("s390x", Digest::of(b"other")),
-        platform(crate::image::model::ARCHITECTURE, Digest::of(&manifest)),
+        platform(oci::ARCHITECTURE, Digest::of(&manifest)),
     ]});
     let index = index.to_string().into_bytes();
     let path = |kind: &str, name: &str| format!("/v2/team/app/{kind}/{name}");
@@ -153,8 +149,9 @@ async fn an_image_is_pulled_once_unless_it_always_must() {
     assert_eq!(registry.asked(""), asked);
     // Asked again, but the layers are there.
     images.ensure(&name, PullPolicy::Always, None).await.unwrap();
-    assert_eq!(registry.asked("/manifests/1"), 2);
-    assert_eq!(registry.asked("/elsewhere"), 4);
+    assert_eq!(registry.asked("HEAD /v2/team/app/manifests/1"), 2);
+    assert_eq!(registry.asked(""), asked + 1);
+    assert_eq!(registry.asked("/elsewhere"), 3);
     // By digest it is the same image.
     let by_digest = image.repo_digest.unwrap();
     assert_eq!(images.ensure(&by_digest, PullPolicy::Always, None).await.unwrap().id, id);
@@ -180,6 +177,7 @@ async fn a_token_is_fetched_with_the_password() {
 async fn what_is_not_there_is_told_apart_from_what_is_broken() {
     let (mut paths, _) = image();
     paths.insert("/v2/team/app/manifests/broken".into(), b"{".to_vec());
+    paths.insert(format!("/v2/team/app/manifests/{}", Digest::of(b"{")), b"{".to_vec());
     let registry = TestRegistry::start(Content { paths, ..Content::default() }).await;
     let (_directory, images) = registry.images(|_| {});
     let pull = async |tag: &str| {
@@ -233,37 +231,19 @@ async fn a_mirror_is_asked_first_and_without_the_password() {
     assert_eq!(empty.asked("/manifests/1"), 1);
 }
 
-#[test]
-fn challenges_are_read() {
-    let read = |values: &[&'static str]| {
-        let values = values.iter().map(|value| (header::WWW_AUTHENTICATE, HeaderValue::from_static(value)));
-        challenge(&values.collect::<HeaderMap>())
-    };
-    let bearer = |realm: &str, service: Option<&str>| {
-        Some(Challenge::Bearer { realm: realm.into(), service: service.map(str::to_owned) })
-    };
-    assert_eq!(read(&["Basic realm=\"x\""]), Some(Challenge::Basic));
-    assert_eq!(
-        read(&["bearer realm=\"https://a/b\", service=\"c, d\",scope=\"e\""]),
-        bearer("https://a/b", Some("c, d"))
-    );
-    assert_eq!(read(&["Basic realm=x", "Bearer realm=https://a"]), bearer("https://a", None));
-    assert_eq!(read(&["Bearer service=\"x\""]), None);
-    assert_eq!(read(&["Bearer realm=\"x"]), None);
-    assert_eq!(read(&[]), None);
-    assert_eq!(token_url("https://a/t", Some("b c"), "d/e"), "https://a/t?scope=repository:d/e:pull&service=b%20c");
-}
-
-#[test]
-fn addresses_are_joined() {
-    let join =
-        |base: &str, target: &str| Url::parse(base).and_then(|base| base.join(target)).map(|url| url.host().to_owned());
-    assert_eq!(join("https://a:1/b/c", "/d").unwrap(), "a:1");
-    assert_eq!(join("https://a/b/c", "//e/d").unwrap(), "e");
-    assert_eq!(join("https://a/b/c", "http://f/").unwrap(), "f");
-    assert_eq!(join("https://a/b/c", "d").unwrap(), "a");
-    assert!(join("https://a/", "ftp://b/").is_err());
-    assert!(Url::parse("a/b").is_err());
+#[tokio::test]
+async fn only_old_unused_images_are_collected_and_only_under_disk_pressure() {
+    let registry = TestRegistry::start(Content { paths: image().0, ..Content::default() }).await;
+    let (_directory, images) = registry.images(|_| {});
+    let name = format!("{}/team/app:1", registry.address);
+    let layers = images.ensure(&name, PullPolicy::Always, None).await.unwrap().layers;
+    for (in_use, min_age, pressure, kept) in
+        [(true, 0, true, true), (false, 3600, true, true), (false, 0, false, true), (false, 0, true, false)]
+    {
+        let in_use = layers.iter().filter(|_| in_use).cloned().collect();
+        images.collect(&in_use, std::time::Duration::from_secs(min_age), || pressure).await.unwrap();
+        assert_eq!([images.find(&name).is_some(), layers[0].exists(), layers[1].exists()], [kept; 3]);
+    }
 }
 
 #[test]

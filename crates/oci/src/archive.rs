@@ -8,14 +8,14 @@ use std::path::{Component, Path, PathBuf};
 
 use serde::de::DeserializeOwned;
 
-use super::digest::Digest;
-use super::error::{Error, IoContext};
-use super::model::{Descriptor, Document, ManifestOrIndex, SavedImage, select};
-use super::options::ImageOptions;
-use super::reference::Reference;
+use crate::digest::Digest;
+use crate::error::{Error, IoContext};
+use crate::model::{Descriptor, Document, ManifestOrIndex, SavedImage, select};
+use crate::options::ImageOptions;
+use crate::reference::Reference;
 
 /// An archive and where its files are.
-pub(super) struct Archive {
+pub struct Archive {
     file: File,
     entries: HashMap<PathBuf, Location>,
     max_document: u64,
@@ -29,23 +29,30 @@ enum Location {
 
 /// An image of an archive.
 #[derive(Debug)]
-pub(super) struct ArchivedImage {
-    pub(super) names: Vec<String>,
-    pub(super) manifest: Option<Digest>,
-    pub(super) id: Digest,
-    pub(super) document: Document,
+pub struct ArchivedImage {
+    /// Its full names.
+    pub names: Vec<String>,
+    /// Digest of its manifest, if the archive has one.
+    pub manifest: Option<Digest>,
+    /// Digest of its configuration.
+    pub id: Digest,
+    /// Its configuration.
+    pub document: Document,
     /// For each layer its file, and the digest of the file if it is known.
-    pub(super) layers: Vec<(PathBuf, Option<Digest>)>,
+    pub layers: Vec<(PathBuf, Option<Digest>)>,
 }
 
 impl Archive {
     /// Finds the files; their content stays where it is.
-    pub(super) fn open(mut file: File, options: &ImageOptions) -> Result<Self, Error> {
+    pub fn open(mut file: File, options: &ImageOptions) -> Result<Self, Error> {
         file.seek(SeekFrom::Start(0)).context("read the archive")?;
         let mut entries = HashMap::new();
         let mut archive = tar::Archive::new(file);
         for entry in archive.entries_with_seek().context("read the archive")? {
-            let entry = entry.context("read the archive")?;
+            let entry = entry.map_err(|source| match source.raw_os_error() {
+                Some(_) => Error::Io { what: "read the archive", source },
+                None => Error::malformed("not a complete tar archive; create one with `docker save` or `skopeo copy`"),
+            })?;
             if entries.len() >= options.max_archive_entries {
                 return Err(Error::TooLarge("the number of the archive's files"));
             }
@@ -65,7 +72,7 @@ impl Archive {
     }
 
     /// The images of the archive, whose layers are not yet looked at.
-    pub(super) fn images(&self, options: &ImageOptions) -> Result<Vec<ArchivedImage>, Error> {
+    pub fn images(&self, options: &ImageOptions) -> Result<Vec<ArchivedImage>, Error> {
         let images = if self.entries.contains_key(Path::new("manifest.json")) {
             self.saved(options)?
         } else if self.entries.contains_key(Path::new("index.json")) {
@@ -80,7 +87,7 @@ impl Archive {
     }
 
     /// The content of a file.
-    pub(super) fn content(&self, path: &Path) -> Result<impl Read + use<>, Error> {
+    pub fn content(&self, path: &Path) -> Result<impl Read + use<>, Error> {
         let (offset, size) = self.locate(path)?;
         let file = self.file.try_clone().context("read the archive")?;
         Ok(At { file, offset }.take(size))
@@ -112,7 +119,7 @@ impl Archive {
 
     fn blob(&self, digest: &Digest) -> Result<Vec<u8>, Error> {
         let bytes = self.bytes(&blob_path(digest))?;
-        verify(digest, &bytes)?;
+        digest.check(Digest::of(&bytes))?;
         Ok(bytes)
     }
 
@@ -127,7 +134,7 @@ impl Archive {
             let id = Digest::of(&config);
             // The file is called after its digest, in one of two ways.
             if let Some(expected) = path.file_stem().and_then(|stem| Digest::from_hex(stem.to_str()?).ok()) {
-                verify(&expected, &config)?;
+                expected.check(id.clone())?;
             }
             Ok(ArchivedImage {
                 names: names(saved.repo_tags, options),
@@ -178,14 +185,6 @@ impl Archive {
             id: config.digest,
             layers: layers.into_iter().map(|layer| (blob_path(&layer.digest), Some(layer.digest))).collect(),
         })
-    }
-}
-
-/// Fails if the bytes have another digest.
-pub(super) fn verify(expected: &Digest, bytes: &[u8]) -> Result<(), Error> {
-    match Digest::of(bytes) {
-        found if found == *expected => Ok(()),
-        found => Err(Error::Digest { expected: expected.clone(), found }),
     }
 }
 

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use super::digest::Digest;
-use super::error::Error;
-use super::options::DEFAULT_REGISTRY;
+use crate::digest::Digest;
+use crate::error::Error;
+use crate::options::DEFAULT_REGISTRY;
 
 /// A full name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,6 +38,7 @@ impl Reference {
             Some((first, rest)) if first.contains(['.', ':']) || first == "localhost" => (first, rest.to_owned()),
             _ => (default_registry, name.to_owned()),
         };
+        let registry = if registry == "index.docker.io" { DEFAULT_REGISTRY } else { registry };
         // The default registry keeps its own images under this name.
         let repository = match registry == DEFAULT_REGISTRY && !repository.contains('/') {
             true => format!("library/{repository}"),
@@ -58,6 +59,11 @@ impl Reference {
             (None, Some(tag)) => tag,
             (None, None) => "latest",
         }
+    }
+
+    /// Whether `text` is a registry's `host` or `host:port`.
+    pub fn is_registry(text: &str) -> bool {
+        is_host(text)
     }
 
     /// Registry and repository.

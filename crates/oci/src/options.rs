@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::registry::Proxy;
+
 /// How images are fetched and how much is accepted.
 #[derive(Debug, Clone)]
 pub struct ImageOptions {
@@ -18,6 +20,12 @@ pub struct ImageOptions {
     pub ca_file: Option<PathBuf>,
     /// PEM text with certificate authorities that registries are trusted by.
     pub authorities: Option<String>,
+    /// PEM certificates of CAs that are trusted for one `host` or `host:port` only.
+    pub registry_authorities: BTreeMap<String, String>,
+    /// The proxy for HTTPS requests.
+    pub proxy: Option<Proxy>,
+    /// Addresses at which a node reaches registries on its host's loopback interface, by `host:port`.
+    pub registry_addresses: BTreeMap<String, SocketAddr>,
     /// Name servers for registries' names; empty uses the system's resolver.
     pub name_servers: Vec<SocketAddr>,
     /// Size of a manifest, index, configuration or token response.
@@ -34,8 +42,12 @@ pub struct ImageOptions {
     pub max_images: usize,
     /// Number of entries of an imported archive.
     pub max_archive_entries: usize,
-    /// How often a failed layer transfer is begun again.
+    /// How often a failed request or transfer is retried.
     pub retries: u32,
+    /// Delay before the first retry, unless the registry sends `Retry-After`. It doubles with each retry.
+    pub retry_delay: Duration,
+    /// A pull fails instead of waiting for a longer `Retry-After`.
+    pub max_retry_delay: Duration,
     /// How long connecting may take.
     pub connect_timeout: Duration,
     /// How long a registry may be silent.
@@ -50,6 +62,9 @@ impl Default for ImageOptions {
             default_registry: DEFAULT_REGISTRY.to_owned(),
             ca_file: None,
             authorities: None,
+            registry_authorities: BTreeMap::new(),
+            proxy: None,
+            registry_addresses: BTreeMap::new(),
             name_servers: Vec::new(),
             max_document_bytes: 4 << 20,
             max_layer_bytes: 8 << 30,
@@ -59,6 +74,8 @@ impl Default for ImageOptions {
             max_images: 256,
             max_archive_entries: 4096,
             retries: 2,
+            retry_delay: Duration::from_millis(500),
+            max_retry_delay: Duration::from_secs(60),
             connect_timeout: Duration::from_secs(15),
             read_timeout: Duration::from_secs(60),
         }

@@ -6,6 +6,8 @@ use std::io::{self, Read};
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 
+use crate::Error;
+
 /// `sha256:` and 64 lower-case hexadecimal digits; never anything else, so that it is safe in a path.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -37,6 +39,11 @@ impl Digest {
     /// The whole text.
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// Fails with [`Error::Digest`] unless `found` is this digest.
+    pub fn check(&self, found: Self) -> Result<(), Error> {
+        if found == *self { Ok(()) } else { Err(Error::Digest { expected: self.clone(), found }) }
     }
 
     fn finish(context: Context) -> Self {
@@ -73,19 +80,20 @@ impl fmt::Display for Digest {
 }
 
 /// Passes bytes on, computes their digest and fails beyond a limit.
-pub(super) struct DigestReader<R> {
+pub struct DigestReader<R> {
     inner: R,
     context: Context,
     left: u64,
 }
 
 impl<R: Read> DigestReader<R> {
-    pub(super) fn new(inner: R, limit: u64) -> Self {
+    /// Reads at most `limit` bytes from `inner`.
+    pub fn new(inner: R, limit: u64) -> Self {
         Self { inner, context: Context::new(&SHA256), left: limit }
     }
 
     /// Reads the rest, and gives the digest of everything and the inner reader.
-    pub(super) fn finish(mut self) -> io::Result<(Digest, R)> {
+    pub fn finish(mut self) -> io::Result<(Digest, R)> {
         io::copy(&mut self, &mut io::sink())?;
         Ok((Digest::finish(self.context), self.inner))
     }

@@ -2,9 +2,9 @@
 
 use std::io;
 
-use super::digest::{Digest, InvalidDigest};
+use crate::digest::{Digest, InvalidDigest};
 
-/// Why an operation of [`super::Images`] failed.
+/// Why an operation on an image failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -27,7 +27,7 @@ pub enum Error {
         host: String,
     },
     /// A registry answered with an error.
-    #[error("{host}: unexpected status {status}")]
+    #[error("{host}: unexpected status {status} {}", reason(*.status))]
     Status {
         /// The registry.
         host: String,
@@ -43,12 +43,24 @@ pub enum Error {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// Content is not what its digest says.
-    #[error("content has the digest {found} instead of {expected}")]
+    #[error("corrupt content: its digest is {found} instead of {expected}")]
     Digest {
         /// What it should be.
         expected: Digest,
         /// What it is.
         found: Digest,
+    },
+    /// A registry, redirect or token service has an address that the host must not connect to.
+    #[error("{host} is not a public address; the operator can allow it with `serve --allow-registry {host}`")]
+    Forbidden {
+        /// `host` or `host:port`.
+        host: String,
+    },
+    /// The host's cache is too small for this image and those in use.
+    #[error("the image does not fit in the host's cache of {limit_mib} MiB (`serve --image-cache-size`)")]
+    CacheFull {
+        /// Size of the cache.
+        limit_mib: u64,
     },
     /// A digest of a kind that cannot be checked.
     #[error(transparent)]
@@ -79,13 +91,24 @@ impl Error {
         }
     }
 
-    pub(super) fn malformed(error: impl std::fmt::Display) -> Self {
+    /// Whether the cause is a full disk.
+    pub fn is_disk_full(&self) -> bool {
+        let Self::Io { source, .. } = self else { return false };
+        matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+    }
+
+    /// An [`Error::Malformed`] with this text.
+    pub fn malformed(error: impl std::fmt::Display) -> Self {
         Self::Malformed(error.to_string())
     }
 }
 
+fn reason(status: u16) -> &'static str {
+    http::StatusCode::from_u16(status).ok().and_then(|status| status.canonical_reason()).unwrap_or_default()
+}
+
 /// Adds what was tried to an I/O error.
-pub(super) trait IoContext<T> {
+pub trait IoContext<T> {
     /// Turns the error into [`Error::Io`].
     fn context(self, what: &'static str) -> Result<T, Error>;
 }

@@ -84,3 +84,29 @@ fn secret(text: &str) -> Option<HeaderValue> {
     value.set_sensitive(true);
     Some(value)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn challenges_are_read() {
+        let read = |values: &[&'static str]| {
+            let values = values.iter().map(|value| (header::WWW_AUTHENTICATE, HeaderValue::from_static(value)));
+            challenge(&values.collect::<HeaderMap>())
+        };
+        let bearer = |realm: &str, service: Option<&str>| {
+            Some(Challenge::Bearer { realm: realm.into(), service: service.map(str::to_owned) })
+        };
+        assert_eq!(read(&["Basic realm=\"x\""]), Some(Challenge::Basic));
+        assert_eq!(
+            read(&["bearer realm=\"https://a/b\", service=\"c, d\",scope=\"e\""]),
+            bearer("https://a/b", Some("c, d"))
+        );
+        assert_eq!(read(&["Basic realm=x", "Bearer realm=https://a"]), bearer("https://a", None));
+        assert_eq!(read(&["Bearer service=\"x\""]), None);
+        assert_eq!(read(&["Bearer realm=\"x"]), None);
+        assert_eq!(read(&[]), None);
+        assert_eq!(token_url("https://a/t", Some("b c"), "d/e"), "https://a/t?scope=repository:d/e:pull&service=b%20c");
+    }
+}

@@ -1,0 +1,125 @@
+//! The host's HTTP transport. It checks the address of every request and connects only to the address it checked.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::OnceLock;
+
+use async_trait::async_trait;
+use base64::Engine;
+use futures_util::{StreamExt, TryStreamExt};
+use http::{HeaderMap, Method};
+use oci::Error;
+use oci::registry::{Proxy, Response, Transport, Url, api_host, common_authorities, tls_config};
+use runtime::BoxError;
+use rustls::RootCertStore;
+
+use crate::{Options, guard};
+
+/// The transport of one pull.
+pub(crate) struct GuardedHttp<'a> {
+    options: &'a Options,
+    /// Hosts that may have a private address.
+    exempt: Vec<&'a str>,
+}
+
+impl<'a> GuardedHttp<'a> {
+    /// A registry that the operator has not named cannot redirect the host to one that the operator has named.
+    pub(crate) fn new(options: &'a Options, registry: &str) -> Self {
+        let registries = &options.registries;
+        let named = options.allowed_hosts.iter().chain(&registries.insecure_registries);
+        let named = named.chain(registries.registry_authorities.keys()).chain(registries.mirrors.values().flatten());
+        let mut exempt: Vec<_> = named.map(|host| api_host(host)).collect();
+        let origin = Url::parse(&format!("https://{}", api_host(registry)));
+        let is_named = origin.is_ok_and(|origin| exempt.iter().any(|host| origin.is_on(host)));
+        if !is_named && !registries.mirrors.contains_key(registry) {
+            exempt.clear();
+        }
+        Self { options, exempt }
+    }
+
+    /// Resolves the host of a URL to the addresses that the request may use.
+    async fn addresses(
+        &self,
+        url: &Url,
+        target: &reqwest::Url,
+        proxy: Option<&Proxy>,
+    ) -> Result<Vec<SocketAddr>, Error> {
+        // reqwest's parser decides what it connects to, and it reads names such as `0x7f.1` as addresses.
+        let host = target.host_str().unwrap_or_default().trim_matches(['[', ']']);
+        let addresses: Vec<_> = match tokio::net::lookup_host((host, url.port())).await {
+            Ok(addresses) => addresses.collect(),
+            Err(error) if proxy.is_none() => return Err(url.connection_error(error)),
+            // The proxy may resolve the name, but the result cannot be checked.
+            Err(_) if self.exempt.is_empty() => return Err(Error::Forbidden { host: url.host().to_owned() }),
+            Err(_) => Vec::new(),
+        };
+        let allowed = self.exempt.iter().any(|host| url.is_on(host))
+            || addresses.iter().all(|address| guard::is_public(address.ip()) && !guard::is_local(*address));
+        if allowed { Ok(addresses) } else { Err(Error::Forbidden { host: url.host().to_owned() }) }
+    }
+
+    fn builder(&self, url: &Url, proxy: Option<&Proxy>) -> Result<reqwest::ClientBuilder, BoxError> {
+        let registries = &self.options.registries;
+        let mut roots = common_authorities(registries)?;
+        roots.extend(system_authorities().roots.iter().cloned());
+        let builder = reqwest::Client::builder()
+            .user_agent(concat!("socialweb-computer/", env!("CARGO_PKG_VERSION")))
+            .tls_backend_preconfigured(tls_config(roots, registries, url)?)
+            .redirect(reqwest::redirect::Policy::none())
+            .connect_timeout(registries.connect_timeout)
+            .no_proxy();
+        let Some(proxy) = proxy else { return Ok(builder) };
+        let mut tunnel = reqwest::Proxy::all(format!("http://{}", proxy.address))?;
+        if let Some(authorization) = &proxy.authorization {
+            tunnel = tunnel.custom_http_auth(authorization.parse()?);
+        }
+        Ok(builder.proxy(tunnel))
+    }
+}
+
+#[async_trait]
+impl Transport for GuardedHttp<'_> {
+    async fn send(&self, method: Method, url: &Url, headers: HeaderMap) -> Result<Response, Error> {
+        let target = reqwest::Url::parse(&url.uri().to_string()).map_err(|error| url.connection_error(error))?;
+        let proxy = self.options.registries.proxy.as_ref().filter(|proxy| proxy.applies_to(url));
+        let addresses = self.addresses(url, &target, proxy).await?;
+        let mut builder = self.builder(url, proxy).map_err(|error| url.connection_error(error))?;
+        if let (Some(domain), None) = (target.domain(), proxy) {
+            builder = builder.resolve_to_addrs(domain, &addresses);
+        }
+        // The URL of a blob store contains a signature, which must not appear in Events.
+        let failed = |error: reqwest::Error| url.connection_error(error.without_url());
+        let received =
+            builder.build().map_err(failed)?.request(method, target).headers(headers).send().await.map_err(failed)?;
+        let mut response = http::Response::new(());
+        (*response.status_mut(), *response.headers_mut()) = (received.status(), received.headers().clone());
+        Ok(response.map(|()| received.bytes_stream().map_err(|error| io::Error::other(error.without_url())).boxed()))
+    }
+}
+
+fn system_authorities() -> &'static RootCertStore {
+    static ROOTS: OnceLock<RootCertStore> = OnceLock::new();
+    ROOTS.get_or_init(|| {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        roots
+    })
+}
+
+/// The text is not the URL of an HTTP proxy.
+#[derive(Debug, thiserror::Error)]
+#[error("expected a proxy URL of the form http://[USER:PASSWORD@]HOST[:PORT]")]
+pub struct InvalidProxy;
+
+/// Parses the URL of an HTTP proxy. The scheme is optional.
+pub fn parse_proxy(text: &str) -> Result<Proxy, InvalidProxy> {
+    let scheme = if text.contains("://") { "" } else { "http://" };
+    let url = reqwest::Url::parse(&format!("{scheme}{text}")).map_err(|_| InvalidProxy)?;
+    let host = url.host_str().filter(|_| url.scheme() == "http").ok_or(InvalidProxy)?;
+    let authorization = (!url.username().is_empty()).then(|| {
+        let pair = format!("{}:{}", url.username(), url.password().unwrap_or_default());
+        let pair: Vec<u8> = percent_encoding::percent_decode_str(&pair).collect();
+        format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(pair))
+    });
+    Ok(Proxy { address: format!("{host}:{}", url.port().unwrap_or(80)), authorization, bypass: Vec::new() })
+}

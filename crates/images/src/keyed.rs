@@ -1,0 +1,31 @@
+//! Semaphores by key that exist only while they are in use.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+pub(crate) struct KeyedSemaphore {
+    permits: usize,
+    semaphores: Mutex<BTreeMap<String, Weak<Semaphore>>>,
+}
+
+impl KeyedSemaphore {
+    pub(crate) fn new(permits: usize) -> Self {
+        Self { permits, semaphores: Mutex::default() }
+    }
+
+    pub(crate) async fn acquire(&self, key: &str) -> OwnedSemaphorePermit {
+        self.semaphore(key).acquire_owned().await.expect("the semaphore is never closed")
+    }
+
+    fn semaphore(&self, key: &str) -> Arc<Semaphore> {
+        let mut semaphores = crate::lock(&self.semaphores);
+        semaphores.retain(|_, semaphore| semaphore.strong_count() > 0);
+        semaphores.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let semaphore = Arc::new(Semaphore::new(self.permits));
+            semaphores.insert(key.to_owned(), Arc::downgrade(&semaphore));
+            semaphore
+        })
+    }
+}

@@ -1,0 +1,123 @@
+//! Pulls an image into the cache.
+//!
+//! Knowing a digest must not give access to content. Cached layers and file systems are therefore keyed by registry,
+//! and a pull reuses them only after that registry has confirmed each layer for the repository being pulled. The same
+//! keys name the locks, so a slow registry delays only the pulls from that registry.
+
+use std::fs::File;
+use std::sync::Arc;
+
+use oci::protocol::Image;
+use oci::registry::{BlobFile, Client, Contents, Layer, Remote, Warn};
+use oci::{Digest, Error, IoContext, Reference, RegistryAuth, blocking};
+use tokio::sync::Semaphore;
+
+use crate::Options;
+use crate::http::GuardedHttp;
+use crate::keyed::KeyedSemaphore;
+use crate::rootfs::Builder;
+use crate::store::cache::{Cache, WRITING};
+use crate::store::{files, key};
+
+pub(crate) struct Puller {
+    pub(crate) options: Options,
+    cache: Cache,
+    /// One writer per image, file system and layer, acquired in this order.
+    writers: KeyedSemaphore,
+    cluster_pulls: KeyedSemaphore,
+    cluster_builds: KeyedSemaphore,
+    builds: Arc<Semaphore>,
+}
+
+impl Puller {
+    pub(crate) fn new(cache: Cache, options: Options) -> Self {
+        Self {
+            cache,
+            writers: KeyedSemaphore::new(1),
+            cluster_pulls: KeyedSemaphore::new(options.pulls_per_cluster),
+            cluster_builds: KeyedSemaphore::new(1),
+            builds: Arc::new(Semaphore::new(options.builds)),
+            options,
+        }
+    }
+
+    /// Returns the image's `name@digest`. Success proves that one of the credentials gives access to it.
+    pub(crate) async fn pull(
+        &self,
+        cluster: &str,
+        name: &Reference,
+        credentials: &[RegistryAuth],
+        warn: Warn<'_>,
+    ) -> Result<String, Error> {
+        let _slot = self.cluster_pulls.acquire(cluster).await;
+        let transport = GuardedHttp::new(&self.options, &name.registry);
+        let client = Client { transport: &transport, options: &self.options.registries, warn };
+        let mut remote = client.resolve(name, credentials).await?;
+        let repo_digest = remote.repo_digest();
+        let _writer = self.writers.acquire(&repo_digest).await;
+        let (wanted, tag) = (repo_digest.clone(), name.to_string());
+        if let Some(cached) = self.with_cache(move |cache| cache.find(&wanted).context(WRITING)).await? {
+            self.with_cache(move |cache| cache.insert(tag, cached.image.clone(), Vec::new())).await?;
+            return Ok(repo_digest);
+        }
+        let Contents { id, document, layers } = remote.contents().await?;
+        let layer_key = |layer: &Layer| key([&name.registry, layer.digest.as_str(), &layer.size.to_string()]);
+        let layers: Vec<_> = layers.into_iter().map(|layer| (layer_key(&layer), layer)).collect();
+        let rootfs = key(layers.iter().flat_map(|(key, layer)| [key.as_str(), layer.diff_id.as_str()]));
+        let pinned = self.ensure_rootfs(cluster, &mut remote, &rootfs, &layers).await?;
+        let size = pinned.metadata().context(WRITING)?.len();
+        let image = Image { id, repo_digest: Some(repo_digest.clone()), config: document.config, rootfs, size };
+        self.with_cache(move |cache| cache.insert(tag, image, layers.into_iter().map(|(key, _)| key).collect()))
+            .await?;
+        Ok(repo_digest)
+    }
+
+    /// Returns the pinned file system of these layers, and builds it if the cache lacks it.
+    async fn ensure_rootfs(
+        &self,
+        cluster: &str,
+        remote: &mut Remote<'_>,
+        rootfs: &Digest,
+        layers: &[(Digest, Layer)],
+    ) -> Result<File, Error> {
+        let writer = self.writers.acquire(rootfs.as_str()).await;
+        let path = self.cache.rootfs_path(rootfs);
+        if let Some(file) = blocking(move || files::pin_existing(&path).context(WRITING)).await? {
+            drop(writer);
+            for (_, layer) in layers {
+                remote.check_access(layer).await?;
+            }
+            return Ok(file);
+        }
+        let mut blobs = Vec::new();
+        for (key, layer) in layers.iter().cloned() {
+            let _writer = self.writers.acquire(key.as_str()).await;
+            let blob = Arc::new(self.with_cache(move |cache| cache.layer(&key)).await?);
+            remote.download(&layer, blob.clone()).await?;
+            blobs.push((blob, layer.diff_id));
+        }
+        let permits = (writer, self.cluster_builds.acquire(cluster).await, self.builds.clone().acquire_owned().await);
+        let (path, options) = (self.cache.rootfs_path(rootfs), self.options.registries.clone());
+        self.with_cache(move |cache| {
+            // The build continues if the pull is cancelled, so it owns the permits.
+            let _permits = permits;
+            let file = files::temporary(&path).context(WRITING)?;
+            let output = cache.writer(file.as_file().try_clone().context(WRITING)?);
+            let mut builder = Builder::new(&output, &options);
+            for (blob, diff_id) in blobs {
+                builder.add_layer(&mut blob.file(), &diff_id)?;
+            }
+            builder.finish()?;
+            files::commit(file, &path).context(WRITING)
+        })
+        .await
+    }
+
+    async fn with_cache<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Cache) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let cache = self.cache.clone();
+        blocking(move || work(&cache)).await
+    }
+}

@@ -1,0 +1,45 @@
+//! Flattens the layers of an image into one EROFS file system.
+//!
+//! File contents stream into the output while the directory tree is kept in memory. No path from a layer ever reaches
+//! a system call, and the host never mounts the result.
+
+mod erofs;
+mod output;
+mod tree;
+
+use std::io::Read;
+
+use oci::layer::Kind;
+use oci::registry::BlobFile;
+use oci::{Digest, Error, ImageOptions};
+
+use output::Output;
+use tree::Tree;
+
+pub(crate) struct Builder<'a> {
+    options: &'a ImageOptions,
+    output: Output<'a>,
+    tree: Tree,
+}
+
+impl<'a> Builder<'a> {
+    /// `options.max_unpacked_bytes` bounds the whole file system.
+    pub(crate) fn new(file: &'a dyn BlobFile, options: &'a ImageOptions) -> Self {
+        Self { options, output: Output::new(file, options.max_unpacked_bytes), tree: Tree::new() }
+    }
+
+    /// Applies the next layer and verifies its digest. After an error the output must be discarded.
+    pub(crate) fn add_layer(&mut self, blob: &mut dyn Read, diff_id: &Digest) -> Result<(), Error> {
+        self.tree.begin_layer();
+        let summary = oci::layer::read(blob, self.options, &mut |entry, content| {
+            let block = if let Kind::File(size) = entry.kind { self.output.append(content, size)? } else { 0 };
+            self.tree.apply(entry, block)
+        })?;
+        diff_id.check(summary.diff_id)
+    }
+
+    /// Writes the metadata. The caller fsyncs the file.
+    pub(crate) fn finish(self) -> Result<(), Error> {
+        erofs::write(&self.tree, self.output)
+    }
+}

@@ -1,0 +1,202 @@
+//! Answers the image requests of nodes. Pulls run as background tasks that nodes long-poll.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use api_values::status::ApiError;
+use async_trait::async_trait;
+use bytes::Bytes;
+use compute_api::{CallingNode, DiskAccess, DiskAttacher, NodeService};
+use oci::protocol::{Attached, DirectPull, MAX_CREDENTIALS, Pull, PullStatus, Request};
+use oci::{DEFAULT_REGISTRY, Digest, Error, IoContext, Reference, blocking};
+use runtime::error_chain;
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
+
+use crate::grants::Grants;
+use crate::pull::Puller;
+use crate::store::full_name;
+use crate::{Options, Store, lock};
+
+const MAX_REQUEST_BYTES: usize = 128 << 10;
+/// Error messages can quote a registry's documents.
+const MAX_MESSAGE_BYTES: usize = 1024;
+
+/// The [`NodeService`] for [`oci::protocol::SERVICE`].
+pub struct ImageService {
+    store: Store,
+    clusters: PathBuf,
+    disks: Arc<dyn DiskAttacher>,
+    puller: Arc<Puller>,
+    jobs: Arc<Mutex<Jobs>>,
+}
+
+/// Running and recently finished pulls by cluster.
+type Jobs = HashMap<String, HashMap<Pull, Arc<Job>>>;
+
+struct Job {
+    status: watch::Sender<PullStatus>,
+    polled: Notify,
+}
+
+impl Job {
+    fn is_pending(&self) -> bool {
+        matches!(*self.status.borrow(), PullStatus::Pending(_))
+    }
+}
+
+#[async_trait]
+impl NodeService for ImageService {
+    async fn call(&self, node: &CallingNode, body: Bytes) -> Result<Bytes, ApiError> {
+        if body.len() > MAX_REQUEST_BYTES {
+            return Err(ApiError::too_large(MAX_REQUEST_BYTES));
+        }
+        let response = match serde_json::from_slice(&body).map_err(|error| ApiError::bad_request(error.to_string()))? {
+            Request::Attach(name) => serde_json::to_vec(&self.attach(node, &name).await?),
+            Request::Detach(rootfs) => serde_json::to_vec(&self.detach(node, &rootfs).await?),
+            Request::Pull(pull) => serde_json::to_vec(&self.pull(node, pull, Job::is_pending).await?),
+            Request::Poll(pull) => serde_json::to_vec(&self.pull(node, pull, |_| true).await?),
+        };
+        response.map(Bytes::from).map_err(ApiError::internal)
+    }
+}
+
+impl ImageService {
+    /// Creates the service. It records each cluster's pulls in `<clusters>/<logical cluster>/images`.
+    pub fn new(store: Store, clusters: PathBuf, disks: Arc<dyn DiskAttacher>, options: Options) -> Self {
+        let puller = Arc::new(Puller::new(store.cache.clone(), options));
+        Self { store, clusters, disks, puller, jobs: Arc::default() }
+    }
+
+    async fn attach(&self, node: &CallingNode, reference: &str) -> Result<Option<Attached>, ApiError> {
+        let Ok(name) = full_name(reference) else { return Ok(None) };
+        let (store, grants) = (self.store.clone(), self.grants(node));
+        let found = blocking(move || match (store.imported.find(&name)?, grants.get(&name)) {
+            (None, Some(repo_digest)) => store.cache.find(&repo_digest).context("read the host's image cache"),
+            (imported, _) => Ok(imported),
+        });
+        let Some(pinned) = found.await.map_err(|error| ApiError::internal(describe(&error)))? else { return Ok(None) };
+        let disk = self.disks.attach(&node.machine, &pinned.path, DiskAccess::ReadOnly).await;
+        let disk = disk.map_err(|error| ApiError::unavailable(format!("cannot attach the image: {error}")))?;
+        Ok(Some(Attached { image: pinned.image, disk }))
+    }
+
+    async fn detach(&self, node: &CallingNode, rootfs: &Digest) -> Result<(), ApiError> {
+        for path in [self.store.imported.rootfs_path(rootfs), self.store.cache.rootfs_path(rootfs)] {
+            self.disks.detach(&node.machine, &path).await.map_err(ApiError::internal)?;
+        }
+        let store = self.store.clone();
+        blocking(move || store.imported.clean()).await.map_err(|error| ApiError::internal(describe(&error)))
+    }
+
+    /// Waits for the next status of a pull. Starts the pull unless `reuse` accepts an existing job.
+    async fn pull(&self, node: &CallingNode, pull: Pull, reuse: fn(&Job) -> bool) -> Result<PullStatus, ApiError> {
+        let options = &self.puller.options;
+        let name = Reference::parse(&pull.reference, DEFAULT_REGISTRY)
+            .map_err(|error| ApiError::bad_request(error.to_string()))?;
+        if pull.credentials.len() > MAX_CREDENTIALS {
+            return Err(ApiError::bad_request(format!("a pull may have at most {MAX_CREDENTIALS} credentials")));
+        }
+        if options.direct || pull.in_cluster {
+            let proxy = options.registries.proxy.clone().filter(|_| !pull.in_cluster);
+            return Ok(PullStatus::Direct(DirectPull { proxy, ..direct_pull(options, &name) }));
+        }
+        let mut updates = self.subscribe(&node.cluster, pull, &name, reuse)?;
+        if matches!(*updates.borrow(), PullStatus::Pending(_)) {
+            let _ = timeout(options.poll_timeout, updates.changed()).await;
+        }
+        let status = updates.borrow().clone();
+        // The request writes the grant, because the background task can outlive the cluster and its directory.
+        if let PullStatus::Pulled(repo_digest) = status.clone() {
+            let grants = self.grants(node);
+            let granted = blocking(move || grants.insert(&name.to_string(), &repo_digest).context("record the pull"));
+            if let Err(error) = granted.await {
+                return Ok(PullStatus::Failed(describe(&error)));
+            }
+        }
+        Ok(status)
+    }
+
+    fn subscribe(
+        &self,
+        cluster: &str,
+        pull: Pull,
+        name: &Reference,
+        reuse: fn(&Job) -> bool,
+    ) -> Result<watch::Receiver<PullStatus>, ApiError> {
+        let mut all = lock(&self.jobs);
+        let jobs = all.entry(cluster.to_owned()).or_default();
+        if let Some(job) = jobs.get(&pull).filter(|job| reuse(job)) {
+            job.polled.notify_one();
+            return Ok(job.status.subscribe());
+        }
+        let limit = self.puller.options.queue_per_cluster;
+        if jobs.len() >= limit {
+            jobs.retain(|_, job| job.is_pending());
+        }
+        if jobs.len() >= limit {
+            return Err(ApiError::too_many_requests(format!("the cluster already has {limit} pulls in progress"), 10));
+        }
+        let (status, updates) = watch::channel(PullStatus::Pending(None));
+        let job = Arc::new(Job { status, polled: Notify::new() });
+        jobs.insert(pull.clone(), job.clone());
+        let (puller, all, cluster, name) = (self.puller.clone(), self.jobs.clone(), cluster.to_owned(), name.clone());
+        runtime::spawn(async move {
+            job.status.send_replace(Box::pin(run(&puller, &cluster, &name, pull, &job)).await);
+            // A node that is between two polls still needs the result.
+            let finished = Arc::downgrade(&job);
+            drop(job);
+            tokio::time::sleep(puller.options.abandon_timeout).await;
+            let mut all = lock(&all);
+            if let Some(jobs) = all.get_mut(&cluster) {
+                jobs.retain(|_, job| Arc::as_ptr(job) != finished.as_ptr());
+                if jobs.is_empty() {
+                    all.remove(&cluster);
+                }
+            }
+        });
+        Ok(updates)
+    }
+
+    fn grants(&self, node: &CallingNode) -> Grants {
+        Grants { directory: self.clusters.join(&node.cluster).join("images") }
+    }
+}
+
+/// Runs a pull until it ends, times out or is abandoned.
+async fn run(puller: &Puller, cluster: &str, name: &Reference, pull: Pull, job: &Job) -> PullStatus {
+    let options = &puller.options;
+    let warn = |warning| drop(job.status.send_replace(PullStatus::Pending(Some(warning))));
+    let abandoned = async { while timeout(options.abandon_timeout, job.polled.notified()).await.is_ok() {} };
+    let result = tokio::select! {
+        result = timeout(options.pull_timeout, puller.pull(cluster, name, &pull.credentials, &warn)) => result,
+        () = abandoned => return PullStatus::Failed("the pull was cancelled because no node waited for it".into()),
+    };
+    match result {
+        Ok(Ok(repo_digest)) => PullStatus::Pulled(repo_digest),
+        Ok(Err(error @ (Error::Forbidden { .. } | Error::CacheFull { .. }))) => {
+            tracing::info!(cluster, %name, %error, "the node pulls an image directly");
+            PullStatus::Direct(DirectPull { reason: Some(describe(&error)), ..direct_pull(options, name) })
+        }
+        Ok(Err(error)) => {
+            let error = describe(&error);
+            tracing::info!(cluster, %name, error, "cannot pull an image");
+            PullStatus::Failed(error)
+        }
+        Err(_) => PullStatus::Failed(format!("the pull did not finish within {:?}", options.pull_timeout)),
+    }
+}
+
+/// The settings that any node may see. The proxy is not among them, because it can have a password.
+fn direct_pull(options: &Options, name: &Reference) -> DirectPull {
+    let mirrors = options.registries.mirrors.get(&name.registry).cloned().unwrap_or_default();
+    DirectPull { mirrors, authorities: options.registries.registry_authorities.clone(), ..DirectPull::default() }
+}
+
+fn describe(error: &Error) -> String {
+    let prefix = if error.is_disk_full() { "the host's disk is full: " } else { "" };
+    let mut message = format!("{prefix}{}", error_chain(error));
+    message.truncate(message.floor_char_boundary(MAX_MESSAGE_BYTES));
+    message
+}

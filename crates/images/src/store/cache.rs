@@ -1,0 +1,199 @@
+//! The bounded cache of pulled images. Any file that is not pinned can be evicted on its own.
+//!
+//! | File | Content |
+//! | --- | --- |
+//! | `<key>.layer` | A layer or a prefix of it. It is verified before every use. |
+//! | `<key>.erofs` | A complete root file system. |
+//! | `<key>.json` | The [`Record`] of a `name@digest`. |
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use oci::protocol::Image;
+use oci::registry::BlobFile;
+use oci::{Digest, Error, IoContext};
+use serde::{Deserialize, Serialize};
+
+use super::{Pinned, files};
+use crate::CacheLimits;
+
+/// Writers reserve space in steps, because each reservation scans the cache.
+const MAX_STEP_BYTES: u64 = 16 << 20;
+/// Bounds the time of a scan.
+const MAX_FILES: usize = 32_768;
+/// Larger records are evicted without being read.
+const MAX_KEPT_RECORD_BYTES: u64 = 64 << 10;
+const MAX_NAMES: usize = 64;
+pub(crate) const WRITING: &str = "write to the host's image cache";
+
+/// A pulled image.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) image: Image,
+    /// The names by which it was pulled. Only listings use them; clusters resolve names through their grants.
+    pub(super) names: BTreeSet<String>,
+    pub(super) layers: Vec<Digest>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Cache {
+    pub(super) directory: PathBuf,
+    pub(super) limits: CacheLimits,
+}
+
+impl Cache {
+    pub(crate) fn rootfs_path(&self, key: &Digest) -> PathBuf {
+        self.path(key, "erofs")
+    }
+
+    /// Returns a pulled image unless part of it was evicted.
+    pub(crate) fn find(&self, repo_digest: &str) -> io::Result<Option<Pinned>> {
+        let path = self.record_path(repo_digest);
+        let Some(Record { image, .. }) = read_record(&path) else { return Ok(None) };
+        let rootfs = self.rootfs_path(&image.rootfs);
+        let pinned = Pinned::open(image, rootfs)?;
+        files::pin_existing(&path)?;
+        Ok(pinned)
+    }
+
+    /// Records a pulled image, or adds a name to its record.
+    pub(crate) fn insert(&self, name: String, image: Image, layers: Vec<Digest>) -> Result<(), Error> {
+        let path = self.record_path(image.repo_digest.as_deref().unwrap_or_default());
+        let mut record = read_record(&path).unwrap_or(Record { image, names: BTreeSet::new(), layers });
+        if record.names.len() >= MAX_NAMES || !record.names.insert(name) {
+            return Ok(());
+        }
+        let content = serde_json::to_vec(&record).context(WRITING)?;
+        self.make_room(content.len() as u64)?;
+        files::replace(&path, &content).context(WRITING)
+    }
+
+    /// Opens or creates the file of a layer.
+    pub(crate) fn layer(&self, key: &Digest) -> Result<CacheFile, Error> {
+        files::create_directory(&self.directory).context(WRITING)?;
+        let path = self.path(key, "layer");
+        let file = files::pin(&path, File::options().write(true).create(true).truncate(false)).context(WRITING)?;
+        self.make_room(0)?;
+        Ok(self.writer(file))
+    }
+
+    /// Makes writes to a pinned file of the cache respect the limits.
+    pub(crate) fn writer(&self, file: File) -> CacheFile {
+        CacheFile { file, cache: self.clone(), reserved: Mutex::new(0) }
+    }
+
+    /// Evicts the least recently used files until `bytes` more fit. Evicts nothing if that would not be enough.
+    ///
+    /// Callers pass sizes of data that has arrived, so a manifest cannot claim space by declaring large layers.
+    fn make_room(&self, bytes: u64) -> Result<(), Error> {
+        let mut entries = files::list(&self.directory).context(WRITING)?;
+        let disk = rustix::fs::statvfs(&self.directory).context(WRITING)?;
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let used: u64 = entries.iter().map(|entry| entry.bytes).sum();
+        let over_limit = (used + bytes).saturating_sub(self.limits.max_bytes);
+        let over_disk = self.limits.min_free_bytes.saturating_add(bytes).saturating_sub(free);
+        entries.sort();
+        let mut unused = entries.iter().filter(|entry| !self.is_in_use(entry));
+        let (mut victims, mut freed) = (Vec::new(), 0);
+        while freed < over_limit.max(over_disk) || entries.len() - victims.len() > MAX_FILES {
+            let Some(entry) = unused.next() else {
+                if freed >= over_disk {
+                    return Err(Error::CacheFull { limit_mib: self.limits.max_bytes >> 20 });
+                }
+                let (free, reserve) = (free >> 20, self.limits.min_free_bytes >> 20);
+                let message = format!("No space left on device ({free} MiB are free, and pulls leave {reserve} MiB)");
+                return Err(io::Error::new(io::ErrorKind::StorageFull, message)).context(WRITING);
+            };
+            freed += entry.bytes;
+            victims.push(&entry.path);
+        }
+        victims.into_iter().try_for_each(|path| files::remove_unused(path)).context(WRITING)
+    }
+
+    /// A record is in use while its file system is pinned.
+    fn is_in_use(&self, entry: &files::Entry) -> bool {
+        let record =
+            (is_record(entry) && entry.bytes <= MAX_KEPT_RECORD_BYTES).then(|| read_record(&entry.path)).flatten();
+        files::is_pinned(&record.map_or_else(|| entry.path.clone(), |record| self.rootfs_path(&record.image.rootfs)))
+    }
+
+    pub(super) fn records(&self) -> io::Result<Vec<Record>> {
+        let entries = files::list(&self.directory)?;
+        Ok(entries.iter().filter(|entry| is_record(entry)).filter_map(|entry| read_record(&entry.path)).collect())
+    }
+
+    /// Removes the matching records, and their files unless they are pinned or shared. Returns whether any matched.
+    pub(super) fn remove(&self, matches: impl Fn(&Record) -> bool) -> io::Result<bool> {
+        let (removed, kept): (Vec<_>, Vec<_>) = self.records()?.into_iter().partition(matches);
+        let shared: BTreeSet<_> = kept.iter().flat_map(|record| self.files_of(record)).collect();
+        for record in &removed {
+            files::optional(fs::remove_file(
+                self.record_path(record.image.repo_digest.as_deref().unwrap_or_default()),
+            ))?;
+            self.files_of(record)
+                .filter(|path| !shared.contains(path))
+                .try_for_each(|path| files::remove_unused(&path))?;
+        }
+        Ok(!removed.is_empty())
+    }
+
+    /// Removes the temporary files of killed processes and applies a lowered size limit.
+    pub(super) fn clean(&self) -> io::Result<()> {
+        let entries = files::list(&self.directory)?;
+        entries.iter().filter(|entry| entry.is_temporary()).try_for_each(|entry| files::remove_unused(&entry.path))?;
+        if !entries.is_empty()
+            && let Err(error) = self.make_room(0)
+        {
+            tracing::warn!(error = runtime::error_chain(&error), "the image cache exceeds its limits");
+        }
+        Ok(())
+    }
+
+    fn files_of(&self, record: &Record) -> impl Iterator<Item = PathBuf> {
+        record.layers.iter().map(|key| self.path(key, "layer")).chain([self.rootfs_path(&record.image.rootfs)])
+    }
+
+    fn record_path(&self, repo_digest: &str) -> PathBuf {
+        self.path(&Digest::of(repo_digest.as_bytes()), "json")
+    }
+
+    fn path(&self, key: &Digest, extension: &str) -> PathBuf {
+        self.directory.join(key.hex()).with_extension(extension)
+    }
+}
+
+fn is_record(entry: &files::Entry) -> bool {
+    entry.path.extension().is_some_and(|extension| extension == "json")
+}
+
+/// An unreadable record is a cache miss.
+fn read_record(path: &Path) -> Option<Record> {
+    serde_json::from_slice(&fs::read(path).ok()?).ok()
+}
+
+/// A pinned file that grows within the limits of the cache.
+pub(crate) struct CacheFile {
+    file: File,
+    cache: Cache,
+    reserved: Mutex<u64>,
+}
+
+impl BlobFile for CacheFile {
+    fn file(&self) -> &File {
+        &self.file
+    }
+
+    fn reserve(&self, bytes: u64) -> Result<(), Error> {
+        let mut reserved = crate::lock(&self.reserved);
+        if *reserved < bytes {
+            let step = MAX_STEP_BYTES.min(self.cache.limits.max_bytes / 64).max(bytes);
+            self.cache.make_room(step)?;
+            *reserved = step;
+        }
+        *reserved -= bytes;
+        Ok(())
+    }
+}

@@ -1,0 +1,119 @@
+//! File operations that are safe between processes. A shared `flock(2)` lock pins a file against removal.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use tempfile::NamedTempFile;
+
+const TEMPORARY_PREFIX: &str = "tmp-";
+const BLOCK_BYTES: u64 = 4096;
+
+/// A file in a directory. The order is by time of last use.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Entry {
+    pub(crate) last_used: SystemTime,
+    pub(crate) path: PathBuf,
+    pub(crate) bytes: u64,
+}
+
+impl Entry {
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(TEMPORARY_PREFIX.as_bytes()))
+    }
+}
+
+/// Turns "not found" into `None`.
+pub(crate) fn optional<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// Lists the regular files of a directory, which need not exist.
+pub(crate) fn list(directory: &Path) -> io::Result<Vec<Entry>> {
+    let mut entries = Vec::new();
+    for entry in optional(fs::read_dir(directory))?.into_iter().flatten() {
+        let entry = entry?;
+        if let Some(file) = optional(entry.metadata())?.filter(fs::Metadata::is_file) {
+            let bytes = file.len().max(1).next_multiple_of(BLOCK_BYTES);
+            entries.push(Entry { last_used: file.modified()?, path: entry.path(), bytes });
+        }
+    }
+    Ok(entries)
+}
+
+/// Opens and pins a file, and marks it as used.
+pub(crate) fn pin(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
+    loop {
+        let file = options.read(true).mode(0o600).open(path)?;
+        if lock_linked(&file)? {
+            // The time only affects the order of eviction.
+            let _ = file.set_modified(SystemTime::now());
+            return Ok(file);
+        }
+    }
+}
+
+/// Pins a file if it exists.
+pub(crate) fn pin_existing(path: &Path) -> io::Result<Option<File>> {
+    optional(pin(path, &mut File::options()))
+}
+
+/// Creates a pinned temporary file beside `destination`.
+pub(crate) fn temporary(destination: &Path) -> io::Result<NamedTempFile> {
+    create_directory(parent(destination))?;
+    loop {
+        let file = NamedTempFile::with_prefix_in(TEMPORARY_PREFIX, parent(destination))?;
+        if lock_linked(file.as_file())? {
+            return Ok(file);
+        }
+    }
+}
+
+/// Moves a temporary file into place durably. It stays pinned.
+pub(crate) fn commit(file: NamedTempFile, destination: &Path) -> io::Result<File> {
+    file.as_file().sync_all()?;
+    let file = file.persist(destination)?;
+    File::open(parent(destination))?.sync_all()?;
+    Ok(file)
+}
+
+/// Replaces a file atomically and durably.
+pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
+    let file = temporary(path)?;
+    file.as_file().write_all(content)?;
+    commit(file, path).map(drop)
+}
+
+pub(crate) fn is_pinned(path: &Path) -> bool {
+    File::open(path).is_ok_and(|file| file.try_lock().map(|()| file.unlock()).is_err())
+}
+
+/// Removes a file unless it is pinned.
+pub(crate) fn remove_unused(path: &Path) -> io::Result<()> {
+    if let Some(file) = optional(File::open(path))?
+        && file.try_lock().is_ok()
+        && file.metadata()?.nlink() > 0
+    {
+        optional(fs::remove_file(path))?;
+    }
+    Ok(())
+}
+
+/// Takes the shared lock. Returns false if the file was removed first.
+fn lock_linked(file: &File) -> io::Result<bool> {
+    file.lock_shared()?;
+    Ok(file.metadata()?.nlink() > 0)
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().unwrap_or(path)
+}

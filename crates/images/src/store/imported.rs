@@ -1,0 +1,198 @@
+//! Images that the operator has imported from archives. Every cluster may use them, and they are never evicted.
+//!
+//! The directory holds `index.json` and one `<key>.erofs` per root file system. Writers lock the directory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, BufReader};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use oci::archive::{Archive, ArchivedImage};
+use oci::compression::Compression;
+use oci::protocol::Image;
+use oci::{DEFAULT_REGISTRY, Digest, Error, ImageOptions, IoContext, Reference};
+use serde::{Deserialize, Serialize};
+
+use super::{Pinned, files};
+use crate::rootfs::Builder;
+
+const INDEX: &str = "index.json";
+const READING: &str = "read the archive";
+const WRITING: &str = "write to the image store";
+/// Unchanged archives beyond this number are read again when they are imported again.
+const MAX_ARCHIVES: usize = 1024;
+
+/// Images by full name, or by ID if they have no name.
+pub(super) type Images = BTreeMap<String, Image>;
+
+#[derive(Default, Serialize, Deserialize)]
+struct Index {
+    images: Images,
+    /// The names and IDs in each imported archive, by the archive's [`fingerprint`].
+    archives: BTreeMap<String, BTreeMap<String, Digest>>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Imported {
+    pub(super) directory: PathBuf,
+}
+
+impl Imported {
+    pub(crate) fn rootfs_path(&self, key: &Digest) -> PathBuf {
+        self.directory.join(key.hex()).with_extension("erofs")
+    }
+
+    /// Finds an image by full name, ID or `name@digest`.
+    pub(crate) fn find(&self, name: &str) -> Result<Option<Pinned>, Error> {
+        let found = self.images()?.into_iter().find(|(other, image)| other == name || super::identifies(name, image));
+        let Some((_, image)) = found else { return Ok(None) };
+        let path = self.rootfs_path(&image.rootfs);
+        Pinned::open(image, path).context("open an imported image")
+    }
+
+    pub(super) fn images(&self) -> Result<Images, Error> {
+        Ok(self.index()?.images)
+    }
+
+    /// Imports all images of an archive or none.
+    pub(super) fn import(&self, path: &Path, name: Option<&Reference>) -> Result<Images, Error> {
+        let file = File::open(path).context(READING)?;
+        let fingerprint = fingerprint(&file).filter(|_| name.is_none());
+        if let Some(fingerprint) = &fingerprint
+            && let Some(images) = self.unchanged(fingerprint)?
+        {
+            return Ok(images);
+        }
+        let _lock = self.lock()?;
+        let result = self.convert(file, name).and_then(|images| {
+            let mut index = self.index()?;
+            index.images.extend(images.clone());
+            if index.archives.len() >= MAX_ARCHIVES {
+                index.archives.clear();
+            }
+            let ids = images.iter().map(|(name, image)| (name.clone(), image.id.clone())).collect();
+            index.archives.extend(fingerprint.map(|fingerprint| (fingerprint, ids)));
+            self.save(index).map(|()| images)
+        });
+        self.remove_unreferenced()?;
+        result
+    }
+
+    /// Removes the matching names. Returns whether there were any.
+    pub(super) fn remove(&self, matches: impl Fn(&str, &Image) -> bool) -> Result<bool, Error> {
+        if !self.images()?.iter().any(|(name, image)| matches(name, image)) {
+            return Ok(false);
+        }
+        let _lock = self.lock()?;
+        let mut index = self.index()?;
+        index.images.retain(|name, image| !matches(name, image));
+        self.save(index)?;
+        self.remove_unreferenced().map(|()| true)
+    }
+
+    /// Deletes files that were in use when their image was removed, unless an import is running.
+    pub(crate) fn clean(&self) -> Result<(), Error> {
+        let lock = File::open(&self.directory).ok().filter(|directory| directory.try_lock().is_ok());
+        if lock.is_some() { self.remove_unreferenced() } else { Ok(()) }
+    }
+
+    fn unchanged(&self, fingerprint: &str) -> Result<Option<Images>, Error> {
+        let mut index = self.index()?;
+        let present = |(name, id)| {
+            let entry = index.images.remove_entry::<String>(&name);
+            entry.filter(|(_, image)| image.id == id && self.rootfs_path(&image.rootfs).exists())
+        };
+        Ok(index.archives.remove(fingerprint).and_then(|ids| ids.into_iter().map(present).collect()))
+    }
+
+    fn convert(&self, file: File, name: Option<&Reference>) -> Result<Images, Error> {
+        let options = ImageOptions::default();
+        let archive = Archive::open(self.seekable(file).context("decompress the archive")?, &options)?;
+        let mut found = archive.images(&options)?;
+        match (found.as_mut_slice(), name) {
+            ([], _) => return Err(Error::malformed("the archive contains no image")),
+            ([image], Some(name)) => image.names = vec![name.to_string()],
+            (_, Some(_)) => {
+                return Err(Error::malformed("the archive contains several images, so one name is ambiguous"));
+            }
+            (_, None) => {}
+        }
+        let mut images = Images::new();
+        for archived in found {
+            let (rootfs, size) = self.build(&archive, &archived, &options)?;
+            let ArchivedImage { mut names, manifest, id, document, .. } = archived;
+            let first = names.first().and_then(|name| Reference::parse(name, DEFAULT_REGISTRY).ok());
+            let repo_digest = first.zip(manifest).map(|(name, digest)| format!("{}@{digest}", name.name()));
+            if names.is_empty() {
+                names.push(id.to_string());
+            }
+            let image = Image { id, repo_digest, config: document.config, rootfs, size };
+            images.extend(names.into_iter().map(|name| (name, image.clone())));
+        }
+        Ok(images)
+    }
+
+    /// Copies a compressed archive or a pipe into an unnamed temporary file.
+    fn seekable(&self, file: File) -> io::Result<File> {
+        let mut input = BufReader::new(file);
+        let compression = Compression::detect(&mut input)?;
+        if compression == Compression::None && input.get_ref().metadata()?.is_file() {
+            return Ok(input.into_inner());
+        }
+        let mut plain = tempfile::tempfile_in(&self.directory)?;
+        io::copy(&mut compression.decoder(&mut input), &mut plain)?;
+        Ok(plain)
+    }
+
+    /// Builds an image's file system unless it exists. Returns its key and length.
+    fn build(&self, archive: &Archive, image: &ArchivedImage, options: &ImageOptions) -> Result<(Digest, u64), Error> {
+        let diff_ids = &image.document.rootfs.diff_ids;
+        let key = super::key(std::iter::once("imported").chain(diff_ids.iter().map(Digest::as_str)));
+        let path = self.rootfs_path(&key);
+        if !path.exists() {
+            let file = files::temporary(&path).context(WRITING)?;
+            let mut builder = Builder::new(file.as_file(), options);
+            for ((layer, _), diff_id) in image.layers.iter().zip(diff_ids) {
+                builder.add_layer(&mut archive.content(layer)?, diff_id)?;
+            }
+            builder.finish()?;
+            files::commit(file, &path).context(WRITING)?;
+        }
+        Ok((key, fs::metadata(path).context(WRITING)?.len()))
+    }
+
+    fn lock(&self) -> Result<File, Error> {
+        files::create_directory(&self.directory).context(WRITING)?;
+        let directory = File::open(&self.directory).context(WRITING)?;
+        directory.lock().context(WRITING)?;
+        Ok(directory)
+    }
+
+    fn index(&self) -> Result<Index, Error> {
+        const WHAT: &str = "read the index of imported images";
+        let content = files::optional(fs::read(self.directory.join(INDEX))).context(WHAT)?;
+        content.map_or(Ok(Index::default()), |content| serde_json::from_slice(&content).context(WHAT))
+    }
+
+    fn save(&self, mut index: Index) -> Result<(), Error> {
+        let is_current = |(name, id): (&String, &Digest)| index.images.get(name).is_some_and(|image| image.id == *id);
+        index.archives.retain(|_, ids| ids.iter().all(is_current));
+        files::replace(&self.directory.join(INDEX), &serde_json::to_vec(&index).context(WRITING)?).context(WRITING)
+    }
+
+    /// The caller holds the lock.
+    fn remove_unreferenced(&self) -> Result<(), Error> {
+        let mut needed: BTreeSet<_> = self.images()?.values().map(|image| self.rootfs_path(&image.rootfs)).collect();
+        needed.insert(self.directory.join(INDEX));
+        let entries = files::list(&self.directory).context(WRITING)?;
+        let mut unreferenced = entries.iter().filter(|entry| !needed.contains(&entry.path));
+        unreferenced.try_for_each(|entry| files::remove_unused(&entry.path)).context(WRITING)
+    }
+}
+
+/// Identifies a version of a regular file without reading it.
+fn fingerprint(file: &File) -> Option<String> {
+    let file = file.metadata().ok().filter(fs::Metadata::is_file)?;
+    Some(format!("{}:{}:{}:{}.{}", file.dev(), file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
+}

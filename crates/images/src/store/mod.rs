@@ -1,0 +1,154 @@
+//! The image files of a host. All state is on disk, so the command line can change it while the server runs.
+
+pub(crate) mod cache;
+pub(crate) mod files;
+mod imported;
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use oci::protocol::Image;
+use oci::{DEFAULT_REGISTRY, Digest, Error, IoContext, Reference};
+use serde::Serialize;
+
+use crate::CacheLimits;
+use cache::Cache;
+use imported::Imported;
+
+/// The store is in the subdirectory `v<FORMAT>`.
+const FORMAT: u32 = 1;
+const READING: &str = "read the image store";
+
+/// Imported and pulled images. Every method blocks.
+#[derive(Clone, Debug)]
+pub struct Store {
+    pub(crate) imported: Imported,
+    pub(crate) cache: Cache,
+}
+
+/// Where an image came from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Source {
+    /// An archive.
+    Imported,
+    /// A registry.
+    Pulled,
+}
+
+/// One name of an image in the store.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Listed {
+    /// The full name, or the ID of an image without a name.
+    pub name: String,
+    /// Digest of the configuration.
+    pub id: Digest,
+    /// `name@digest`, if the image has a manifest.
+    pub repo_digest: Option<String>,
+    /// Length of the root file system.
+    pub size_bytes: u64,
+    /// Where it came from.
+    pub source: Source,
+    /// Whether it is attached to a node.
+    pub in_use: bool,
+}
+
+/// An image whose file system cannot be removed while this value exists.
+pub(crate) struct Pinned {
+    pub(crate) image: Image,
+    pub(crate) path: PathBuf,
+    _file: File,
+}
+
+impl Pinned {
+    fn open(image: Image, path: PathBuf) -> io::Result<Option<Self>> {
+        Ok(files::pin_existing(&path)?.map(|file| Self { image, path, _file: file }))
+    }
+}
+
+impl Store {
+    /// Opens the store in `directory`, which need not exist. It writes nothing, so it works on a full disk.
+    pub fn open(directory: &Path, limits: CacheLimits) -> Result<Self, Error> {
+        let entries = files::optional(directory.read_dir()).context(READING)?.into_iter().flatten();
+        let formats =
+            entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.strip_prefix('v')?.parse::<u32>().ok());
+        if let Some(format) = formats.max().filter(|format| *format > FORMAT) {
+            return Err(io::Error::other(format!("its format {format} requires a newer release"))).context(READING);
+        }
+        let root = directory.join(format!("v{FORMAT}"));
+        Ok(Self {
+            imported: Imported { directory: root.join("imported") },
+            cache: Cache { directory: root.join("cache"), limits },
+        })
+    }
+
+    /// Deletes the files that killed processes and removed images left, and shrinks the cache to its limits.
+    pub fn clean(&self) -> Result<(), Error> {
+        self.imported.clean()?;
+        self.cache.clean().context(cache::WRITING)
+    }
+
+    /// Imports an OCI layout or `docker save` tar archive, which may be compressed with gzip or zstd. `name` replaces
+    /// the names of an archive's only image. An archive that is unchanged since its last import is not read.
+    pub fn import(&self, archive: &Path, name: Option<&str>) -> Result<Vec<Listed>, Error> {
+        let name = name.map(|name| Reference::parse(name, DEFAULT_REGISTRY)).transpose()?;
+        Ok(self.list_imported(self.imported.import(archive, name.as_ref())?))
+    }
+
+    /// Lists all images by name.
+    pub fn list(&self) -> Result<Vec<Listed>, Error> {
+        let mut all = self.list_imported(self.imported.images()?);
+        for record in self.cache.records().context(READING)? {
+            let path = self.cache.rootfs_path(&record.image.rootfs);
+            if path.exists() {
+                all.extend(record.names.into_iter().map(|name| listed(name, &record.image, Source::Pulled, &path)));
+            }
+        }
+        all.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+        Ok(all)
+    }
+
+    /// Removes an image by name, `name@digest`, ID, or at least 12 leading digits of the ID. Nodes that have the image
+    /// attached keep it.
+    pub fn remove(&self, reference: &str) -> Result<(), Error> {
+        let name = full_name(reference)?;
+        let by_id = |image: &Image| {
+            identifies(&name, image) || (reference.len() >= 12 && image.id.hex().starts_with(reference))
+        };
+        // The cache is first, because removing from it needs no free space.
+        let pulled =
+            self.cache.remove(|record| record.names.contains(&name) || by_id(&record.image)).context(cache::WRITING)?;
+        let imported = self.imported.remove(|other, image| other == name || by_id(image))?;
+        if pulled || imported { Ok(()) } else { Err(Error::NotFound { reference: name }) }
+    }
+
+    fn list_imported(&self, images: imported::Images) -> Vec<Listed> {
+        let path = |image: &Image| self.imported.rootfs_path(&image.rootfs);
+        images.into_iter().map(|(name, image)| listed(name, &image, Source::Imported, &path(&image))).collect()
+    }
+}
+
+fn listed(name: String, image: &Image, source: Source, rootfs: &Path) -> Listed {
+    let (id, repo_digest) = (image.id.clone(), image.repo_digest.clone());
+    Listed { name, id, repo_digest, size_bytes: image.size, source, in_use: files::is_pinned(rootfs) }
+}
+
+fn identifies(text: &str, image: &Image) -> bool {
+    image.id.as_str() == text || image.repo_digest.as_deref() == Some(text)
+}
+
+/// Completes a name with the default registry and tag. An ID stays as it is.
+pub(crate) fn full_name(reference: &str) -> Result<String, Error> {
+    match Digest::try_from(reference.to_owned()) {
+        Ok(id) => Ok(id.into()),
+        Err(_) => Ok(Reference::parse(reference, DEFAULT_REGISTRY)?.to_string()),
+    }
+}
+
+/// Derives the key of a file from parts that contain no spaces.
+pub(crate) fn key<'a>(parts: impl IntoIterator<Item = &'a str>) -> Digest {
+    Digest::of(parts.into_iter().collect::<Vec<_>>().join(" ").as_bytes())
+}

@@ -1,0 +1,134 @@
+//! An image service in a temporary directory, called as nodes call it.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use compute_api::{CallingNode, DiskAccess, DiskAttacher, DiskError, MachineId, NodeService};
+use images::{CacheLimits, ImageService, Listed, Options, Store};
+use node_api::disk::DiskAddress;
+use oci::RegistryAuth;
+use oci::protocol::{Attached, Image, Pull, PullStatus, Request};
+
+use crate::registry::Registry;
+
+/// Holds the locks that a VMM would hold.
+#[derive(Default)]
+struct Disks(Mutex<BTreeMap<(MachineId, PathBuf), File>>);
+
+#[async_trait]
+impl DiskAttacher for Disks {
+    async fn attach(&self, machine: &MachineId, path: &Path, access: DiskAccess) -> Result<DiskAddress, DiskError> {
+        let file = File::open(path).unwrap();
+        assert_eq!((access, file.metadata().unwrap().len() % 4096), (DiskAccess::ReadOnly, 0));
+        file.lock_shared().unwrap();
+        self.0.lock().unwrap().insert((machine.clone(), path.to_owned()), file);
+        Ok(DiskAddress::Scsi { target: 0, serial: String::new() })
+    }
+
+    async fn detach(&self, machine: &MachineId, path: &Path) -> Result<(), DiskError> {
+        if let Some(file) = self.0.lock().unwrap().remove(&(machine.clone(), path.to_owned())) {
+            file.unlock().unwrap();
+        }
+        Ok(())
+    }
+}
+
+pub(crate) struct Host {
+    pub(crate) store: Store,
+    pub(crate) warnings: Mutex<Vec<String>>,
+    service: ImageService,
+    options: Options,
+    directory: tempfile::TempDir,
+}
+
+impl Host {
+    pub(crate) fn new(registries: &[&Registry]) -> Self {
+        let mut options = Options::default();
+        options.registries.insecure_registries = registries.iter().map(|registry| registry.address.clone()).collect();
+        options.registries.retry_delay = Duration::from_millis(10);
+        Self::open(tempfile::tempdir().unwrap(), options, CacheLimits::default())
+    }
+
+    pub(crate) fn restart(mut self, edit: impl FnOnce(&mut Options, &mut CacheLimits)) -> Self {
+        let mut limits = CacheLimits::default();
+        edit(&mut self.options, &mut limits);
+        Self::open(self.directory, self.options, limits)
+    }
+
+    fn open(directory: tempfile::TempDir, options: Options, limits: CacheLimits) -> Self {
+        let store = Store::open(&directory.path().join("images"), limits).unwrap();
+        store.clean().unwrap();
+        let service = ImageService::new(
+            store.clone(),
+            directory.path().join("clusters"),
+            Arc::new(Disks::default()),
+            options.clone(),
+        );
+        Self { store, warnings: Mutex::default(), service, options, directory }
+    }
+
+    pub(crate) fn path(&self, relative: &str) -> PathBuf {
+        self.directory.path().join(relative)
+    }
+
+    /// The files in `cache` or `imported` whose names contain `text`.
+    pub(crate) fn files(&self, area: &str, text: &str) -> Vec<PathBuf> {
+        let entries = self.path("images/v1").join(area).read_dir().unwrap().map(Result::unwrap);
+        entries.filter(|entry| entry.file_name().to_string_lossy().contains(text)).map(|entry| entry.path()).collect()
+    }
+
+    pub(crate) fn names(&self) -> Vec<String> {
+        self.store.list().unwrap().into_iter().map(|image| image.name).collect()
+    }
+
+    pub(crate) fn import(&self, archive: &[u8]) -> Result<Vec<Listed>, String> {
+        let file = tempfile::NamedTempFile::new_in(self.path("")).unwrap().keep().unwrap().1;
+        std::fs::write(&file, archive).unwrap();
+        self.store.import(&file, None).map_err(|error| runtime::error_chain(&error))
+    }
+
+    pub(crate) async fn call<T: serde::de::DeserializeOwned>(
+        &self,
+        cluster: &str,
+        request: &Request,
+    ) -> Result<T, String> {
+        let node = CallingNode { cluster: cluster.into(), name: "node".into(), machine: MachineId(cluster.into()) };
+        let response = self.service.call(&node, serde_json::to_vec(request).unwrap().into()).await;
+        Ok(serde_json::from_slice(&response.map_err(|error| error.to_string())?).unwrap())
+    }
+
+    pub(crate) async fn attach(&self, cluster: &str, name: &str) -> Option<Image> {
+        self.call::<Option<Attached>>(cluster, &Request::Attach(name.into()))
+            .await
+            .unwrap()
+            .map(|attached| attached.image)
+    }
+
+    /// Returns `name@digest`, or the failure. A referral to the node begins with `direct: `.
+    pub(crate) async fn pull(&self, cluster: &str, name: &str, tokens: &[&str]) -> Result<String, String> {
+        let mut request = Request::Pull(pull(name, tokens));
+        loop {
+            match self.call(cluster, &request).await? {
+                PullStatus::Pending(warning) => self.warnings.lock().unwrap().extend(warning),
+                PullStatus::Pulled(name) => return Ok(name),
+                PullStatus::Failed(message) => return Err(message),
+                PullStatus::Direct(direct) => return Err(format!("direct: {}", direct.reason.unwrap_or_default())),
+            }
+            request = Request::Poll(pull(name, tokens));
+        }
+    }
+}
+
+pub(crate) fn pull(name: &str, tokens: &[&str]) -> Pull {
+    let credentials = tokens.iter().map(|token| RegistryAuth::Bearer((*token).into())).collect();
+    Pull { reference: name.into(), credentials, in_cluster: false }
+}
+
+#[track_caller]
+pub(crate) fn assert_fails(result: Result<impl std::fmt::Debug, String>, text: &str) {
+    assert!(result.as_ref().is_err_and(|error| error.contains(text)), "expected {text:?}, got {result:?}");
+}

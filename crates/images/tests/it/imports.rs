@@ -1,0 +1,63 @@
+//! Importing and removing archives.
+
+use std::os::unix::fs::MetadataExt;
+use std::process::Command;
+
+use images::{CacheLimits, Store};
+use oci::protocol::Request;
+
+use crate::fixtures::{archive, layer, run};
+use crate::host::{Host, assert_fails};
+
+#[test]
+fn compressed_archives_are_imported_and_unchanged_ones_are_skipped() {
+    let host = Host::new(&[]);
+    let file = host.path("app.tar");
+    std::fs::write(&file, archive(&["app"], &[&layer("a", 1)])).unwrap();
+    for tool in ["gzip", "zstd"] {
+        let images = host.import(&run(Command::new(tool).arg("-c").arg(&file))).unwrap();
+        assert_eq!(images[0].name, "docker.io/library/app:latest");
+    }
+    let import = || {
+        host.store.import(&file, None).map(|_| host.files("imported", "index")[0].metadata().unwrap().ino()).unwrap()
+    };
+    assert_eq!(import(), import());
+    host.store.remove("app").unwrap();
+    import();
+    host.store.import(&file, Some("localhost/renamed:2")).unwrap();
+    assert_eq!(host.names(), ["docker.io/library/app:latest", "localhost/renamed:2"]);
+}
+
+#[test]
+fn invalid_archives_are_refused_and_leave_nothing() {
+    let host = Host::new(&[]);
+    let valid = archive(&["app"], &[&layer("a", 10_000)]);
+    let mut changed = valid.clone();
+    changed[8000] ^= 1;
+    assert_fails(host.import(&changed), "corrupt content");
+    assert_fails(host.import(&valid[..8000]), "corrupt layer");
+    assert_fails(host.import(b"some text"), "not a complete tar archive");
+    assert_fails(host.import(&layer("a", 1)), "neither index.json nor manifest.json");
+    assert!(host.files("imported", "").is_empty());
+}
+
+#[tokio::test]
+async fn a_removed_image_is_deleted_when_its_last_node_detaches_it() {
+    let host = Host::new(&[]);
+    let id = host.import(&archive(&[], &[&layer("a", 1)])).unwrap().remove(0).id;
+    let image = host.attach("a", id.as_str()).await.unwrap();
+    assert!(host.store.list().unwrap()[0].in_use);
+    host.store.remove(&id.hex()[..12]).unwrap();
+    assert_eq!((host.attach("b", id.as_str()).await, host.files("imported", ".erofs").len()), (None, 1));
+    host.call::<()>("a", &Request::Detach(image.rootfs)).await.unwrap();
+    assert!(host.files("imported", ".erofs").is_empty());
+    assert!(matches!(host.store.remove(id.as_str()), Err(images::Error::NotFound { .. })));
+}
+
+#[test]
+fn a_newer_format_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::create_dir(directory.path().join("v2")).unwrap();
+    let store = Store::open(directory.path(), CacheLimits::default());
+    assert_fails(store.map_err(|error| runtime::error_chain(&error)), "requires a newer release");
+}

@@ -1,0 +1,11 @@
+//! Tests of the image store and service through their public interface.
+#![cfg(test)]
+
+mod access;
+mod cache;
+mod fixtures;
+mod host;
+mod imports;
+mod registry;
+mod rootfs;
+mod transfers;

@@ -1,0 +1,127 @@
+//! A loopback registry whose responses a test can override.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+
+use oci::Digest;
+use serde_json::json;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::fixtures::config;
+
+/// The token that repositories named `private` require.
+pub(crate) const TOKEN: &str = "open-sesame";
+
+pub(crate) enum Fault {
+    /// Responds with this status line and these headers.
+    Status(String),
+    /// Closes the connection after this many bytes of the body.
+    Cut(usize),
+    /// Changes a byte of the body.
+    Corrupt,
+    /// Sends nothing until the client disconnects.
+    Hang,
+}
+
+#[derive(Default)]
+struct State {
+    content: HashMap<String, Vec<u8>>,
+    faults: Vec<(String, Fault)>,
+    requests: Vec<String>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Registry {
+    pub(crate) address: String,
+    state: Arc<Mutex<State>>,
+}
+
+impl Registry {
+    pub(crate) async fn start() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let registry = Self { address: listener.local_addr().unwrap().to_string(), state: Arc::default() };
+        let server = registry.clone();
+        runtime::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                runtime::spawn(server.clone().serve(BufReader::new(stream)));
+            }
+        });
+        registry
+    }
+
+    /// Stores `<repository>:1` and returns its full name.
+    pub(crate) fn push(&self, repository: &str, layers: &[&[u8]]) -> String {
+        layers.iter().for_each(|layer| self.put(repository, &format!("blobs/{}", Digest::of(layer)), layer));
+        self.push_manifest(repository, layers)
+    }
+
+    /// Stores an image without its layers.
+    pub(crate) fn push_manifest(&self, repository: &str, layers: &[&[u8]]) -> String {
+        let describe = |blob: &&[u8]| json!({"digest": Digest::of(blob), "size": blob.len()});
+        let (config, layers) = (config(layers), layers.iter().map(describe).collect::<Vec<_>>());
+        let manifest = json!({"config": describe(&config.as_slice()), "layers": layers}).to_string().into_bytes();
+        self.put(repository, &format!("blobs/{}", Digest::of(&config)), &config);
+        self.put(repository, &format!("manifests/{}", Digest::of(&manifest)), &manifest);
+        self.put(repository, "manifests/1", &manifest);
+        format!("{}/{repository}:1", self.address)
+    }
+
+    pub(crate) fn put(&self, repository: &str, path: &str, content: &[u8]) {
+        self.state.lock().unwrap().content.insert(format!("/v2/{repository}/{path}"), content.to_vec());
+    }
+
+    /// Applies a fault once, to the next request that contains `text`.
+    pub(crate) fn inject(&self, text: &str, fault: Fault) {
+        self.state.lock().unwrap().faults.push((text.to_owned(), fault));
+    }
+
+    /// Counts the requests that contain all of these texts.
+    pub(crate) fn count(&self, texts: &[&str]) -> usize {
+        self.state
+            .lock()
+            .unwrap()
+            .requests
+            .iter()
+            .filter(|request| texts.iter().all(|text| request.contains(text)))
+            .count()
+    }
+
+    async fn serve(self, mut stream: BufReader<TcpStream>) -> std::io::Result<()> {
+        let mut request = String::new();
+        while stream.read_line(&mut request).await? > "\r\n".len() {}
+        match self.respond(&request) {
+            Some(response) => stream.write_all(&response).await,
+            None => stream.read_line(&mut request).await.map(drop),
+        }
+    }
+
+    fn respond(&self, request: &str) -> Option<Vec<u8>> {
+        let mut state = self.state.lock().unwrap();
+        state.requests.push(request.to_owned());
+        let fault =
+            state.faults.extract_if(.., |(text, _)| request.contains(text.as_str())).next().map(|(_, fault)| fault);
+        let path = request.split(' ').nth(1)?;
+        let offset = request
+            .lines()
+            .find_map(|line| line.strip_prefix("range: bytes=")?.strip_suffix('-')?.parse::<usize>().ok());
+        let (status, mut body) = match (&fault, state.content.get(path), offset) {
+            (Some(Fault::Hang), ..) => return None,
+            (Some(Fault::Status(status)), ..) => (status.clone(), Vec::new()),
+            _ if path.contains("private") && !request.contains(TOKEN) => ("401 Unauthorized".into(), Vec::new()),
+            (_, None, _) => ("404 Not Found".into(), Vec::new()),
+            (_, Some(content), Some(offset)) => ("206 Partial Content".into(), content[offset..].to_vec()),
+            (_, Some(content), None) => {
+                (format!("200 OK\r\ndocker-content-digest: {}", Digest::of(content)), content.clone())
+            }
+        };
+        let head = format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n", body.len());
+        match fault {
+            _ if request.starts_with("HEAD") => body.clear(),
+            Some(Fault::Cut(length)) => body.truncate(length),
+            Some(Fault::Corrupt) => body[0] ^= 1,
+            _ => {}
+        }
+        Some([head.into_bytes(), body].concat())
+    }
+}

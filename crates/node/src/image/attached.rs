@@ -1,0 +1,102 @@
+//! Mounts the image file systems that the host attaches, and releases the unused ones.
+
+use std::collections::{HashMap, HashSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use controller_runtime::ClientError;
+use node_api::disk::DiskAddress;
+use oci::protocol::{Attached, Request, SERVICE};
+use oci::{Digest, IoContext, blocking};
+use runtime::BoxError;
+use rustix::mount::{MountFlags, UnmountFlags};
+
+use super::PreparedImage;
+use crate::block;
+use crate::control_plane::ControlPlane;
+
+/// How long the host has to confirm that the name of a mounted image still refers to that image.
+const REVALIDATE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The images of the host that this node has mounted.
+pub(super) struct AttachedImages {
+    control_plane: ControlPlane,
+    directory: PathBuf,
+    disks: HashMap<Digest, Disk>,
+    /// Lets containers restart while the control plane is down.
+    names: HashMap<String, (Digest, PreparedImage)>,
+}
+
+struct Disk {
+    address: DiskAddress,
+    mounted: bool,
+    last_used: Instant,
+}
+
+impl AttachedImages {
+    pub(super) fn new(control_plane: ControlPlane, directory: PathBuf) -> Self {
+        Self { control_plane, directory, disks: HashMap::new(), names: HashMap::new() }
+    }
+
+    /// Mounts the image that the host knows as `reference` and remembers it as `name`. Not cancel safe.
+    pub(super) async fn attach(&mut self, reference: String, name: String) -> Result<Option<PreparedImage>, BoxError> {
+        let known = self.names.get(&reference).cloned();
+        let request = Request::Attach(reference);
+        let call = self.control_plane.call::<Option<Attached>>(SERVICE, &request);
+        let attached = match known {
+            Some(_) => tokio::time::timeout(REVALIDATE_TIMEOUT, call).await.ok().and_then(Result::ok).flatten(),
+            None => {
+                call.await.or_else(|error: ClientError| if error.is_not_found() { Ok(None) } else { Err(error) })?
+            }
+        };
+        let found = match attached {
+            Some(attached) => Some((attached.image.rootfs.clone(), self.mount(attached).await?)),
+            None => known,
+        };
+        let Some((rootfs, image)) = found else { return Ok(None) };
+        self.disks.entry(rootfs.clone()).and_modify(|disk| disk.last_used = Instant::now());
+        self.names.insert(name, (rootfs, image.clone()));
+        Ok(Some(image))
+    }
+
+    async fn mount(&mut self, Attached { image, disk: address }: Attached) -> Result<PreparedImage, oci::Error> {
+        let path = self.directory.join(image.rootfs.hex());
+        if !self.disks.get(&image.rootfs).is_some_and(|disk| disk.mounted) {
+            let (device, target) = (address.clone(), path.clone());
+            let result = blocking(move || mount(&device, &target).context("mount the image")).await;
+            self.disks.insert(image.rootfs, Disk { address, mounted: result.is_ok(), last_used: Instant::now() });
+            result?;
+        }
+        let (id, layers) = (image.id.to_string(), vec![path]);
+        Ok(PreparedImage { id, repo_digest: image.repo_digest, config: image.config, layers, size: image.size })
+    }
+
+    /// Detaches the disks that no container has used for `min_age`, so that the host can evict them.
+    pub(super) async fn release(&mut self, in_use: &HashSet<PathBuf>, min_age: Duration) -> Result<(), BoxError> {
+        for rootfs in self.disks.keys().cloned().collect::<Vec<_>>() {
+            let Some(disk) = self.disks.get_mut(&rootfs) else { continue };
+            let path = self.directory.join(rootfs.hex());
+            if in_use.contains(&path) {
+                disk.last_used = Instant::now();
+            } else if disk.last_used.elapsed() >= min_age {
+                if disk.mounted {
+                    blocking(move || rustix::mount::unmount(path, UnmountFlags::empty()).context("unmount")).await?;
+                    disk.mounted = false;
+                    self.names.retain(|_, (other, _)| *other != rootfs);
+                }
+                let address = disk.address.clone();
+                blocking(move || block::close(&address).context("remove the disk")).await?;
+                self.control_plane.call::<()>(SERVICE, &Request::Detach(rootfs.clone())).await?;
+                self.disks.remove(&rootfs);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn mount(address: &DiskAddress, target: &Path) -> io::Result<()> {
+    let device = block::open(address)?;
+    std::fs::create_dir_all(target)?;
+    Ok(rustix::mount::mount(device, target, "erofs", MountFlags::RDONLY, c"")?)
+}

@@ -1,0 +1,111 @@
+//! Gets a Pod's images from the host's cache or by a direct pull, and collects unused images.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use node_api::BootConfig;
+use oci::protocol::{DirectPull, Pull, PullStatus, Request, SERVICE};
+use oci::registry::Warn;
+use runtime::{BoxError, error_chain};
+use tokio::sync::Mutex;
+
+use super::attached::AttachedImages;
+use super::{DEFAULT_REGISTRY, Images, PreparedImage, Reference, RegistryAuth, direct};
+use crate::container::Runtime;
+use crate::control_plane::ControlPlane;
+
+const GC_INTERVAL: Duration = Duration::from_secs(10);
+/// Protects an image between its pull and the start of its container.
+const GC_MIN_AGE: Duration = Duration::from_secs(120);
+/// Unpacked images are collected while more of the node's disk than this is used.
+const GC_THRESHOLD_PERCENT: u64 = 80;
+
+/// All images of a node.
+pub(crate) struct ImageManager {
+    config: BootConfig,
+    control_plane: ControlPlane,
+    directory: PathBuf,
+    unpacked: Images,
+    /// The lock orders attaching a disk and detaching it.
+    attached: Arc<Mutex<AttachedImages>>,
+}
+
+impl ImageManager {
+    /// `directory` is on the disk that holds the layers of `unpacked`.
+    pub(crate) fn new(config: BootConfig, control_plane: ControlPlane, directory: &Path, unpacked: Images) -> Self {
+        let attached = Arc::new(Mutex::new(AttachedImages::new(control_plane.clone(), "/run/images".into())));
+        Self { config, control_plane, directory: directory.to_owned(), unpacked, attached }
+    }
+
+    /// Returns the image if it is available without contacting a registry.
+    pub(crate) async fn find(&self, name: &str) -> Result<Option<PreparedImage>, BoxError> {
+        match self.unpacked.find(name) {
+            Some(image) => Ok(Some(image)),
+            None => self.attach(name.to_owned(), name).await,
+        }
+    }
+
+    /// Resolves the name at its registry and returns the image.
+    pub(crate) async fn pull(
+        &self,
+        name: &str,
+        credentials: Vec<RegistryAuth>,
+        warn: Warn<'_>,
+    ) -> Result<PreparedImage, BoxError> {
+        let reference = Reference::parse(name, DEFAULT_REGISTRY)?;
+        let in_cluster = direct::is_in_cluster(&self.config, &reference.registry);
+        let pull = Pull { reference: reference.to_string(), credentials, in_cluster };
+        let (mut request, mut reported) = (Request::Pull(pull.clone()), None);
+        let settings = loop {
+            match self.control_plane.call(SERVICE, &request).await {
+                Ok(PullStatus::Pending(warning)) => {
+                    if warning != reported {
+                        warning.iter().cloned().for_each(warn);
+                    }
+                    (request, reported) = (Request::Poll(pull.clone()), warning);
+                }
+                Ok(PullStatus::Pulled(pinned)) => {
+                    self.unpacked.untag(&reference);
+                    return Ok(self.attach(pinned, name).await?.ok_or("the host evicted the image after the pull")?);
+                }
+                Ok(PullStatus::Failed(message)) => return Err(message.into()),
+                Ok(PullStatus::Direct(settings)) => break settings,
+                Err(error) if error.is_not_found() => break DirectPull::default(),
+                Err(error) => return Err(error.into()),
+            }
+        };
+        let reason = settings.reason.as_ref().map(|reason| format!(" (the node pulled directly because {reason})"));
+        let store = self.unpacked.clone().pulling(direct::options(&self.config, &reference.registry, settings))?;
+        store.pull(&reference, &pull.credentials, warn).await.map_err(|error| {
+            let hint =
+                if error.is_disk_full() { "; the node's disk is full, raise the cluster's `--disk`" } else { "" };
+            format!("{}{hint}{}", error_chain(&error), reason.unwrap_or_default()).into()
+        })
+    }
+
+    /// Runs in a task of its own, so that deleting the Pod cannot leave a disk attached but unrecorded.
+    async fn attach(&self, reference: String, name: &str) -> Result<Option<PreparedImage>, BoxError> {
+        let (mut attached, name) = (self.attached.clone().lock_owned().await, name.to_owned());
+        runtime::spawn(async move { attached.attach(reference, name).await }).await?
+    }
+
+    /// Collects unused images for as long as the node runs.
+    pub(crate) async fn collect_garbage(self: Arc<Self>, runtime: Runtime) {
+        loop {
+            tokio::time::sleep(GC_INTERVAL).await;
+            let released = self.attached.lock().await.release(&runtime.layers_in_use(), GC_MIN_AGE).await;
+            let collected =
+                self.unpacked.collect(&runtime.layers_in_use(), GC_MIN_AGE, || self.has_disk_pressure()).await;
+            if let Err(error) = released.and(collected.map_err(BoxError::from)) {
+                tracing::warn!(error = error_chain(&*error), "cannot collect unused images");
+            }
+        }
+    }
+
+    fn has_disk_pressure(&self) -> bool {
+        let is_low = |free: u64, total: u64| free * 100 < total * (100 - GC_THRESHOLD_PERCENT);
+        let disk = rustix::fs::statvfs(&self.directory);
+        disk.is_ok_and(|disk| is_low(disk.f_bavail, disk.f_blocks) || is_low(disk.f_favail, disk.f_files))
+    }
+}

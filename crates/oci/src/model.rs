@@ -1,0 +1,139 @@
+//! The documents of an image, as far as they are used; unknown fields are ignored.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::digest::Digest;
+
+/// User and password for a registry, or a token.
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum RegistryAuth {
+    /// `auth` of a `.dockerconfigjson`.
+    Basic {
+        /// User name.
+        username: String,
+        /// Password.
+        password: String,
+    },
+    /// `registrytoken` of a `.dockerconfigjson`.
+    Bearer(String),
+}
+
+impl std::fmt::Debug for RegistryAuth {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(match self {
+            Self::Basic { .. } => "Basic(..)",
+            Self::Bearer(_) => "Bearer(..)",
+        })
+    }
+}
+
+/// Defaults that an image gives to containers.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ImageConfig {
+    /// Program, and first arguments.
+    #[serde(deserialize_with = "nullable")]
+    pub entrypoint: Vec<String>,
+    /// Arguments, or program and arguments when there is no entrypoint.
+    #[serde(deserialize_with = "nullable")]
+    pub cmd: Vec<String>,
+    /// `NAME=value`.
+    #[serde(deserialize_with = "nullable")]
+    pub env: Vec<String>,
+    /// Working directory; empty is `/`.
+    #[serde(deserialize_with = "nullable")]
+    pub working_dir: String,
+    /// `user`, `uid`, `user:group`, `uid:gid`; empty is root.
+    #[serde(deserialize_with = "nullable")]
+    pub user: String,
+    /// Signal that asks for an end; empty is SIGTERM.
+    #[serde(deserialize_with = "nullable")]
+    pub stop_signal: String,
+    /// Labels.
+    #[serde(deserialize_with = "nullable")]
+    pub labels: BTreeMap<String, String>,
+    /// Directories that stay writable when the root file system is read-only. The values have no meaning.
+    #[serde(deserialize_with = "nullable")]
+    pub volumes: BTreeMap<String, serde_json::Value>,
+}
+
+fn nullable<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
+    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
+}
+
+/// The configuration document of an image.
+#[derive(Debug, Clone, Deserialize)]
+pub struct Document {
+    /// Defaults for containers.
+    #[serde(default, deserialize_with = "nullable")]
+    pub config: ImageConfig,
+    /// The layers.
+    pub rootfs: RootFs,
+}
+
+/// The layers that a configuration lists.
+#[derive(Debug, Clone, Deserialize)]
+pub struct RootFs {
+    /// Digests of the uncompressed layers, lowest first.
+    #[serde(default, deserialize_with = "nullable")]
+    pub diff_ids: Vec<Digest>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Descriptor {
+    #[serde(default)]
+    pub(crate) media_type: String,
+    pub(crate) digest: Digest,
+    #[serde(default)]
+    pub(crate) size: u64,
+    #[serde(default)]
+    pub(crate) platform: Option<Platform>,
+    #[serde(default, deserialize_with = "nullable")]
+    pub(crate) annotations: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Platform {
+    #[serde(default)]
+    pub(crate) architecture: String,
+    #[serde(default)]
+    pub(crate) os: String,
+}
+
+/// An index or a manifest; which one it is shows in the fields that it has.
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct ManifestOrIndex {
+    #[serde(default)]
+    pub(crate) manifests: Option<Vec<Descriptor>>,
+    #[serde(default)]
+    pub(crate) config: Option<Descriptor>,
+    #[serde(default)]
+    pub(crate) layers: Option<Vec<Descriptor>>,
+}
+
+/// One image of `manifest.json` in a `docker save` archive.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct SavedImage {
+    pub(crate) config: String,
+    #[serde(default, deserialize_with = "nullable")]
+    pub(crate) repo_tags: Vec<String>,
+    #[serde(default, deserialize_with = "nullable")]
+    pub(crate) layers: Vec<String>,
+}
+
+/// The descriptor of an index that this machine can run.
+pub(crate) fn select(manifests: &[Descriptor]) -> Option<&Descriptor> {
+    let runs = |platform: &Platform| platform.os == "linux" && platform.architecture == ARCHITECTURE;
+    manifests
+        .iter()
+        .find(|manifest| manifest.platform.as_ref().is_some_and(runs))
+        .or_else(|| manifests.iter().find(|manifest| manifest.platform.is_none()))
+}
+
+/// The name of this machine's architecture in image documents.
+pub const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };

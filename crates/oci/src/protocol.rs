@@ -1,0 +1,95 @@
+//! Messages between a node agent and its host's image service.
+
+use std::collections::BTreeMap;
+
+use node_api::disk::DiskAddress;
+use serde::{Deserialize, Serialize};
+
+use crate::registry::Proxy;
+use crate::{Digest, ImageConfig, RegistryAuth};
+
+/// The name of the service.
+pub const SERVICE: &str = "images";
+
+/// The most credentials that one pull tries.
+pub const MAX_CREDENTIALS: usize = 16;
+
+/// A request of a node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Request {
+    /// Attaches the image of this name, if it was imported or this cluster has pulled it. The response is an
+    /// `Option<`[`Attached`]`>`.
+    Attach(String),
+    /// Starts or joins a pull. The response is a [`PullStatus`].
+    Pull(Pull),
+    /// Waits for the next [`PullStatus`] of a pull that was pending.
+    Poll(Pull),
+    /// Detaches an [`Image::rootfs`] that the node has unmounted. The response is `()`.
+    Detach(Digest),
+}
+
+/// The parameters of a pull.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Pull {
+    /// The image's name.
+    pub reference: String,
+    /// Credentials to try in order.
+    pub credentials: Vec<RegistryAuth>,
+    /// Whether the registry's address is valid only in the node's networks.
+    pub in_cluster: bool,
+}
+
+/// The state of a pull.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum PullStatus {
+    /// It is running. The text describes the latest failure that is being retried.
+    Pending(Option<String>),
+    /// The cluster may attach the image by this `name@digest`.
+    Pulled(String),
+    /// It failed for this reason.
+    Failed(String),
+    /// The node has to pull the image itself.
+    Direct(DirectPull),
+}
+
+/// The operator's registry settings for one pull by a node. See [`crate::ImageOptions`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct DirectPull {
+    /// Why the host could not pull the image, if it tried.
+    pub reason: Option<String>,
+    /// Mirrors of the image's registry.
+    pub mirrors: Vec<String>,
+    /// PEM certificates of CAs by `host:port`.
+    pub authorities: BTreeMap<String, String>,
+    /// The proxy for HTTPS requests.
+    pub proxy: Option<Proxy>,
+}
+
+/// An image on the host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Image {
+    /// Digest of its configuration.
+    pub id: Digest,
+    /// `name@digest` of its manifest or index, if it has one.
+    pub repo_digest: Option<String>,
+    /// Defaults for containers.
+    pub config: ImageConfig,
+    /// Identifies its EROFS file system, which images with the same layers share.
+    pub rootfs: Digest,
+    /// Length of the file system in bytes.
+    pub size: u64,
+}
+
+/// An image that is attached to the calling node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Attached {
+    /// The image.
+    pub image: Image,
+    /// The disk with its file system.
+    pub disk: DiskAddress,
+}

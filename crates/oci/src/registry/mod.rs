@@ -1,0 +1,159 @@
+//! A client for pulls over the OCI distribution API.
+
+mod auth;
+mod download;
+mod session;
+mod transport;
+mod url;
+
+use http::Method;
+
+use crate::model::{ManifestOrIndex, select};
+use crate::{ARCHITECTURE, DEFAULT_REGISTRY, Digest, Document, Error, ImageOptions, Reference, RegistryAuth};
+pub use download::BlobFile;
+use session::{Session, header_text};
+pub use transport::{Proxy, Response, Transport, common_authorities, parse_authorities, tls_config};
+pub use url::Url;
+
+/// Receives the description of a failure that will be retried.
+pub type Warn<'a> = &'a (dyn Fn(String) + Sync);
+
+/// The settings of a pull.
+#[derive(Clone, Copy)]
+pub struct Client<'a> {
+    /// Sends the requests.
+    pub transport: &'a dyn Transport,
+    /// Mirrors, limits and retries.
+    pub options: &'a ImageOptions,
+    /// Reports retries.
+    pub warn: Warn<'a>,
+}
+
+/// An image to whose manifest a registry has granted access.
+pub struct Remote<'a> {
+    /// Digest of the manifest or index that the name refers to.
+    pub digest: Digest,
+    session: Session<'a>,
+    /// The manifest or index, if resolving the name required fetching it.
+    manifest: Option<Vec<u8>>,
+}
+
+/// The parts of an image for this platform.
+pub struct Contents {
+    /// Digest of the configuration.
+    pub id: Digest,
+    /// The configuration.
+    pub document: Document,
+    /// The layers, lowest first.
+    pub layers: Vec<Layer>,
+}
+
+/// A layer in a registry.
+#[derive(Clone, Debug)]
+pub struct Layer {
+    /// Digest of the blob.
+    pub digest: Digest,
+    /// Length of the blob, or 0 if the manifest omits it.
+    pub size: u64,
+    /// Digest of the uncompressed archive.
+    pub diff_id: Digest,
+}
+
+/// The host that serves a registry's API.
+pub fn api_host(registry: &str) -> &str {
+    if registry == DEFAULT_REGISTRY { "registry-1.docker.io" } else { registry }
+}
+
+impl<'a> Client<'a> {
+    /// Resolves a name to a digest: on each mirror without credentials, then on the registry with each credential.
+    pub async fn resolve(self, name: &'a Reference, credentials: &'a [RegistryAuth]) -> Result<Remote<'a>, Error> {
+        for mirror in self.options.mirrors.get(&name.registry).into_iter().flatten() {
+            match Remote::resolve(Session::new(self, mirror, name, None)?).await {
+                Ok(remote) => return Ok(remote),
+                Err(error) => tracing::info!(mirror, %name, error = runtime::error_chain(&error), "skipping a mirror"),
+            }
+        }
+        let mut credentials = credentials.iter();
+        loop {
+            match Remote::resolve(Session::new(self, &name.registry, name, credentials.next())?).await {
+                // Some registries hide private repositories with 404.
+                Err(Error::Denied { .. } | Error::NotFound { .. }) if credentials.len() > 0 => {}
+                result => return result,
+            }
+        }
+    }
+}
+
+impl<'a> Remote<'a> {
+    /// Tries `HEAD` first, because registries count `GET` requests for manifests against a quota.
+    async fn resolve(mut session: Session<'a>) -> Result<Self, Error> {
+        let name = session.name;
+        let path = format!("manifests/{}", name.selector());
+        let announced = match session.request(Method::HEAD, &path, 0).await {
+            Ok(response) => {
+                header_text(&response, "docker-content-digest").and_then(|text| text.to_owned().try_into().ok())
+            }
+            Err(Error::Status { status: 400 | 405 | 501, .. }) => None,
+            Err(error) => return Err(error),
+        };
+        if let Some(digest) = announced.filter(|digest| name.digest.as_ref().is_none_or(|wanted| wanted == digest)) {
+            return Ok(Self { digest, session, manifest: None });
+        }
+        let manifest = session.document(&path).await?;
+        let digest = Digest::of(&manifest);
+        if let Some(wanted) = &name.digest {
+            wanted.check(digest.clone())?;
+        }
+        Ok(Self { digest, session, manifest: Some(manifest) })
+    }
+
+    /// `name@digest` of the image.
+    pub fn repo_digest(&self) -> String {
+        format!("{}@{}", self.session.name.name(), self.digest)
+    }
+
+    /// Fetches and verifies the manifest and the configuration.
+    pub async fn contents(&mut self) -> Result<Contents, Error> {
+        let mut manifest: ManifestOrIndex = match self.manifest.take() {
+            Some(bytes) => serde_json::from_slice(&bytes).map_err(Error::malformed)?,
+            None => self.json("manifests", &self.digest.clone()).await?,
+        };
+        if let Some(manifests) = manifest.manifests {
+            let reference = format!("{}: no image for linux/{ARCHITECTURE}", self.session.name);
+            manifest = self.json("manifests", &select(&manifests).ok_or(Error::NotFound { reference })?.digest).await?;
+        }
+        let id = manifest.config.ok_or_else(|| Error::malformed("the manifest has no configuration"))?.digest;
+        let (blobs, options) = (manifest.layers.unwrap_or_default(), self.session.client.options);
+        if blobs.len() > options.max_layers {
+            return Err(Error::TooLarge("the number of layers"));
+        }
+        if blobs.iter().any(|blob| blob.size > options.max_layer_bytes) {
+            return Err(Error::TooLarge("a layer"));
+        }
+        let document: Document = self.json("blobs", &id).await?;
+        if blobs.len() != document.rootfs.diff_ids.len() {
+            return Err(Error::malformed("the manifest and the configuration list different numbers of layers"));
+        }
+        let layers = blobs.into_iter().zip(document.rootfs.diff_ids.clone());
+        let layers = layers.map(|(blob, diff_id)| Layer { digest: blob.digest, size: blob.size, diff_id }).collect();
+        Ok(Contents { id, document, layers })
+    }
+
+    /// Fails unless the registry would serve this layer from this repository. A manifest can list any digest.
+    pub async fn check_access(&mut self, layer: &Layer) -> Result<(), Error> {
+        let path = format!("blobs/{}", layer.digest);
+        match self.session.request(Method::HEAD, &path, 0).await.map(drop) {
+            // A redirect to a blob store may be signed for GET only.
+            Err(Error::Denied { .. } | Error::Status { status: 400 | 405 | 501, .. }) => {
+                self.session.request(Method::GET, &path, layer.size.saturating_sub(1)).await.map(drop)
+            }
+            result => result,
+        }
+    }
+
+    async fn json<T: serde::de::DeserializeOwned>(&mut self, kind: &str, digest: &Digest) -> Result<T, Error> {
+        let bytes = self.session.document(&format!("{kind}/{digest}")).await?;
+        digest.check(Digest::of(&bytes))?;
+        serde_json::from_slice(&bytes).map_err(Error::malformed)
+    }
+}

@@ -1,0 +1,86 @@
+//! The `image` command, and the flags of `serve` for registries and the image cache.
+
+use super::units::mebibytes;
+use clap::{Args, Subcommand, ValueEnum};
+use oci::Reference;
+use oci::registry::{Proxy, parse_authorities};
+use std::path::PathBuf;
+
+#[derive(Subcommand)]
+pub(crate) enum ImageCommand {
+    /// Make the images of an archive available to every cluster
+    Import {
+        /// An OCI layout or `docker save` tar archive, plain, gzip or zstd; `-` reads standard input
+        file: PathBuf,
+        /// Name for the archive's only image, instead of the names in the archive
+        #[arg(long)]
+        name: Option<String>,
+    },
+    /// List imported and cached images
+    #[command(alias = "ls")]
+    List,
+    /// Remove images; running containers are not affected
+    #[command(alias = "rm")]
+    Remove {
+        /// Names or IDs
+        #[arg(required = true, value_name = "IMAGE")]
+        images: Vec<String>,
+    },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum PullMode {
+    /// The host pulls each image once and attaches it to nodes
+    Host,
+    /// Every node pulls and unpacks its own copy
+    Node,
+}
+
+#[derive(Args, Clone)]
+pub(crate) struct ImageFlags {
+    /// Where images are pulled
+    #[arg(long, value_enum, value_name = "WHERE", default_value_t = PullMode::Host)]
+    pub(crate) image_pull: PullMode,
+    /// Disk space for pulled images and their layers
+    #[arg(long = "image-cache-size", value_name = "SIZE", default_value = "20Gi", value_parser = mebibytes)]
+    pub(crate) image_cache_mib: u32,
+    /// Registry, token service or blob store that may have a private address
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = host)]
+    pub(crate) allow_registry: Vec<String>,
+    /// PEM file with the CA of a registry, which may then have a private address
+    #[arg(long, value_name = "HOST[:PORT]=FILE", value_parser = authority)]
+    pub(crate) registry_ca: Vec<(String, String)>,
+    /// Mirror to try before a registry, such as docker.io=mirror.example:5000
+    #[arg(long, value_name = "REGISTRY=HOST[:PORT]", value_parser = mirror)]
+    pub(crate) registry_mirror: Vec<(String, String)>,
+    /// HTTP proxy for HTTPS registries [default: $HTTPS_PROXY, for pulls by the host]
+    #[arg(long, value_name = "URL", value_parser = images::parse_proxy)]
+    pub(crate) registry_proxy: Option<Proxy>,
+    /// Hosts and domains that are reached without the proxy, separated by commas
+    #[arg(long, value_name = "HOSTS", value_delimiter = ',')]
+    pub(crate) registry_no_proxy: Vec<String>,
+}
+
+fn host(text: &str) -> Result<String, String> {
+    let valid = Reference::is_registry(text).then(|| text.to_owned());
+    valid.ok_or_else(|| format!("{text:?} is not HOST or HOST:PORT; omit the scheme and the path"))
+}
+
+fn mirror(text: &str) -> Result<(String, String), String> {
+    let (registry, mirror) = text.split_once('=').ok_or("expected REGISTRY=HOST[:PORT]")?;
+    Ok((host(registry)?, host(mirror)?))
+}
+
+/// Returns the host and the file's certificates. Nodes receive them, so a private key in the file is left out.
+fn authority(text: &str) -> Result<(String, String), String> {
+    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+    const END: &str = "-----END CERTIFICATE-----";
+    let (registry, file) = text.split_once('=').ok_or("expected HOST[:PORT]=FILE")?;
+    let content = std::fs::read_to_string(file).map_err(|error| format!("cannot read {file}: {error}"))?;
+    let bodies = content.split(BEGIN).skip(1).filter_map(|section| section.split_once(END));
+    let pem = bodies.flat_map(|(body, _)| [BEGIN, body, END, "\n"]).collect::<String>();
+    match parse_authorities(pem.as_bytes()) {
+        Ok(roots) if !roots.is_empty() => Ok((host(registry)?, pem)),
+        _ => Err(format!("{file} does not contain valid PEM certificates")),
+    }
+}

@@ -1,0 +1,57 @@
+//! `image import|list|remove`. They work on the state directory, whether or not `serve` is running.
+
+use crate::arguments::images::ImageCommand;
+use crate::output::{Format, table};
+use crate::paths::Paths;
+use crate::serve::images::{import, open_store};
+use anyhow::{Context, Result, ensure};
+use images::{CacheLimits, Listed, Source};
+use serde_json::json;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::process::ExitCode;
+
+/// Runs the command.
+pub(crate) fn run(paths: &Paths, output: Format, command: ImageCommand) -> Result<ExitCode> {
+    let state = paths.state()?;
+    let store = open_store(&state, CacheLimits::default())?;
+    match command {
+        ImageCommand::Import { file, name } => {
+            ensure_owner(&state)?;
+            let file = if file == Path::new("-") { Path::new("/dev/stdin") } else { &file };
+            print(output, &import(&store, file, name.as_deref())?)?;
+        }
+        ImageCommand::List => print(output, &store.list()?)?,
+        ImageCommand::Remove { images } => {
+            ensure_owner(&state)?;
+            for image in &images {
+                store.remove(image).with_context(|| format!("cannot remove {image}"))?;
+            }
+            output.print(&json!({"removed": images}), || format!("removed {}", images.join(", ")))?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// A server that runs as another user could not read the files that this process writes.
+fn ensure_owner(state: &Path) -> Result<()> {
+    if let [Ok(owner), Ok(user)] = [state, Path::new("/proc/self")].map(|path| path.metadata().map(|file| file.uid())) {
+        ensure!(owner == user, "{} belongs to user {owner}; run this command as that user", state.display());
+    }
+    Ok(())
+}
+
+fn print(output: Format, images: &[Listed]) -> Result<()> {
+    let row = |image: &Listed| {
+        vec![
+            image.name.clone(),
+            image.id.hex()[..12].to_owned(),
+            format!("{} MiB", image.size_bytes.div_ceil(1 << 20)),
+            if image.source == Source::Imported { "imported" } else { "pulled" }.to_owned(),
+            if image.in_use { "yes" } else { "no" }.to_owned(),
+        ]
+    };
+    output.print(&images, || {
+        table(&["NAME", "ID", "SIZE", "SOURCE", "IN USE"], &images.iter().map(row).collect::<Vec<_>>())
+    })
+}
