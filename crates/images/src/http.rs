@@ -123,3 +123,34 @@ pub fn parse_proxy(text: &str) -> Result<Proxy, InvalidProxy> {
     });
     Ok(Proxy { address: format!("{host}:{}", url.port().unwrap_or(80)), authorization, bypass: Vec::new() })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn named_hosts_are_exempt_only_in_pulls_from_named_registries() {
+        let options =
+            Options { allowed_hosts: vec!["named.test".into(), "127.0.0.1:5000".into()], ..Options::default() };
+        for (registry, url, allowed) in [
+            ("named.test", "https://127.0.0.1:5000/", true),
+            ("named.test", "https://127.0.0.1:5001/", false),
+            ("named.test:8443", "https://127.0.0.1:5000/", false),
+            ("tenant.test", "https://127.0.0.1:5000/", false),
+        ] {
+            let transport = GuardedHttp::new(&options, registry);
+            let addresses = transport.addresses(&Url::parse(url).unwrap(), &url.parse().unwrap(), None).await;
+            assert_eq!(addresses.is_ok(), allowed, "{registry} to {url}");
+        }
+    }
+
+    #[test]
+    fn proxy_urls_are_parsed() {
+        let proxy = parse_proxy("u:p%40@proxy.test:3128").unwrap();
+        assert_eq!(
+            (proxy.address.as_str(), proxy.authorization.as_deref()),
+            ("proxy.test:3128", Some("Basic dTpwQA=="))
+        );
+        assert!(parse_proxy("socks5://proxy.test").is_err() && parse_proxy("").is_err());
+    }
+}

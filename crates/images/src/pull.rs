@@ -4,7 +4,6 @@
 //! and a pull reuses them only after that registry has confirmed each layer for the repository being pulled. The same
 //! keys name the locks, so a slow registry delays only the pulls from that registry.
 
-use std::fs::File;
 use std::sync::Arc;
 
 use oci::protocol::Image;
@@ -79,7 +78,7 @@ impl Puller {
         remote: &mut Remote<'_>,
         rootfs: &Digest,
         layers: &[(Digest, Layer)],
-    ) -> Result<File, Error> {
+    ) -> Result<files::Locked, Error> {
         let writer = self.writers.acquire(rootfs.as_str()).await;
         let path = self.cache.rootfs_path(rootfs);
         if let Some(file) = blocking(move || files::pin_existing(&path).context(WRITING)).await? {
@@ -102,7 +101,7 @@ impl Puller {
             // The build continues if the pull is cancelled, so it owns the permits.
             let _permits = permits;
             let file = files::temporary(&path).context(WRITING)?;
-            let output = cache.writer(file.as_file().try_clone().context(WRITING)?);
+            let output = cache.writer(file.as_file());
             let mut builder = Builder::new(&output, &options);
             for (blob, diff_id) in blobs {
                 builder.add_layer(&mut blob.file(), &diff_id)?;

@@ -92,6 +92,11 @@ impl<R: Read> DigestReader<R> {
         Self { inner, context: Context::new(&SHA256), left: limit }
     }
 
+    /// The number of bytes that may still be read.
+    pub fn remaining(&self) -> u64 {
+        self.left
+    }
+
     /// Reads the rest, and gives the digest of everything and the inner reader.
     pub fn finish(mut self) -> io::Result<(Digest, R)> {
         io::copy(&mut self, &mut io::sink())?;

@@ -20,12 +20,14 @@ pub(crate) struct Builder<'a> {
     options: &'a ImageOptions,
     output: Output<'a>,
     tree: Tree,
+    /// Bounds the build time: padding and headers cost CPU without growing the output.
+    archive_bytes: u64,
 }
 
 impl<'a> Builder<'a> {
     /// `options.max_unpacked_bytes` bounds the whole file system.
     pub(crate) fn new(file: &'a dyn BlobFile, options: &'a ImageOptions) -> Self {
-        Self { options, output: Output::new(file, options.max_unpacked_bytes), tree: Tree::new() }
+        Self { options, output: Output::new(file, options.max_unpacked_bytes), tree: Tree::new(), archive_bytes: 0 }
     }
 
     /// Applies the next layer and verifies its digest. After an error the output must be discarded.
@@ -35,6 +37,10 @@ impl<'a> Builder<'a> {
             let block = if let Kind::File(size) = entry.kind { self.output.append(content, size)? } else { 0 };
             self.tree.apply(entry, block)
         })?;
+        self.archive_bytes += summary.archive_bytes;
+        if self.archive_bytes > oci::layer::max_archive_bytes(self.options) {
+            return Err(Error::TooLarge("the unpacked image"));
+        }
         diff_id.check(summary.diff_id)
     }
 

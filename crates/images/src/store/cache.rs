@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
@@ -72,7 +73,7 @@ impl Cache {
     }
 
     /// Opens or creates the file of a layer.
-    pub(crate) fn layer(&self, key: &Digest) -> Result<CacheFile, Error> {
+    pub(crate) fn layer(&self, key: &Digest) -> Result<CacheFile<files::Locked>, Error> {
         files::create_directory(&self.directory).context(WRITING)?;
         let path = self.path(key, "layer");
         let file = files::pin(&path, File::options().write(true).create(true).truncate(false)).context(WRITING)?;
@@ -81,7 +82,7 @@ impl Cache {
     }
 
     /// Makes writes to a pinned file of the cache respect the limits.
-    pub(crate) fn writer(&self, file: File) -> CacheFile {
+    pub(crate) fn writer<F>(&self, file: F) -> CacheFile<F> {
         CacheFile { file, cache: self.clone(), reserved: Mutex::new(0) }
     }
 
@@ -175,13 +176,13 @@ fn read_record(path: &Path) -> Option<Record> {
 }
 
 /// A pinned file that grows within the limits of the cache.
-pub(crate) struct CacheFile {
-    file: File,
+pub(crate) struct CacheFile<F> {
+    file: F,
     cache: Cache,
     reserved: Mutex<u64>,
 }
 
-impl BlobFile for CacheFile {
+impl<F: Deref<Target = File> + Send + Sync> BlobFile for CacheFile<F> {
     fn file(&self) -> &File {
         &self.file
     }

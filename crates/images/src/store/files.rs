@@ -2,6 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
+use std::ops::Deref;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -22,6 +23,23 @@ pub(crate) struct Entry {
 impl Entry {
     pub(crate) fn is_temporary(&self) -> bool {
         self.path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(TEMPORARY_PREFIX.as_bytes()))
+    }
+}
+
+/// A locked file. Closing it would leave the lock with any child process that is between `fork` and `exec`.
+pub(crate) struct Locked(pub(super) File);
+
+impl Deref for Locked {
+    type Target = File;
+
+    fn deref(&self) -> &File {
+        &self.0
+    }
+}
+
+impl Drop for Locked {
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
     }
 }
 
@@ -51,19 +69,19 @@ pub(crate) fn list(directory: &Path) -> io::Result<Vec<Entry>> {
 }
 
 /// Opens and pins a file, and marks it as used.
-pub(crate) fn pin(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
+pub(crate) fn pin(path: &Path, options: &mut OpenOptions) -> io::Result<Locked> {
     loop {
         let file = options.read(true).mode(0o600).open(path)?;
         if lock_linked(&file)? {
             // The time only affects the order of eviction.
             let _ = file.set_modified(SystemTime::now());
-            return Ok(file);
+            return Ok(Locked(file));
         }
     }
 }
 
 /// Pins a file if it exists.
-pub(crate) fn pin_existing(path: &Path) -> io::Result<Option<File>> {
+pub(crate) fn pin_existing(path: &Path) -> io::Result<Option<Locked>> {
     optional(pin(path, &mut File::options()))
 }
 
@@ -79,9 +97,9 @@ pub(crate) fn temporary(destination: &Path) -> io::Result<NamedTempFile> {
 }
 
 /// Moves a temporary file into place durably. It stays pinned.
-pub(crate) fn commit(file: NamedTempFile, destination: &Path) -> io::Result<File> {
+pub(crate) fn commit(file: NamedTempFile, destination: &Path) -> io::Result<Locked> {
     file.as_file().sync_all()?;
-    let file = file.persist(destination)?;
+    let file = Locked(file.persist(destination)?);
     File::open(parent(destination))?.sync_all()?;
     Ok(file)
 }
@@ -94,12 +112,12 @@ pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
 }
 
 pub(crate) fn is_pinned(path: &Path) -> bool {
-    File::open(path).is_ok_and(|file| file.try_lock().map(|()| file.unlock()).is_err())
+    File::open(path).is_ok_and(|file| Locked(file).try_lock().is_err())
 }
 
 /// Removes a file unless it is pinned.
 pub(crate) fn remove_unused(path: &Path) -> io::Result<()> {
-    if let Some(file) = optional(File::open(path))?
+    if let Some(file) = optional(File::open(path))?.map(Locked)
         && file.try_lock().is_ok()
         && file.metadata()?.nlink() > 0
     {

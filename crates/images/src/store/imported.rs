@@ -93,7 +93,7 @@ impl Imported {
 
     /// Deletes files that were in use when their image was removed, unless an import is running.
     pub(crate) fn clean(&self) -> Result<(), Error> {
-        let lock = File::open(&self.directory).ok().filter(|directory| directory.try_lock().is_ok());
+        let lock = File::open(&self.directory).map(files::Locked).ok().filter(|directory| directory.try_lock().is_ok());
         if lock.is_some() { self.remove_unreferenced() } else { Ok(()) }
     }
 
@@ -162,11 +162,11 @@ impl Imported {
         Ok((key, fs::metadata(path).context(WRITING)?.len()))
     }
 
-    fn lock(&self) -> Result<File, Error> {
+    fn lock(&self) -> Result<files::Locked, Error> {
         files::create_directory(&self.directory).context(WRITING)?;
         let directory = File::open(&self.directory).context(WRITING)?;
         directory.lock().context(WRITING)?;
-        Ok(directory)
+        Ok(files::Locked(directory))
     }
 
     fn index(&self) -> Result<Index, Error> {

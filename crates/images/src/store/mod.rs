@@ -4,7 +4,6 @@ pub(crate) mod cache;
 pub(crate) mod files;
 mod imported;
 
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -60,7 +59,7 @@ pub struct Listed {
 pub(crate) struct Pinned {
     pub(crate) image: Image,
     pub(crate) path: PathBuf,
-    _file: File,
+    _file: files::Locked,
 }
 
 impl Pinned {

@@ -68,4 +68,6 @@ async fn the_size_limit_covers_all_layers_together() {
     let (registry, layer) = (Registry::start().await, layer("a", MIB));
     let host = Host::new(&[&registry]).restart(|options, _| options.registries.max_unpacked_bytes = 3 << 20);
     assert_fails(host.pull("a", &registry.push("app", &[&layer[..]; 4]), &[]).await, "unpacked image is larger");
+    let padding = vec![0; MIB];
+    assert_fails(host.pull("a", &registry.push("app", &[&padding[..]; 8]), &[]).await, "unpacked image is larger");
 }

@@ -76,6 +76,8 @@ pub struct Summary {
     pub diff_id: Digest,
     /// Total length of the regular files.
     pub size: u64,
+    /// Length of the uncompressed archive.
+    pub archive_bytes: u64,
 }
 
 /// Receives an entry and its content.
@@ -88,13 +90,18 @@ type Extensions = BTreeMap<Vec<u8>, Vec<u8>>;
 pub fn read(blob: &mut dyn Read, options: &ImageOptions, visit: &mut Visitor<'_>) -> Result<Summary, Error> {
     let mut blob = BufReader::with_capacity(BUFFER_BYTES, DigestReader::new(blob, options.max_layer_bytes));
     let decoder = Compression::detect(&mut blob).context(READING)?.decoder(&mut blob);
-    // Headers and padding add to the size of the files.
-    let limit = options.max_unpacked_bytes.saturating_mul(2).saturating_add(1 << 20);
+    let limit = max_archive_bytes(options);
     let mut archive = BufReader::with_capacity(BUFFER_BYTES, DigestReader::new(decoder, limit));
-    let summary = read_entries(&mut archive, options, visit)
-        .and_then(|size| Ok((size, archive.into_inner().finish().context(READING)?.0)));
-    let (size, diff_id) = summary.map_err(blame_input)?;
-    Ok(Summary { blob: blob.into_inner().finish().context(READING)?.0, diff_id, size })
+    let size = read_entries(&mut archive, options, visit).map_err(blame_input)?;
+    io::copy(&mut archive, &mut io::sink()).context(READING).map_err(blame_input)?;
+    let archive_bytes = limit - archive.get_ref().remaining();
+    let diff_id = archive.into_inner().finish().context(READING)?.0;
+    Ok(Summary { blob: blob.into_inner().finish().context(READING)?.0, diff_id, size, archive_bytes })
+}
+
+/// The limit for uncompressed tar data, in which headers and padding add to the size of the files.
+pub fn max_archive_bytes(options: &ImageOptions) -> u64 {
+    options.max_unpacked_bytes.saturating_mul(2).saturating_add(1 << 20)
 }
 
 /// Reports the I/O errors of decoders as corruption.
