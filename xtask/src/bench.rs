@@ -1,14 +1,16 @@
 //! `cargo xtask bench`: the numbers that the specification promises, from a release build.
 
+mod wake;
+
 use crate::step::{cargo, step, target_directory};
 use anyhow::{Context, Result, bail};
-use clap::Args;
+use clap::{Args, Parser};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Which benchmark (`api`, `density`, `fairness`, `idunn`), and its options
+    /// Which benchmark (`api`, `density`, `fairness`, `idunn`, `wake`), and its options
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, default_values_t = ["density".to_owned()])]
     arguments: Vec<String>,
 }
@@ -21,9 +23,12 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     if options.arguments.first().is_some_and(|benchmark| benchmark == "idunn") {
         return idunn();
     }
+    if options.arguments.first().is_some_and(|benchmark| benchmark == "wake") {
+        return wake::run(&wake::Options::parse_from(&options.arguments));
+    }
     step(
         "building with optimisations",
-        &mut cargo(&[
+        cargo(&[
             "build",
             "--quiet",
             "--release",
@@ -33,7 +38,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             "benchmarks",
             "--features",
             "socialweb-computer/jemalloc",
-        ]),
+        ])
+        .env(crate::artifacts::EMBED_AGENT, "off"),
         "Mend what the compiler reports.",
     )?;
     let release = target_directory().join("release");

@@ -12,6 +12,7 @@ struct Package {
 
 const PACKAGES: &[Package] = &[
     Package { name: "qemu-system-x86", proof: &["/usr/bin/qemu-system-x86_64"] },
+    Package { name: "e2fsprogs", proof: &["/usr/sbin/mke2fs", "/sbin/mke2fs"] },
     Package { name: "make", proof: &["/usr/bin/make"] },
     Package { name: "python3-pip", proof: &["/usr/bin/pip3", "/usr/local/bin/pip3"] },
     Package { name: "bubblewrap", proof: &["/usr/bin/bwrap"] },
@@ -33,6 +34,8 @@ const PACKAGES: &[Package] = &[
     Package { name: "systemd", proof: &["/lib/systemd/systemd"] },
     Package { name: "nginx", proof: &["/usr/sbin/nginx"] },
     Package { name: "libnginx-mod-stream", proof: &["/usr/lib/nginx/modules/ngx_stream_module.so"] },
+    Package { name: "nftables", proof: &["/usr/sbin/nft"] },
+    Package { name: "iproute2", proof: &["/usr/bin/ip", "/bin/ip"] },
     Package { name: "mmdebstrap", proof: &["/usr/bin/mmdebstrap"] },
     Package { name: "cpio", proof: &["/usr/bin/cpio", "/bin/cpio"] },
     Package { name: "uidmap", proof: &["/usr/bin/newuidmap"] },
@@ -41,7 +44,7 @@ const PACKAGES: &[Package] = &[
 /// Those that the story of Idunn needs.
 const IDUNN: [&str; 3] = ["bubblewrap", "git", "nginx"];
 
-/// Those that only make a Debian; the last takes the place of root.
+/// Those that make a Debian; the last takes the place of root.
 const DEBIAN: [&str; 3] = ["mmdebstrap", "cpio", "uidmap"];
 
 /// Installs the packages that are missing, when this is root on Debian; else says which they are.
@@ -49,7 +52,7 @@ const DEBIAN: [&str; 3] = ["mmdebstrap", "cpio", "uidmap"];
 /// # Errors
 /// When packages are missing and cannot be installed.
 pub(crate) fn packages() -> Result<()> {
-    install(|package| !DEBIAN.contains(&package.name))
+    install(|package| package.name != "cpio" && (package.name != "uidmap" || !is_root()))
 }
 
 /// The same, of what the story of Idunn needs.

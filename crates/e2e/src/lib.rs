@@ -7,6 +7,7 @@
 
 mod artifacts;
 mod clients;
+mod debian_images;
 pub mod idunn;
 mod kubectl;
 mod machines;
@@ -21,6 +22,7 @@ mod wait;
 
 pub use artifacts::{Artifacts, IMAGE};
 pub use clients::{Session, Shell, Tools};
+pub use debian_images::{DebianImage, debian_sources};
 pub use kubectl::Kubectl;
 pub use machines::Machine;
 pub use package::PackageFormat;

@@ -55,7 +55,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     host::packages()?;
     let artifacts = artifacts::make(options.purpose())?;
     let mut prepare = Command::new(&artifacts.program);
-    prepare.args(["prepare-host", "--image"]).arg(&artifacts.image).env("SOCIALWEB_AGENT", &artifacts.agent);
+    prepare.arg("prepare-host").env("SOCIALWEB_AGENT", &artifacts.agent);
     step("preparing this host for machines", &mut prepare, "Try `socialweb-computer check-host`.")?;
     let mut figures = Figures::default();
     let rise = Instant::now();

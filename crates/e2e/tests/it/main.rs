@@ -6,6 +6,7 @@ mod clients;
 mod confinement;
 mod crashes;
 mod custom;
+mod database;
 mod debugging;
 mod draining;
 mod idunn;

@@ -1,0 +1,60 @@
+//! Container images that are built from Debian packages.
+
+use crate::{Registry, program};
+use anyhow::{Context, Result};
+use serde_json::json;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+const BUILD_TIMEOUT: Duration = Duration::from_secs(1200);
+const SOURCE_FORMAT: &str =
+    "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $(REPO_URI) $(RELEASE) $(COMPONENT)";
+
+/// A minimal Debian with some packages, as one layer.
+#[derive(Clone, Copy, Debug)]
+pub struct DebianImage {
+    name: &'static str,
+    packages: &'static str,
+    user: &'static str,
+}
+
+impl DebianImage {
+    /// A PostgreSQL server: about 450 MiB.
+    pub const POSTGRES: Self = Self { name: "postgres:1", packages: "postgresql", user: "postgres" };
+    /// A web server and the PostgreSQL client.
+    pub const WEB: Self = Self { name: "web:1", packages: "busybox,postgresql-client", user: "www-data" };
+
+    /// Pushes the image and returns its full name. Its layer is built once and kept in `cache`.
+    pub fn push(self, registry: &Registry, cache: &Path) -> Result<String> {
+        let config = json!({"User": self.user, "Env": ["PATH=/usr/bin:/bin"], "StopSignal": "SIGINT"});
+        registry.push(self.name, &[&self.layer(cache)?], &config)
+    }
+
+    fn layer(self, cache: &Path) -> Result<PathBuf> {
+        let directory = cache.join("debian-layers");
+        fs::create_dir_all(&directory)?;
+        let layer = directory.join(format!("{}.tar", self.packages));
+        let lock = File::create(layer.with_extension("lock"))?;
+        lock.lock()?;
+        if !layer.exists() {
+            let release = fs::read_to_string("/etc/os-release")?;
+            let codename = release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
+            let partial = layer.with_extension("partial");
+            let mut command = Command::new("mmdebstrap");
+            command.args(["--variant=minbase", "--format=tar", "--quiet", "--include", self.packages]);
+            command.arg(codename.context("/etc/os-release has no VERSION_CODENAME")?).arg(&partial);
+            program::run(command.args(debian_sources()?.lines()), b"", BUILD_TIMEOUT)?.ok()?;
+            fs::rename(partial, &layer)?;
+        }
+        Ok(layer)
+    }
+}
+
+/// This host's apt sources for Debian, one per line. Empty if it has no package lists.
+pub fn debian_sources() -> Result<String> {
+    let mut command = Command::new("apt-get");
+    command.args(["indextargets", "--format", SOURCE_FORMAT, "Created-By: Packages", "Origin: Debian"]);
+    Ok(String::from_utf8(command.output().context("cannot run apt-get")?.stdout)?)
+}
