@@ -2,6 +2,7 @@
 
 use super::{CACHE, Driver, Job, SECRETS, WORKSPACE};
 use crate::binding::Affordance;
+use crate::replace::replace_file;
 use std::io;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -33,14 +34,19 @@ impl Driver for Engine {
         }
         // An image knows where its programs are, unless the operator knows better.
         let usual = job.environment.get("PATH").is_none_or(|path| path == super::PROGRAMS);
+        // The client runs as root and obeys variables such as HOME and DOCKER_HOST, so it must not get the job's.
+        let mut lines = String::new();
         for (name, value) in &job.environment {
             match name.as_str() {
                 "PATH" if usual => {}
-                "PATH" => _ = command.arg("--env").arg(format!("PATH={value}")),
-                // Only the name: everybody can read arguments. The engine's program takes the value from its own environment.
-                _ => _ = command.args(["--env", name]).env(name, value),
+                // An env file cannot hold line breaks. Secrets are files, so none appears among the arguments.
+                _ if value.contains(['\n', '\r']) => _ = command.arg("--env").arg(format!("{name}={value}")),
+                _ => lines.extend([name, "=", value, "\n"]),
             }
         }
+        let file = job.place.scratch.join("job.env");
+        replace_file(&file, 0o600, lines.as_bytes())?;
+        command.arg("--env-file").arg(file);
         command.args(["--workdir", &job.directory(), "--entrypoint"]);
         let (program, arguments) = job.step.argv.split_first().ok_or(io::ErrorKind::InvalidInput)?;
         command.args([program.as_str(), image.as_str()]).args(arguments.iter().map(AsRef::<str>::as_ref));

@@ -179,8 +179,11 @@ fn an_engine_is_told_every_limit_and_no_secret() {
     let expected = "run --rm --init --pull missing --name idunn-1 --network none --user 65532:65532 --cap-drop ALL \
         --security-opt no-new-privileges --read-only --log-driver none --memory=2048m --memory-swap=2048m --cpus=1.50 \
         --pids-limit=1024 --tmpfs=/tmp:rw,nosuid,nodev,exec,mode=1777,size=512m \
-        --mount=type=bind,source=/workspace,target=/workspace --env HOME --env LANG --env MODE --workdir /workspace \
+        --mount=type=bind,source=/workspace,target=/workspace --env-file /scratch/job.env --workdir /workspace \
         --entrypoint cargo rust@sha256:";
     assert!(told.starts_with(expected) && told.ends_with("0 build"), "{told}");
-    assert!(command.get_envs().any(|(name, value)| name == "MODE" && value.is_some_and(|value| value == "quiet")));
+    let client: Vec<_> =
+        command.get_envs().map(|(name, value)| (name.to_str().unwrap(), value.unwrap().to_str().unwrap())).collect();
+    assert_eq!(client, [("HOME", "/root"), ("PATH", super::PROGRAMS)]);
+    assert_eq!(fs::read_to_string(scratch.join("job.env")).unwrap(), "HOME=/tmp\nLANG=C.UTF-8\nMODE=quiet\n");
 }
