@@ -32,7 +32,8 @@ fn is_exhausted(view: &View<'_>) -> bool {
     charged.len() >= continuity::MANY && view.now.since(&charged[0]) < AN_HOUR
 }
 
-/// A transaction that no deadline ends: it has held the target for longer than all its phases may take together.
+/// A transaction that no deadline ends: it has held the target for longer than all its phases may take together,
+/// or its candidate crashed after it may have written.
 fn needs_operator(view: &View<'_>, tx: &Transaction) -> bool {
     let (Some(taken), Some(sealed)) = (tx.taken, tx.sealed) else {
         return tx.phase == Phase::Aborting && is_late(view, tx);
@@ -42,6 +43,7 @@ fn needs_operator(view: &View<'_>, tx: &Transaction) -> bool {
     match tx.phase {
         Phase::Aborting | Phase::Ending | Phase::Removing => is_late(view, tx),
         Phase::Complete => false,
+        _ if tx.crashed_with_lease() => true,
         _ => !tx.is_reversible() && (is_late(view, tx) || view.now.since(&taken) >= all),
     }
 }

@@ -16,8 +16,8 @@ pub enum Refused {
     /// Too much waits.
     #[error("{0} commands wait already: cancel one, or let them finish")]
     Full(usize),
-    /// Only static targets roll back.
-    #[error("{0} has no static release to roll back: deploy the earlier revision instead")]
+    /// Nothing is deployed that could be rolled back.
+    #[error("{0} has no release to roll back: deploy the earlier revision instead")]
     NotStatic(Name),
     /// A rollback and a moved link cannot be called off.
     #[error("{0} moves a link, which cannot be called off: it ends by itself, and can be rolled back")]
@@ -41,7 +41,7 @@ pub enum Refused {
     #[error("{0} is over; at most an old process still finishes what it had begun")]
     Over(Name),
     /// Nothing runs that could be taken down.
-    #[error("no service of {0} is admitted, so there is nothing to take down")]
+    #[error("no service of {0} is admitted, so there is nothing to take down or restart")]
     NothingRuns(Name),
     /// It is down, and nothing is asked for that would bring it up.
     #[error("{0} is down already: `idunn up {0}` brings it up again")]
@@ -80,9 +80,13 @@ impl State {
         let rests = self.rests();
         match request.kind {
             Kind::Remove => self.check_removal()?,
-            Kind::Rollback if self.site.is_none() => return Err(Refused::NotStatic(target())),
-            Kind::Down if rests && self.admitted.is_none() => return Err(Refused::NothingRuns(target())),
-            Kind::Down if rests && self.down.is_some() => return Err(Refused::Down(target())),
+            Kind::Rollback if self.site.is_none() && self.admitted.is_none() => {
+                return Err(Refused::NotStatic(target()));
+            }
+            Kind::Down | Kind::Restart if rests && self.admitted.is_none() => {
+                return Err(Refused::NothingRuns(target()));
+            }
+            Kind::Down | Kind::Restart if rests && self.down.is_some() => return Err(Refused::Down(target())),
             _ => {}
         }
         Ok(self.changed(|state| state.queue.push(request)))
@@ -126,7 +130,7 @@ impl State {
             return Err(Refused::Taken(id.clone()));
         }
         let site = tx.sealed.is_some_and(|sealed| sealed.terms.product == super::Product::Site);
-        if tx.kind == Kind::Rollback || site && tx.phase > Phase::Sealing {
+        if site && (tx.kind == Kind::Rollback || tx.phase > Phase::Sealing) {
             return Err(Refused::Flipping(id.clone()));
         }
         Ok(self.without(by, now))

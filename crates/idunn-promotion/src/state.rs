@@ -98,6 +98,12 @@ impl State {
         if kind == Kind::Restart { &mut self.restart } else { &mut self.deployment }
     }
 
+    /// Resets the restart backoff and closes the incidents about crashes, once the release that caused them is gone.
+    pub(super) fn forget_crashes(&mut self) {
+        self.restarts = Restarts { streak: 0, charged: Vec::new() };
+        self.incidents.retain(|incident| matches!(incident.condition, Condition::OperatorRequired(_)));
+    }
+
     /// Takes the write lease from whoever has it.
     pub(super) fn fence(&mut self, now: Time) {
         if self.lease.holder.is_some() {
@@ -132,9 +138,9 @@ pub enum Kind {
     Deploy,
     /// Build a new release whatever it is made from, and put it in the place of the old one.
     Redeploy,
-    /// Show the release again that a static target showed before.
+    /// Return to the previous release. For a service, the build step supplies that release.
     Rollback,
-    /// Start the admitted release again.
+    /// Start the admitted release again. A request of this kind becomes a `Redeploy` that skips the build.
     Restart,
     /// End the service, and leave it so until the next deployment.
     Down,
@@ -225,6 +231,13 @@ impl Transaction {
     #[must_use]
     pub fn membership(&self) -> Option<Membership> {
         self.slot.map(|slot| Membership { instance: self.instance, slot })
+    }
+
+    /// Whether this deployment is being retried because its candidate exited after it was granted the write lease.
+    #[must_use]
+    pub fn crashed_with_lease(&self) -> bool {
+        // A retry after a reboot has no pause.
+        self.kind != Kind::Restart && self.leased && self.phase.is_forward() && !self.pause.is_zero()
     }
 
     /// Whether the incumbent still stands as if there were no transaction, should this one be given up.
@@ -461,7 +474,7 @@ pub enum Failure {
     #[error("the service is not down")]
     Up,
     /// A target was to be taken down that has no service.
-    #[error("no service is admitted, so there is nothing to take down")]
+    #[error("no service is admitted, so there is nothing to take down or restart")]
     NothingRuns,
 }
 

@@ -4,7 +4,7 @@ use super::standing::{self, free_slot};
 use super::view::{LOOK_AGAIN, Status, View};
 use super::{
     Effect, Failure, Generation, Health, Kind, Migration, Missing, Note, Outcome, Phase, Presence, Product, Progress,
-    Restarts, Rollout, Sealed, State, Step, Terms, Transaction, Via, Wait, WriteLease, continuity, ending, site,
+    Rollout, Sealed, State, Step, Terms, Transaction, Via, Wait, WriteLease, continuity, ending, site,
 };
 use idunn_runtime::Digest;
 use std::time::Duration;
@@ -45,7 +45,14 @@ pub(super) fn begin(view: &View<'_>) -> Option<Step> {
             outcome: None,
         };
         match tx.kind {
-            Kind::Rollback => site::begin_rollback(state, &mut tx),
+            Kind::Rollback if state.admitted.is_none() => site::begin_rollback(state, &mut tx),
+            Kind::Restart => {
+                (tx.kind, tx.sealed) = (Kind::Redeploy, state.serving().map(|admitted| admitted.sealed));
+                if tx.sealed.is_none() {
+                    tx.phase = Phase::Complete;
+                    tx.outcome = Some(Outcome::FailedBeforeFencing(Failure::NothingRuns));
+                }
+            }
             Kind::Down => ending::take_down(view, state, &mut tx),
             Kind::Remove => ending::remove(view, state, &mut tx),
             // A target of which nothing was left begins anew.
@@ -81,7 +88,14 @@ pub(super) fn advance(view: &View<'_>, tx: &Transaction) -> Step {
             },
         },
     };
-    step.unwrap_or_else(|step| step)
+    let mut step = step.unwrap_or_else(|step| step);
+    if let Step::Wait(wait) = &mut step
+        && tx.crashed_with_lease()
+        && !wait.on.iter().any(|note| matches!(note, Note::Operator(_)))
+    {
+        wait.on.push(Note::Operator(tx.id.clone()));
+    }
+    step
 }
 
 /// What a phase answers: `Err` only spares it to say `return` wherever something is still missing.
@@ -112,7 +126,7 @@ fn is_shown(state: &State, release: Digest) -> bool {
 
 fn sealing(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> Answer {
     let Some(releases) = view.fresh(&view.observed.releases) else { return unknown(view, tx, "releases") };
-    if tx.kind == Kind::Rollback {
+    if tx.kind == Kind::Rollback && sealed.terms.product == Product::Site {
         site::check_rollback(view, tx, sealed, releases)?;
     } else if !releases.contains(&sealed.release) {
         return in_time(view, tx, Step::Do(Effect::Install(sealed.release)));
@@ -256,7 +270,7 @@ fn committing(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> Answer {
         // A restart brings nothing back that an operator has taken down meanwhile.
         if tx.kind != Kind::Restart {
             state.down = None;
-            state.restarts = Restarts { streak: 0, charged: Vec::new() };
+            state.forget_crashes();
         }
     }))
 }
@@ -486,6 +500,9 @@ pub(super) fn give_up(view: &View<'_>, tx: &Transaction, failure: Failure) -> St
 pub(super) fn abort(state: &mut State, tx: &mut Transaction, failure: Failure, now: super::Time) {
     if state.lease.holder == Some(tx.instance) {
         state.fence(now);
+    }
+    if tx.crashed_with_lease() {
+        state.forget_crashes();
     }
     if tx.kind == Kind::Down {
         // It began with a service that was up.

@@ -30,7 +30,8 @@ pub enum AskError {
         source: io::Error,
     },
     /// An HTTP service refused the question.
-    #[error("{endpoint} answered the question with {status:?}")]
+    #[error("{endpoint} answered the question with {status:?} (the request was `POST {path}`; \
+         a program that does not implement it needs `[program]` in its recipe)", path = wire::PATH)]
     Refused {
         /// Where.
         endpoint: String,

@@ -41,6 +41,12 @@ pub fn admit_commit(revision: &Revision, recipe: &[u8], binding: &Document<Bindi
     admit(&Document::read(&name, recipe)?, binding)
 }
 
+impl Binding {
+    pub(crate) fn enforces_lease(&self, recipe: &Recipe) -> bool {
+        recipe.needs_write_lease() && (self.workload.enforce_lease || recipe.program.is_some())
+    }
+}
+
 struct Comparison<'a> {
     recipe: &'a Recipe,
     binding: &'a Binding,
@@ -189,6 +195,38 @@ impl Comparison<'_> {
         self.granted.add_if(overlap, &["rollout", "overlap"], "is only for services that write nothing");
         self.compare_environment(service, lease);
         self.compare_route(service);
+        self.compare_program();
+        if binding.enforces_lease(recipe) {
+            let (workload, state) = (&binding.workload, binding.state_root());
+            for (paths, field) in
+                [(&workload.read_only_paths, "read_only_paths"), (&workload.read_write_paths, "read_write_paths")]
+            {
+                let inside = paths.iter().any(|path| path.as_path().starts_with(state.as_path()));
+                self.granted.add_if(
+                    inside,
+                    &["workload", field],
+                    "must be outside `state_root`, where the lease decides access",
+                );
+            }
+        }
+    }
+
+    fn compare_program(&mut self) {
+        let Some(program) = &self.recipe.program else { return };
+        let workload = &self.binding.workload;
+        for name in program.secret_values.iter().filter(|name| !workload.secret_files.contains_key(name)) {
+            self.asked.add(
+                &["program", "secret_values"],
+                format!("`{name}` is not in the binding's `workload.secret_files`"),
+            );
+        }
+        for (findings, table, environment) in
+            [(&mut self.asked, "program", &program.environment), (&mut self.granted, "workload", &workload.environment)]
+        {
+            for name in environment.keys().filter(|name| crate::supervisor::VARIABLES.contains(&name.as_str())) {
+                findings.add(&[table, "environment", name.as_str()], "is set by the supervisor: remove it");
+            }
+        }
     }
 
     fn compare_environment(&mut self, service: &Service, lease: bool) {
@@ -205,7 +243,8 @@ impl Comparison<'_> {
         let given: BTreeSet<_> =
             workload.environment.keys().chain(workload.secret_files.keys()).filter(|name| !is_own(name)).collect();
         let required: BTreeSet<_> = service.required_environment.iter().filter(|name| !is_own(name)).collect();
-        let optional = service.optional_environment.iter().filter(|name| given.contains(name));
+        let accepts_any = self.recipe.program.is_some();
+        let optional = given.iter().copied().filter(|name| accepts_any || service.optional_environment.contains(name));
         let asked = required.into_iter().chain(optional).collect();
         self.same("service", &["workload", "environment"], &asked, &given);
     }

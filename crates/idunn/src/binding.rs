@@ -153,6 +153,12 @@ pub struct Workload {
     pub previous_state_root: Option<AbsolutePath>,
     /// The group that may write state. Without it, the state belongs to the process's own group.
     pub state_group: Option<GroupName>,
+    /// Mounts the state read-only until the process is granted the write lease. Always on for a `[program]`.
+    #[serde(default)]
+    pub enforce_lease: bool,
+    /// The limit on open files. If absent, the soft limit is 65536 or the host's hard limit, whichever is lower.
+    #[schemars(range(min = 64, max = 1_048_576))]
+    pub open_files: Option<u32>,
     /// What the process can reach.
     #[serde(default)]
     pub network: Network,
@@ -241,6 +247,7 @@ pub struct RuntimeIdentity {
 #[serde(deny_unknown_fields)]
 pub struct Route {
     /// What passes their connections on.
+    #[serde(default)]
     pub driver: RouteDriver,
     /// Names the route on this host; the target's name if absent.
     #[schemars(with = "Option<NameText>")]
@@ -261,7 +268,7 @@ pub struct Route {
 }
 
 /// What passes connections on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RouteDriver {
     /// nginx, connection by connection.
@@ -269,6 +276,7 @@ pub enum RouteDriver {
     /// nginx, request by request.
     NginxHttp,
     /// Idunn's own proxy.
+    #[default]
     L4,
 }
 

@@ -161,11 +161,21 @@ impl Builds {
     /// # Errors
     /// When its workspace or its log cannot be made.
     pub fn refuse(&self, transaction: &Name, why: String) -> io::Result<()> {
+        self.conclude(transaction, &why, Progress::Failed(why.clone()))
+    }
+
+    /// Makes an installed release the result of a transaction, without building.
+    pub(crate) fn reuse(&self, transaction: &Name, built: &Built) -> io::Result<()> {
+        let message = format!("reusing release {} of commit {}", built.release, built.facts.revision);
+        self.conclude(transaction, &message, Progress::Sealed(Box::new(built.clone())))
+    }
+
+    fn conclude(&self, transaction: &Name, message: &str, progress: Progress) -> io::Result<()> {
         let options = &self.0.options;
         // With a workspace, it is forgotten as every other build.
         fs::create_dir_all(work::Workspace::of(options, transaction).0)?;
-        Log::create(&options.log(transaction))?.say(&why);
-        let known = Known { progress: Progress::Failed(why), cancel: Cancel::default() };
+        Log::create(&options.log(transaction))?.say(message);
+        let known = Known { progress, cancel: Cancel::default() };
         self.0.state().known.insert(transaction.clone(), known);
         Ok(())
     }

@@ -3,6 +3,7 @@
 pub mod arguments;
 mod doctor;
 mod follow;
+mod init;
 mod logs;
 mod orders;
 mod profile;
@@ -93,6 +94,8 @@ fn dispatch(arguments: Arguments) -> Result<u8> {
         Command::Up(up) => orders::up(&records, &up),
         Command::Down(down) => orders::change_to(Kind::Down, &records, &down),
         Command::Rollback(back) => orders::change_to(Kind::Rollback, &records, &back),
+        Command::Restart(restart) => orders::change_to(Kind::Restart, &records, &restart),
+        Command::Init(options) => init::init(&records, &arguments.root, &options),
         Command::Cancel(order) => orders::cancel(&records, &order),
         Command::Expire(order) => orders::expire(&records, &order),
         Command::Status { target, incarnations } => status::status(&records, target.as_deref(), incarnations, json),

@@ -1,11 +1,13 @@
 //! The recipe: what a repository says about how it is built, started and judged. It grants itself nothing.
 
+mod program;
 mod rules;
 #[cfg(test)]
 mod tests;
 
 use crate::document::text::{EnvironmentName, HttpsUrl, LeafName, NameText, Program, RelativePath, Sha256, Word};
 use idunn_runtime::Name;
+pub use program::{HealthCheck, SupervisedProgram};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +24,7 @@ pub enum RecipeSchema {
     V1,
 }
 
-/// A repository's `recipe.toml`. It declares a `service`, or a `static_release`.
+/// A repository's `recipe.toml`. It declares a `program`, a `service` or a `static_release`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Recipe {
@@ -43,7 +45,11 @@ pub struct Recipe {
     #[serde(default)]
     pub external_inputs: Vec<ExternalInput>,
     /// What the release consists of.
+    #[serde(default)]
     pub artifacts: Vec<Artifact>,
+    /// An unmodified program, which Idunn's supervisor runs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub program: Option<SupervisedProgram>,
     /// The process to run.
     pub service: Option<Service>,
     /// For a tree of files without a process.

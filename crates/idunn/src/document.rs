@@ -107,6 +107,9 @@ impl Findings {
 pub trait Strict: DeserializeOwned + JsonSchema {
     /// Notes every value that is wrong in itself or beside the others.
     fn check(&self, findings: &mut Findings);
+
+    /// Expands shorthand into the fields that it stands for, and reports fields that conflict with it.
+    fn expand(&mut self, _findings: &mut Findings) {}
 }
 
 /// A file that was read: its value, and the text that says so.
@@ -147,7 +150,11 @@ impl<T: Strict> Document<T> {
             problem(name, text, error.span().map_or(0, |span| span.start), String::new(), error.message().to_owned())
         };
         if !errors.is_empty() {
-            return Err(sorted(errors.iter().map(told).collect()));
+            let explain = |error| {
+                let found = told(error);
+                lookalike(text, &found).unwrap_or(found)
+            };
+            return Err(sorted(errors.iter().map(explain).collect()));
         }
         let found = structure::check(&structure::schema::<T>(), root.get_ref());
         if !found.is_empty() {
@@ -155,7 +162,12 @@ impl<T: Strict> Document<T> {
                 |found: structure::Found| problem(name, text, found.offset, found.path.join("."), found.message);
             return Err(sorted(found.into_iter().map(place).collect()));
         }
-        let value = toml::from_str(text).map_err(|error| Problems(vec![told(&error)]))?;
+        let mut value: T = toml::from_str(text).map_err(|error| Problems(vec![told(&error)]))?;
+        let mut findings = Findings::default();
+        value.expand(&mut findings);
+        if !findings.0.is_empty() {
+            return Err(sorted(findings.in_file(name, text)));
+        }
         Ok(Self { name: name.to_owned(), text: text.to_owned(), value })
     }
 }
@@ -205,6 +217,34 @@ pub(crate) fn contents(path: &Path) -> io::Result<Vec<u8>> {
 pub fn json_schema<T: JsonSchema>() -> String {
     let text = serde_json::to_string_pretty(&*structure::schema::<T>()).expect("a schema is JSON");
     format!("{text}\n")
+}
+
+/// Explains a syntax error by a character on its line that only looks like a space or a quote.
+fn lookalike(text: &str, error: &Problem) -> Option<Problem> {
+    let mut quote = None;
+    for (index, character) in text.lines().nth(error.line - 1)?.chars().enumerate() {
+        let (found, fix) = match character {
+            _ if quote.is_some() => {
+                quote = quote.filter(|open| *open != character);
+                continue;
+            }
+            '"' | '\'' => {
+                quote = Some(character);
+                continue;
+            }
+            '#' => return None,
+            '\u{a0}' | '\u{202f}' => ("a no-break space", "replace it with an ordinary space"),
+            '\u{200b}'..='\u{200f}' | '\u{2060}' => ("an invisible character", "remove it"),
+            '\u{2018}'..='\u{201f}' => ("a typographic quote", "replace it with `\"`"),
+            _ if character.is_whitespace() && !character.is_ascii() => {
+                ("a Unicode space", "replace it with an ordinary space")
+            }
+            _ => continue,
+        };
+        let message = format!("found {found} (U+{:04X}): {fix}", u32::from(character));
+        return Some(Problem { column: index + 1, message, ..error.clone() });
+    }
+    None
 }
 
 fn sorted(mut problems: Vec<Problem>) -> Problems {

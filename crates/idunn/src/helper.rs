@@ -72,7 +72,10 @@ pub(crate) fn read_in_time(
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
         let timeout = Timespec::try_from(left).map_err(io::Error::other)?;
-        match poll(&mut [PollFd::new(&output, PollFlags::IN)], Some(&timeout)) {
+        // A peer that never pauses would keep `poll` from timing out.
+        let ready =
+            if left.is_zero() { Ok(0) } else { poll(&mut [PollFd::new(&output, PollFlags::IN)], Some(&timeout)) };
+        match ready {
             Ok(0) => return Err(io::Error::new(io::ErrorKind::TimedOut, format!("it took longer than {limit:?}"))),
             Ok(_) => match output.read(&mut buffer)? {
                 0 => return Ok(()),

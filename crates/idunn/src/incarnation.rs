@@ -240,7 +240,9 @@ pub fn launch(built: &Built, own: Own<'_>) -> Result<Launch, String> {
         environment.insert(WRITE_LEASE.to_owned(), record.to_string());
         read_only.extend(record.as_path().parent().map(Path::to_owned));
     }
-    if plan.recipe().state.is_some() {
+    if plan.enforces_lease() {
+        read_only.push(binding.state_root().as_path().to_owned());
+    } else if plan.recipe().state.is_some() {
         read_write.push(binding.state_root().as_path().to_owned());
     }
     let mut credentials: BTreeMap<String, Secret> =

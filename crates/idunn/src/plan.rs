@@ -71,6 +71,12 @@ impl Plan {
         self.recipe.artifact(&service.executable_artifact).map(|artifact| artifact.destination.as_str())
     }
 
+    /// Whether the state is mounted read-only until a process is granted the write lease.
+    #[must_use]
+    pub fn enforces_lease(&self) -> bool {
+        self.binding.enforces_lease(&self.recipe)
+    }
+
     /// The arguments of the service, as it gets them.
     #[must_use]
     pub fn arguments(&self) -> Vec<String> {

@@ -8,6 +8,7 @@ use crate::declaration::Artifact;
 use crate::disk::Room;
 use crate::document::text::{LeafName, Revision};
 use crate::replace::replace_file;
+pub(crate) use content::digest;
 pub use content::{MANIFEST, remove};
 use idunn_runtime::{Digest, Name};
 use serde::{Deserialize, Serialize};

@@ -6,6 +6,7 @@
 mod act;
 mod crash;
 mod drivers;
+mod handover;
 mod host;
 mod live;
 mod metrics;
@@ -13,6 +14,7 @@ mod migrate;
 mod observe;
 mod pager;
 mod projection;
+mod reuse;
 mod signal;
 mod target;
 

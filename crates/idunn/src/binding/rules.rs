@@ -92,6 +92,8 @@ impl Binding {
             (workload.state_root.is_some(), "state_root"),
             (workload.previous_state_root.is_some(), "previous_state_root"),
             (workload.state_group.is_some(), "state_group"),
+            (workload.enforce_lease, "enforce_lease"),
+            (workload.open_files.is_some(), "open_files"),
             (!workload.read_only_paths.is_empty(), "read_only_paths"),
             (!workload.read_write_paths.is_empty(), "read_write_paths"),
             (!workload.devices.is_empty(), "devices"),

@@ -260,7 +260,11 @@ impl Build<'_> {
             let cache = self.binding.runner_cache(&step.runner);
             let (workspace, cache) = (&*self.tree(&step.runner), cache.as_path());
             let place = Place { name: &name, workspace, cache, scratch: &scratch };
-            let result = runner::run(runner, step, stamp, place, self.options.cgroups.as_ref(), log, self.cancel);
+            let mut step = step.clone();
+            if recipe.program.is_some() {
+                step.required_environment.extend(runner.environment.keys().chain(runner.secret_files.keys()).cloned());
+            }
+            let result = runner::run(runner, &step, stamp, place, self.options.cgroups.as_ref(), log, self.cancel);
             release::remove(&scratch)?;
             result.map_err(|error| format!("{phase} step {}: {}", step.id, runtime::error_chain(&error)))?;
         }

@@ -1,5 +1,6 @@
 //! The arguments of `idunn`.
 
+pub use super::init::Init;
 use super::{CommandError, Result};
 use crate::bindings::this_node;
 use crate::paths::Paths;
@@ -48,8 +49,8 @@ pub enum Command {
     /// Build the selected source of a target and put it in the place of what runs
     ///
     /// Follows the deployment and ends with 0 when the release is admitted, 1 when it is not, and 3 when the time to wait
-    /// is over while the deployment goes on. Nothing is done if the source, the recipe, the binding and the carried file
-    /// are those of the release that is admitted.
+    /// is over while the deployment goes on. It also ends with 3 when a release keeps crashing with the write lease.
+    /// Nothing is done if the source, the recipe, the binding, the secrets and the carried file are unchanged.
     Up(Up),
     /// End a service, and leave it so until the next `idunn up`
     ///
@@ -68,7 +69,7 @@ pub enum Command {
     Cancel(Order),
     /// Give up a deployment that does not get on, and go back to what ran before
     Expire(Expire),
-    /// Show the release of a static target that it showed before
+    /// Return to the previous release; for a service, it must use the same state generation
     Rollback(Change),
     /// Check recipes and bindings without a daemon; all bindings of this host if no file is named
     Validate {
@@ -85,6 +86,10 @@ pub enum Command {
     Logs(Logs),
     /// Say what is wrong on this host, and what helps
     Doctor(Host),
+    /// Replace the process of a service with a new one of the same release
+    Restart(Change),
+    /// Write a recipe and a binding for a Python, Node, Rust or static repository
+    Init(Box<Init>),
 }
 
 /// `idunn up`
@@ -125,7 +130,7 @@ pub struct Change {
 /// An order about a deployment.
 #[derive(Debug, Args)]
 pub struct Order {
-    /// The deployment, as `idunn up` and `idunn status` name it
+    /// The deployment, as `idunn up` and `idunn status` name it, or its target
     pub deployment: String,
     /// Who orders it, for the record
     #[arg(long, value_name = "NAME")]

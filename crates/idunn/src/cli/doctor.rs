@@ -144,6 +144,14 @@ fn deployed(records: &Records, state: &State, found: &[Correlation], findings: &
         let (target, incident) = (target.clone(), incident.clone());
         findings.wrong(state, Case { target, incident, closed_at: None, told: true }.text());
     }
+    if let Some(advice) = trouble::crash_with_lease(state) {
+        findings.wrong(state, advice);
+    }
+    if let Some(notice) =
+        state.serving().and_then(|admitted| trouble::unenforced_lease(records, target, &admitted.sealed.release))
+    {
+        findings.add(false, target.as_str(), notice);
+    }
     let begun = &state.restarts.charged;
     let lately = now().map_or(0, |now| begun.iter().filter(|begun| now.since(begun) < LATELY).count());
     if lately > 1 && state.incidents.is_empty() {

@@ -1,6 +1,6 @@
 //! Follows deployments: what they do, for how long, and what they wait for.
 
-use super::{FAILED, Records, Result, UNDER_WAY, say};
+use super::{FAILED, Records, Result, UNDER_WAY, say, trouble};
 use crate::incarnation::target_of;
 use crate::service::{Now, Waiting};
 use idunn_promotion::{Failure, Kind, Outcome, Phase, State, Transaction};
@@ -12,6 +12,9 @@ use std::time::{Duration, Instant};
 
 /// Between looks.
 const PAUSE: Duration = Duration::from_millis(50);
+
+/// Following stops when a release has crashed this often with the write lease.
+const MAX_CRASHES: u32 = 2;
 
 /// What shells expect of a command that Ctrl-C ended.
 const INTERRUPTED: i32 = 130;
@@ -38,6 +41,10 @@ pub(super) fn follow(records: &Records, ids: &[Name], begin: Instant, limit: Dur
             if lines.iter().any(|line| line.ended.is_none()) {
                 say("\nthe time to wait is over; the deployment goes on, and `idunn status` shows it\n")?;
             }
+            return Ok(lines.iter().map(|line| line.ended).collect());
+        }
+        if lines.iter().all(|line| line.ended.is_some() || line.crashes >= MAX_CRASHES) {
+            say("not waiting any longer; the daemon keeps retrying, and `idunn status` shows it\n")?;
             return Ok(lines.iter().map(|line| line.ended).collect());
         }
         if terminal {
@@ -103,13 +110,15 @@ struct Line {
     waiting: Vec<Waiting>,
     since: Instant,
     told: bool,
+    /// How often this deployment, or the one that it waits for, has crashed with the write lease.
+    crashes: u32,
     /// Whether it reached its goal.
     ended: Option<bool>,
 }
 
 impl Line {
     fn new(id: Name) -> Self {
-        Self { id, phase: "", waiting: Vec::new(), since: Instant::now(), told: true, ended: None }
+        Self { id, phase: "", waiting: Vec::new(), since: Instant::now(), told: true, crashes: 0, ended: None }
     }
 
     fn text(&self) -> String {
@@ -137,14 +146,25 @@ impl Line {
         };
         if let Some(tx) = ended {
             self.ended = Some(matches!(tx.outcome, Some(Outcome::Admitted | Outcome::Unchanged)));
-            return Ok(format!("{time:7.1}s  {} {}\n", self.id, outcome(&tx)));
+            let started = tx.sealed.filter(|_| self.ended == Some(false) && tx.slot.is_some() && !tx.leased);
+            let caveat = started.and_then(|sealed| trouble::unenforced_lease(records, &target, &sealed.release));
+            let caveat = caveat
+                .map(|text| format!("          the state may have changed, because {text}\n"))
+                .unwrap_or_default();
+            return Ok(format!("{time:7.1}s  {} {}\n{caveat}", self.id, outcome(&tx)));
         }
         let phase = transaction.map_or("waits for its turn", |tx| doing(tx.phase));
-        let waiting = state.map(|state| Now::of(&records.paths.live(&target), &state).waiting).unwrap_or_default();
         let mut news = String::new();
+        let crashed = state.as_ref().and_then(|state| state.deployment.as_ref()).filter(|tx| tx.crashed_with_lease());
+        if let Some(advice) = state.as_ref().and_then(trouble::crash_with_lease).filter(|_| self.crashes == 0) {
+            news = format!("{time:7.1}s  {advice}\n");
+        }
+        self.crashes = crashed.map_or(0, |tx| tx.attempt - 1);
+        let waiting = state.map(|state| Now::of(&records.paths.live(&target), &state).waiting).unwrap_or_default();
+
         if phase != self.phase {
             self.phase = phase;
-            news = format!("{time:7.1}s  {} {phase}\n", self.id);
+            news += &format!("{time:7.1}s  {} {phase}\n", self.id);
         }
         if waiting != self.waiting {
             (self.waiting, self.since, self.told) = (waiting, Instant::now(), false);
@@ -184,6 +204,7 @@ pub(super) fn outcome(tx: &Transaction) -> String {
         (Kind::Down, _) => "`idunn status` says whether the service goes on",
         (Kind::Remove, _) => "what was removed stays removed",
         (_, None) => "what ran before was not changed",
+        _ if tx.leased => "the candidate held the write lease, and its writes were not undone",
         _ => "all is as it was before",
     };
     match &tx.outcome {

@@ -6,7 +6,7 @@ use super::{CommandError, Records, Result, name, profile, say};
 use crate::accounts;
 use crate::incarnation::{command_for, target_of};
 use crate::service::now;
-use idunn_promotion::{Kind, Refused, Request, State, Writes};
+use idunn_promotion::{Kind, Phase, Refused, Request, State, Writes};
 use idunn_runtime::Name;
 use std::time::{Duration, Instant};
 
@@ -41,18 +41,26 @@ pub(super) fn change_to(kind: Kind, records: &Records, change: &Change) -> Resul
 }
 
 pub(super) fn cancel(records: &Records, order: &Order) -> Result<u8> {
-    let (id, by) = (name(&order.deployment)?, asked_by(order.requested_by.as_deref()));
+    let (id, by) = (deployment(records, &order.deployment)?, asked_by(order.requested_by.as_deref()));
     change(records, &id, |state| Ok(state.cancel(&id, &by, now()?)?))?;
     say(&format!("{id} is called off\n"))?;
     Ok(0)
 }
 
 pub(super) fn expire(records: &Records, expire: &Expire) -> Result<u8> {
-    let (id, by) = (name(&expire.order.deployment)?, asked_by(expire.order.requested_by.as_deref()));
+    let (id, by) = (deployment(records, &expire.order.deployment)?, asked_by(expire.order.requested_by.as_deref()));
     let writes = if expire.accept_writes { Writes::Accept } else { Writes::Refuse };
     change(records, &id, |state| Ok(state.expire(&id, &by, writes, now()?)?))?;
     say(&format!("{id} is given up; `idunn status` shows what becomes of the target\n"))?;
     Ok(0)
+}
+
+/// Resolves a target's name to its oldest unfinished deployment. Any other name is taken as a deployment's id.
+fn deployment(records: &Records, text: &str) -> Result<Name> {
+    let name = name(text)?;
+    let Some(state) = records.control.target(&name)? else { return Ok(name) };
+    let running = state.deployment.filter(|tx| tx.phase != Phase::Complete).map(|tx| tx.id);
+    Ok(running.or_else(|| state.queue.first().map(|request| request.id.clone())).unwrap_or(name))
 }
 
 /// The targets that are meant, each with a binding that holds on this host.

@@ -141,7 +141,7 @@ fn lines(targets: Vec<Told<'_>>, text: &mut String) -> Result<()> {
             let on = waiting.into_iter().map(|waiting| waiting.what).chain(unseen).next();
             let doing = Some(follow::summary(told.state)).filter(|doing| !doing.is_empty());
             let doing: Vec<String> = doing.into_iter().chain(on).collect();
-            let wrong = told.absent.into_iter().chain(told.unbound);
+            let wrong = told.absent.into_iter().chain(told.unbound).chain(trouble::crash_with_lease(told.state));
             let now: Vec<String> = wrong.chain(Some(doing.join(": ")).filter(|doing| !doing.is_empty())).collect();
             let dash = || "-".to_owned();
             [target, state, commit.unwrap_or_else(dash), since.unwrap_or_else(dash), now.join("; ")]
@@ -182,7 +182,11 @@ fn details(records: &Records, told: Told<'_>, text: &mut String) -> Result<()> {
     let mut line = |name: &str, value: String| _ = writeln!(text, "{name:<12}{value}");
     line("target", state.target.to_string());
     line("state", standing.to_owned());
-    told.absent.into_iter().chain(told.unbound).for_each(|wrong| line("wrong", wrong));
+    told.absent
+        .into_iter()
+        .chain(told.unbound)
+        .chain(trouble::crash_with_lease(state))
+        .for_each(|wrong| line("wrong", wrong));
     if let Some((sealed, then)) = admitted(state) {
         line("commit", told.commit.unwrap_or_else(|| "unknown".to_owned()));
         line("release", format!("{}, for {}", sealed.release, since(then)));

@@ -5,6 +5,7 @@ use super::Records;
 use crate::bindings::BindingError;
 use crate::workload::Observed;
 use idunn_promotion::State;
+use idunn_runtime::{Digest, Name};
 use std::fs;
 
 /// Why what the record calls admitted does not serve, as far as this host shows it. A transaction under way may have ended
@@ -45,4 +46,21 @@ pub(super) fn lost_binding(records: &Records, state: &State) -> Option<String> {
         "its binding is gone, and what was deployed is not: bring the binding back, or also `idunn down {target}` and \
          `idunn-provision remove {target}` after that"
     ))
+}
+
+/// Describes a deployment whose candidate crashed with the write lease, and how to resolve it.
+pub(super) fn crash_with_lease(state: &State) -> Option<String> {
+    let (target, id) = (&state.target, &state.deployment.as_ref().filter(|tx| tx.crashed_with_lease())?.id);
+    Some(format!(
+        "{id} exited after taking the write lease and is being retried (see `idunn logs {target}`); \
+         `idunn expire {id} --accept-writes` abandons it, restores the previous release and lets queued deployments run"
+    ))
+}
+
+/// Warns about a release whose processes can write state without the lease.
+pub(super) fn unenforced_lease(records: &Records, target: &Name, release: &Digest) -> Option<String> {
+    let plan = &records.built.get(target, release).ok()?.plan;
+    (plan.recipe().needs_write_lease() && !plan.enforces_lease()).then(|| {
+        format!("{target} can write without the lease: set `workload.enforce_lease = true` in its binding and deploy")
+    })
 }

@@ -9,6 +9,10 @@ use crate::release::MANIFEST;
 use idunn_runtime::Name;
 
 impl Strict for Recipe {
+    fn expand(&mut self, findings: &mut Findings) {
+        self.expand_program(findings);
+    }
+
     fn check(&self, findings: &mut Findings) {
         findings.add_if(self.artifacts.is_empty(), &["artifacts"], "a release must have at least one artifact");
         ids(findings, "steps", self.steps.iter().map(|step| &step.id));
@@ -22,9 +26,10 @@ impl Strict for Recipe {
         self.check_steps(findings);
         self.check_artifacts(findings);
         match (&self.service, &self.static_release) {
+            (Some(_), None) if self.program.is_some() => {}
             (Some(_), None) => self.check_service(findings),
             (None, Some(_)) => self.check_static(findings),
-            (None, None) => findings.add(&[], "declare a `[service]`, or a `[static_release]`"),
+            (None, None) => findings.add(&[], "declare a `[program]`, a `[service]` or a `[static_release]`"),
             (Some(_), Some(_)) => {
                 findings.add(&["static_release"], "a target is a service or a static release, not both")
             }

@@ -84,7 +84,8 @@ texts! {
     /// The name of an environment variable.
     EnvironmentName "environment-name", is_environment_name, "the name of an environment variable, as in `CARGO_HOME`";
     /// One word of a command line, or what a variable is set to.
-    Word "word", |text| text.len() <= 4096 && !has_control(text), "at most 4096 characters on one line";
+    Word "word", |text| text.len() <= 4096 && !text.split(['\n', '\r', '\t']).any(has_control),
+        "at most 4096 bytes, with no control characters except line breaks and tabs";
     /// The name of a program, which the runner looks up.
     Program "program", |text| is_leaf(text) && !text.starts_with('-'), "the bare name of a program, without a path";
     /// A path below some directory, or `.` for the directory itself.

@@ -31,7 +31,7 @@ pub(super) fn copy(source: &Path, destination: &Path, executable: bool, room: &R
 }
 
 /// The digest that [`copy`] would give, of what is there already.
-fn digest(path: &Path) -> io::Result<Digest> {
+pub(crate) fn digest(path: &Path) -> io::Result<Digest> {
     if fs::symlink_metadata(path)?.is_file() {
         return copy_content(path, &mut io::sink());
     }

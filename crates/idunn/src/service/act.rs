@@ -1,5 +1,6 @@
 //! The effects: each does what the decision named, once or twice, and answers when it is done.
 
+use super::handover::allow_reading;
 use super::host::{Cause, Host, lease, passage};
 use super::observe::flip;
 use super::projection::anchor;
@@ -8,8 +9,8 @@ use crate::build::Built;
 use crate::incarnation::{self, Own};
 use crate::migration::{Mark, Place};
 use crate::replace::replace_file;
-use crate::workload::{Observed, Workload};
-use crate::{provision, route};
+use crate::workload::{Observed, StartOptions, Workload};
+use crate::{provision, route, supervisor};
 use idunn_promotion::{Answer, Effect, Grant, Health, Kind, Membership, Preflight, Presence, State, Via};
 use idunn_runtime::{
     Activation, AskError, Bundle, Challenge, Digest, Evidence, GrantError, Lease, Limits, Name, Role, SigningKey, ask,
@@ -109,13 +110,19 @@ impl Host {
     /// Has the release of a transaction made, unless it would be what is admitted. What the host lacks for it is told
     /// before, not after.
     fn build(&self, state: &State, id: &Name) -> Result<(), Cause> {
+        if state.deployment.as_ref().is_some_and(|tx| tx.kind == Kind::Rollback) {
+            return Ok(match self.rollback_release(state) {
+                Ok(built) => self.builds.reuse(id, &built),
+                Err(error) => self.builds.refuse(id, runtime::error_chain(&*error)),
+            }?);
+        }
         let binding = self.bindings.of(&state.target)?;
         let lacks = provision::lacks(&binding, &self.drivers);
         let fatal: Vec<String> = lacks.into_iter().filter(|lack| lack.fatal).map(|lack| lack.text).collect();
         if !fatal.is_empty() {
             return Ok(self.builds.refuse(id, format!("this host is not ready for it: {}", fatal.join("; ")))?);
         }
-        let anew = state.deployment.as_ref().is_some_and(|tx| tx.kind == Kind::Redeploy);
+        let anew = state.deployment.as_ref().is_some_and(|tx| tx.kind == Kind::Redeploy) || self.secrets_changed(state);
         let service = state.admitted.map(|admitted| admitted.sealed);
         let admitted = service.or(state.site.map(|site| site.shown));
         // What cannot be compared is made anew.
@@ -147,10 +154,9 @@ impl Host {
         let activation = Activation::issue(&expected, member.instance, key, unix_millis(), &self.identity);
         let bundle = self.options.paths.instance(&state.target, &member.instance);
         self.hand_over(&bundle, &Bundle { expected, activation })?;
-        let mut secrets = std::collections::BTreeMap::new();
-        for (name, path) in built.plan.secret_files() {
-            let secret = fs::read(path.as_path()).map_err(|error| format!("the secret {name} in {path}: {error}"))?;
-            secrets.insert(name, secret);
+        let secrets = self.load_secrets(&built.plan, &member.instance)?;
+        if built.plan.recipe().state.is_some() && built.plan.recipe().program.is_none() {
+            allow_reading(&binding.state_root());
         }
         if built.plan.recipe().needs_write_lease() {
             // Others may look there, so that the service sees its lease come and go.
@@ -159,7 +165,14 @@ impl Host {
         let releases = crate::release::Releases::open(binding.release_root().as_path())?;
         let release = releases.path(release);
         let own = Own { member, bundle: &bundle, release, activation_key: seed, secrets };
-        Ok(driver.start(&incarnation::launch(&built, own)?)?)
+        let mut launch = incarnation::launch(&built, own)?;
+        let transaction = state.transactions().find(|tx| tx.instance == member.instance);
+        supervisor::wrap(&mut launch, &built.plan, transaction, &self.options.keeper, &bundle)?;
+        let options = StartOptions {
+            open_files: binding.workload.open_files.map(u64::from),
+            remountable: built.plan.enforces_lease().then(|| binding.state_root().as_path().to_owned()),
+        };
+        Ok(driver.start_with(&launch, &options)?)
     }
 
     /// Writes who a process is, whole or not at all.
@@ -190,6 +203,7 @@ impl Host {
         let binding = built.plan.binding();
         let route = self.drivers.route(binding)?.zip(incarnation::route(binding, member));
         let (driver, wanted) = route.ok_or("there is no route")?;
+        self.announce_successor(state, &wanted)?;
         driver.set(&wanted)?;
         let named = self.named(state)?;
         self.admit_clients(&named, Some(binding))?;
@@ -246,6 +260,7 @@ impl Host {
                 tracing::warn!(target = %state.target, "of which generation its state is cannot be written there: {error}");
             }
         }
+        self.hand_over_state(state, &built, &grant.instance)?;
         let Bundle { expected, activation } = &bundle;
         match file.grant(&Lease::issue(expected, activation, &presence, grant.epoch, unix_millis())) {
             // What this version cannot read is nobody's lease, but in the way.
@@ -268,12 +283,19 @@ impl Host {
                 tracing::debug!(target = %state.target, "no presence: {}", runtime::error_chain(&**error));
             }
             let silent = said.as_ref().is_err_and(|error| is_silence(&**error));
-            let said = said.map(|(presence, epoch)| Presence { health: health(presence.state), epoch });
-            let said = said.map_err(|error| runtime::error_chain(&*error));
+            let supervised = built.plan.recipe().program.is_some();
+            let said = match said {
+                // A supervisor reports a program that is not healthy yet as degraded. The detail follows the nonce.
+                Ok((presence, _)) if supervised && health(presence.state) == Health::Degraded => {
+                    Err(presence.detail.split_once(' ').unwrap_or_default().1.to_owned())
+                }
+                Ok((presence, epoch)) => Ok(Presence { health: health(presence.state), epoch }),
+                Err(error) => Err(runtime::error_chain(&*error)),
+            };
             let settled = said
                 .as_ref()
                 .is_ok_and(|said| said.epoch == granted && (granted.is_none() || said.health != Health::Warming));
-            match moments.next().filter(|_| !settled && begin.elapsed() < SOON) {
+            match moments.next().filter(|_| !settled && !supervised && begin.elapsed() < SOON) {
                 Some(moment) => std::thread::sleep(Duration::from_millis(moment)),
                 None => {
                     let failed = said.as_ref().is_ok_and(|said| said.health == Health::Failed);
@@ -285,7 +307,7 @@ impl Host {
     }
 
     /// What a process proves to be, and the number of the write lease that it has.
-    fn presence(
+    pub(super) fn presence(
         &self,
         built: &Built,
         bundle: &Bundle,

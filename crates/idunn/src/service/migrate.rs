@@ -101,6 +101,13 @@ impl Host {
                     }
                     let releases = crate::release::Releases::open(run.built.plan.binding().release_root().as_path())?;
                     let release = releases.path(&run.built.release);
+                    run.built
+                        .plan
+                        .binding()
+                        .workload
+                        .previous_state_root
+                        .iter()
+                        .for_each(super::handover::allow_reading);
                     let launch = incarnation::migration(run.built, run.instance, release, run.place.path())?;
                     match run.driver.start(&launch) {
                         Err(Error::Refused(why)) => return Ok(Some(why)),

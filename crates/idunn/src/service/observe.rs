@@ -115,7 +115,7 @@ impl Host {
         Ok((processes, running))
     }
 
-    fn write_lease(&self, named: &[Arc<Built>]) -> Result<WriteLease, Cause> {
+    pub(super) fn write_lease(&self, named: &[Arc<Built>]) -> Result<WriteLease, Cause> {
         let mut seen = WriteLease::Free;
         for file in self.leases(named) {
             // In this order: only a lock that is free after the record is gone means anything.

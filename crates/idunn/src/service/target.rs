@@ -1,6 +1,7 @@
 //! One target's own thread: it looks, asks the pure core for the next step, does that one, and looks again.
 
 use super::act::Done;
+use super::handover::Awaited;
 use super::host::{Cause, Host, now};
 use super::live::Live;
 use super::observe::{Look, remember};
@@ -12,7 +13,7 @@ use idunn_promotion::{
 use idunn_runtime::Name;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::sync::{Arc, atomic::Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// After something could not be seen, it is looked at again soon, then less and less often.
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
@@ -23,6 +24,10 @@ const NEWS: Duration = Duration::from_millis(100);
 
 /// Between looks at a build that goes on.
 const BUILD_PAUSE: Duration = Duration::from_millis(100);
+
+/// Bounds of the polling interval during a handover, which grows with the time already waited.
+const SHORTEST_POLL: Duration = Duration::from_millis(10);
+const LONGEST_POLL: Duration = Duration::from_millis(200);
 
 /// What is tried for the so many-th time rests longest.
 const MANY_TIMES: u32 = 16;
@@ -95,7 +100,10 @@ impl Target {
                 };
                 let unseen = if self.pause > NEWS { &look.unseen[..] } else { &[] };
                 self.live.tell(Some(&state), &self.notes(&state, wait.on), unseen);
-                self.wait(wake, &look);
+                match Awaited::of(&state, &look.observed) {
+                    Some((awaited, since)) => self.poll(&state, awaited, now.since(&since), wake, &look),
+                    None => self.wait(wake, &look),
+                }
             }
         }
         Ok(())
@@ -258,6 +266,20 @@ impl Target {
             super::live::Waiting { what, command: note.command() }
         };
         on.into_iter().map(told).collect()
+    }
+
+    /// Like [`Self::wait`], but also returns as soon as `awaited` has happened.
+    fn poll(&mut self, state: &State, awaited: Awaited, waited: Duration, wake: Option<Duration>, look: &Look) {
+        let timeout = wake.unwrap_or(Duration::MAX).min(self.host.options.look_again) / super::crash::haste();
+        let (started, interval) = (Instant::now(), (waited / 50).clamp(SHORTEST_POLL, LONGEST_POLL));
+        while !self.signal.wait(&look.running, interval.min(timeout)) && started.elapsed() < timeout {
+            if self.host.has_happened(state, awaited).unwrap_or(false) {
+                if let Awaited::Warm(instance) | Awaited::Ready(instance) = awaited {
+                    self.answers.retain(|answer| answer.fact.instance != instance);
+                }
+                return;
+            }
+        }
     }
 
     /// Sleeps until there may be something new: a process ends, somebody orders something, a build gets on, or time has

@@ -22,6 +22,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+pub(crate) use users::DYNAMIC as DYNAMIC_USERS;
 
 /// Names the directory in which a service finds its credentials, as systemd's services do.
 pub const CREDENTIALS_DIRECTORY: &str = "CREDENTIALS_DIRECTORY";
@@ -45,6 +46,17 @@ pub trait Workload: Send + Sync {
     /// # Errors
     /// [`Error::Refused`] when it cannot start as described, however often it is tried.
     fn start(&self, launch: &Launch) -> Result<(), Error>;
+
+    /// Like [`Workload::start`], with options.
+    ///
+    /// # Errors
+    /// As [`Workload::start`]. The default implementation refuses every option.
+    fn start_with(&self, launch: &Launch, options: &StartOptions) -> Result<(), Error> {
+        if *options != StartOptions::default() {
+            return Err(Error::Refused("this driver supports neither `enforce_lease` nor `open_files`".to_owned()));
+        }
+        self.start(launch)
+    }
 
     /// What the kernel says about an instance.
     ///
@@ -76,6 +88,18 @@ pub trait Workload: Send + Sync {
     /// # Errors
     /// When it cannot be read now.
     fn logs(&self, instance: &Digest, most_bytes: usize) -> Result<Vec<u8>, Error>;
+}
+
+/// The default soft limit on open files.
+const OPEN_FILES: u64 = 65_536;
+
+/// Optional settings of a start.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StartOptions {
+    /// The soft and hard limit on open files.
+    pub open_files: Option<u64>,
+    /// An entry of [`Launch::read_only`] that must be a mount of its own, so that it can be made writable later.
+    pub remountable: Option<PathBuf>,
 }
 
 /// One process to start, with all that it may do.

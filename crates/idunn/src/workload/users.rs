@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt;
 
 /// Users that exist only while something runs as them, as systemd counts them.
-const DYNAMIC: RangeInclusive<u32> = 61184..=65519;
+pub(crate) const DYNAMIC: RangeInclusive<u32> = 61184..=65519;
 
 /// A user that no account, no process and no other instance has: the first free one from a place that the instance's
 /// id chooses, so that ids are seldom used twice in a row.

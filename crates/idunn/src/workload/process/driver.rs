@@ -6,7 +6,7 @@ use super::{output, walls};
 use crate::cgroup::Cgroups;
 use crate::helper;
 use crate::workload::facts::Facts;
-use crate::workload::{Ending, Error, Launch, Observed, Tried, Workload, users};
+use crate::workload::{Ending, Error, Launch, Observed, StartOptions, Tried, Workload, users};
 use idunn_runtime::Digest;
 use os_linux::process::{Process, find_by_argument};
 use rustix::time::{ClockId, clock_gettime};
@@ -202,6 +202,10 @@ impl Workload for Processes {
     }
 
     fn start(&self, launch: &Launch) -> Result<(), Error> {
+        self.start_with(launch, &StartOptions::default())
+    }
+
+    fn start_with(&self, launch: &Launch, options: &StartOptions) -> Result<(), Error> {
         launch.check()?;
         let directory = self.directory(&launch.instance);
         if !matches!(directory.kept(), Ok(None)) {
@@ -226,6 +230,7 @@ impl Workload for Processes {
             uid,
             gid,
             cgroup,
+            open_files: options.open_files,
             most_output_bytes: self.options.most_output_bytes,
             most_temporary_bytes: self.options.most_temporary_bytes,
         };

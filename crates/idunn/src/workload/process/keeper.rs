@@ -49,6 +49,7 @@ pub(super) struct Request {
     pub(super) uid: u32,
     pub(super) gid: u32,
     pub(super) cgroup: Option<Group>,
+    pub(super) open_files: Option<u64>,
     pub(super) most_output_bytes: u64,
     pub(super) most_temporary_bytes: u64,
 }

@@ -1,13 +1,13 @@
 //! The walls around a service: what it sees, may write, reach and use up. Run by the process that becomes the service.
 
 use super::keeper::Request;
-use crate::workload::{Error, Network, Tried};
+use crate::workload::{Error, Network, OPEN_FILES, Tried};
 use os_linux::isolation::{give_up_privileges, raise_loopback, set_read_only, unshare};
 use rustix::fs::{CWD, FileType, Gid, Mode, Uid, chown, fstat};
 use rustix::mount::{
     MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount, mount_change, move_mount, open_tree,
 };
-use rustix::process::{Resource, Rlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::thread::UnshareFlags;
 use std::ffi::CString;
 use std::fs;
@@ -79,6 +79,10 @@ fn limit(request: &Request) -> Result<(), Error> {
     let set = |resource, most: u64| setrlimit(resource, Rlimit { current: Some(most), maximum: Some(most) });
     // Secrets are in memory.
     set(Resource::Core, 0).tried(|| "forbid core dumps".to_owned())?;
+    let maximum = request.open_files.or(getrlimit(Resource::Nofile).maximum);
+    let files = request.open_files.unwrap_or(OPEN_FILES).min(maximum.unwrap_or(u64::MAX));
+    setrlimit(Resource::Nofile, Rlimit { current: Some(files), maximum })
+        .tried(|| format!("allow {files} open files (`workload.open_files`)"))?;
     match &request.cgroup {
         Some(group) => group.join().tried(|| "join its control group".to_owned()),
         None => set(Resource::Data, limits.memory_bytes)

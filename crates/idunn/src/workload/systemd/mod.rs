@@ -7,7 +7,7 @@ mod bus;
 mod unit;
 
 use super::facts::Facts;
-use super::{Ending, Error, Launch, Observed, Tried, Workload, users};
+use super::{Ending, Error, Launch, Observed, StartOptions, Tried, Workload, users};
 use crate::helper;
 use bus::{Bus, State};
 use idunn_runtime::Digest;
@@ -195,6 +195,10 @@ impl Workload for Units {
     }
 
     fn start(&self, launch: &Launch) -> Result<(), Error> {
+        self.start_with(launch, &StartOptions::default())
+    }
+
+    fn start_with(&self, launch: &Launch, options: &StartOptions) -> Result<(), Error> {
         launch.check()?;
         if self.record(&launch.instance)?.is_some() {
             return Ok(());
@@ -206,7 +210,9 @@ impl Workload for Units {
         let boot_id = self.facts.boot_id()?.to_owned();
         let mut record = Record { boot_id, taken: false };
         self.write(&launch.instance, &record)?;
-        let properties = unit::properties(launch, &unit, &secrets, self.options.most_grace, unit::memory_is_counted());
+        let mut properties =
+            unit::properties(launch, &unit, &secrets, self.options.most_grace, unit::memory_is_counted());
+        properties.extend(unit::optional_properties(options));
         if let Err(error) = self.bus.start(&unit, properties) {
             if matches!(error, Error::Refused(_)) {
                 // Never taken, so it may be tried again when it is described better.

@@ -1,6 +1,6 @@
 //! A launch as the properties of a transient unit.
 
-use crate::workload::{Launch, Network};
+use crate::workload::{Launch, Network, OPEN_FILES, StartOptions};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use zbus::zvariant::Value;
@@ -105,6 +105,21 @@ pub(super) fn properties(
         properties.push(("PrivateDevices", true.into()));
     } else {
         properties.extend([("DevicePolicy", "closed".into()), ("DeviceAllow", devices.into())]);
+    }
+    properties
+}
+
+/// The properties for [`StartOptions`]. systemd appends to a list property that is given twice.
+pub(super) fn optional_properties(options: &StartOptions) -> Vec<(&'static str, Value<'static>)> {
+    const SYSTEMD_HARD_LIMIT: u64 = 524_288;
+    let mut properties = vec![
+        ("LimitNOFILE", options.open_files.unwrap_or(SYSTEMD_HARD_LIMIT).into()),
+        ("LimitNOFILESoft", options.open_files.unwrap_or(OPEN_FILES).into()),
+    ];
+    // `ReadOnlyPaths` creates no mount under `ProtectSystem=strict`. Hidden paths are bind mounts already.
+    for path in split(options.remountable.as_slice()).1 {
+        let path = path.display().to_string();
+        properties.push(("BindReadOnlyPaths", vec![(path.clone(), path, false, RECURSIVE)].into()));
     }
     properties
 }

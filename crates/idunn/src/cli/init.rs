@@ -1,0 +1,160 @@
+//! `idunn init`: writes a recipe into a repository and a binding for it on this host.
+
+mod binding;
+mod recipe;
+
+use super::{CommandError, Records, Result, name, say};
+use crate::admission::admit;
+use crate::binding::{Binding, check_together};
+use crate::declaration::Recipe;
+use crate::document::text::{GroupName, Origin};
+use crate::document::{self, Document};
+use crate::runner::give;
+use idunn_runtime::Name;
+use std::fs::{DirBuilder, File};
+use std::io::{self, Write};
+use std::net::SocketAddrV4;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const RECIPE: &str = "deployment/idunn/recipe.toml";
+
+/// `idunn init`
+#[derive(Debug, clap::Args)]
+pub struct Init {
+    /// A Git working tree with at least one commit
+    #[arg(default_value = ".")]
+    directory: PathBuf,
+    /// The name of the target [default: the directory's name]
+    #[arg(long, value_name = "NAME")]
+    target: Option<Name>,
+    /// The repository to deploy from [default: the remote `origin` if it uses HTTPS, else the directory]
+    #[arg(long, value_name = "URL")]
+    origin: Option<Origin>,
+    /// The address for clients [default: the first free port from 127.0.0.1:8080]
+    #[arg(long, value_name = "IP:PORT")]
+    listen: Option<SocketAddrV4>,
+    /// Where to start looking for three free private ports
+    #[arg(long, default_value_t = 18_000, value_name = "PORT")]
+    private_ports: u16,
+    /// The workload driver
+    #[arg(long, default_value = "process", value_parser = ["process", "systemd-transient"])]
+    driver: String,
+    /// The program keeps no files, so old and new releases may run side by side
+    #[arg(long)]
+    stateless: bool,
+    /// The group that owns the state directory [default: idunn-NAME]
+    #[arg(long, value_name = "GROUP", conflicts_with = "stateless")]
+    state_group: Option<GroupName>,
+    /// The command that starts the program [default: detected]
+    #[arg(last = true)]
+    command: Vec<String>,
+}
+
+pub(super) fn init(records: &Records, root: &Path, options: &Init) -> Result<u8> {
+    let tree = PathBuf::from(git(&options.directory, &["rev-parse", "--show-toplevel"], "run `git init` there")?);
+    let recipe_path = tree.join(RECIPE);
+    let has_recipe = recipe_path.try_exists()?;
+    let text = if has_recipe {
+        document::contents(&recipe_path)?
+    } else {
+        let target = options.target.clone().map_or_else(|| default_target(&tree), Ok)?;
+        recipe::generate(&tree, &target, options)?.into_bytes()
+    };
+    let recipe: Document<Recipe> = Document::read(&recipe_path.display().to_string(), &text)?;
+    let target = &recipe.target;
+    let differs =
+        options.target.as_ref().is_some_and(|wanted| wanted != target) || options.stateless && recipe.state.is_some();
+    if has_recipe && (differs || !options.command.is_empty()) {
+        return Err(CommandError::Other(format!(
+            "{} exists, and the options would change it: edit or remove it",
+            recipe.name()
+        )));
+    }
+    let binding_path = records.paths.bindings().join(format!("{target}.toml"));
+    if binding_path.try_exists()? {
+        return Err(CommandError::Other(format!("{} exists: edit or remove it", binding_path.display())));
+    }
+    let others = records.bindings.all()?.bindings;
+    let text = binding::generate(&tree, &std::path::absolute(root)?, &recipe, &others, options)?;
+    let binding: Document<Binding> = Document::read(&binding_path.display().to_string(), text.as_bytes())?;
+    others.iter().try_for_each(|other| check_together(&[other, &binding]))?;
+
+    if !has_recipe {
+        let new: Vec<&Path> = recipe_path.ancestors().take_while(|path| !path.exists()).collect();
+        create(&recipe_path, recipe.text())?;
+        let owner = tree.metadata()?;
+        new.into_iter().try_for_each(|path| give(path, (owner.uid(), owner.gid())))?;
+    }
+    create(&binding_path, binding.text())?;
+    if let Err(problems) = admit(&recipe, &binding) {
+        say(&format!("Complete the binding before you deploy:\n{problems}\n"))?;
+    }
+    let local = binding.repository.origin.is_local().then(|| Path::new(binding.repository.origin.as_str()));
+    let toolchains = binding.runners.values().flat_map(|runner| &runner.root).map(|root| root.as_path());
+    local.into_iter().chain(toolchains).for_each(warn_if_private);
+    say(&next_steps(&recipe, &binding))?;
+    Ok(0)
+}
+
+fn next_steps(recipe: &Recipe, binding: &Binding) -> String {
+    let target = &binding.target;
+    let push = if binding.repository.origin.is_local() { "" } else { " and push" };
+    let result = match &binding.route {
+        Some(route) => format!("The service will be at {}.\n", route.stable_endpoint),
+        None if recipe.static_release.is_some() => format!("The files will be in {}.\n", binding.current_link()),
+        None => String::new(),
+    };
+    format!("Commit{push} {RECIPE}, then run:\n  idunn-provision target {target}\n  idunn up {target}\n{result}")
+}
+
+fn warn_if_private(path: &Path) {
+    let private = |path: &&Path| path.metadata().is_ok_and(|metadata| metadata.mode() & 0o001 == 0);
+    if let Some(closed) = path.ancestors().find(private).filter(|_| crate::command::is_root()) {
+        eprintln!(
+            "warning: builds run as an unprivileged user that cannot enter {}: move {} and update the binding",
+            closed.display(),
+            path.display()
+        );
+    }
+}
+
+fn default_target(tree: &Path) -> Result<Name> {
+    let directory = tree.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+    name(directory.replace(|character: char| !character.is_ascii_alphanumeric(), "-").trim_matches('-'))
+        .map_err(|_| CommandError::Other(format!("cannot derive a name from {directory:?}: pass `--target NAME`")))
+}
+
+fn create(path: &Path, text: &str) -> Result<()> {
+    let write = || -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o755).create(path.parent().unwrap_or(path))?;
+        File::options().write(true).create_new(true).mode(0o644).open(path)?.write_all(text.as_bytes())
+    };
+    write().map_err(|error| CommandError::Other(format!("cannot write {}: {error}", path.display())))?;
+    say(&format!("Wrote {}:\n{text}\n", path.display()))
+}
+
+/// Runs a Git query. The error ends with `fix`.
+fn git(tree: &Path, arguments: &[&str], fix: &str) -> Result<String> {
+    let output = Command::new("git")
+        .arg("-C")
+        .arg(tree)
+        .args(arguments)
+        .output()
+        .map_err(|error| CommandError::Other(format!("cannot run git: {error}")))?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
+    }
+    Err(CommandError::Other(format!("{}: {}; {fix}", tree.display(), String::from_utf8_lossy(&output.stderr).trim())))
+}
+
+/// Formats a TOML string. TOML accepts every escape that `serde_json` writes.
+fn quote(text: impl ToString) -> String {
+    serde_json::Value::String(text.to_string()).to_string()
+}
+
+/// Formats a TOML array of strings.
+fn array(items: impl IntoIterator<Item = impl ToString>) -> String {
+    format!("[{}]", items.into_iter().map(quote).collect::<Vec<_>>().join(", "))
+}

@@ -1,0 +1,88 @@
+//! Decides whether an existing release or process can be reused: for a rollback, or because its secrets are unchanged.
+
+use super::host::{Cause, Host};
+use crate::build::Built;
+use crate::document::text::EnvironmentName;
+use crate::plan::Plan;
+use crate::release::Releases;
+use crate::replace::replace_file;
+use idunn_promotion::{Outcome, Product, State};
+use idunn_runtime::Digest;
+use std::collections::BTreeMap;
+use std::fs;
+use std::sync::Arc;
+
+/// A file in an instance's directory, with the fingerprint of the secrets that it was started with.
+const FINGERPRINT_FILE: &str = "secrets";
+
+type Secrets = BTreeMap<EnvironmentName, Vec<u8>>;
+
+impl Host {
+    /// Returns the release that served before the admitted one, if it is intact and uses the same state.
+    pub(super) fn rollback_release(&self, state: &State) -> Result<Arc<Built>, Cause> {
+        let refuse =
+            |cause: &str| format!("cannot roll back: {cause}; revert the commit and run `idunn up {}`", state.target);
+        let current = self.built.get(&state.target, &state.admitted.ok_or("no service is admitted")?.sealed.release)?;
+        let previous = self
+            .history
+            .list()?
+            .into_iter()
+            .rev()
+            .filter(|past| past.target == state.target && past.transaction.outcome == Some(Outcome::Admitted))
+            .filter_map(|past| past.transaction.sealed)
+            .find(|sealed| sealed.release != current.release && sealed.terms.product == Product::Service)
+            .ok_or_else(|| refuse("the history has no earlier release"))?;
+        let intact = |built: &Arc<Built>| {
+            Releases::open(built.plan.binding().release_root().as_path())
+                .is_ok_and(|root| root.verify(&built.release).is_ok())
+        };
+        let previous = self
+            .built
+            .get(&state.target, &previous.release)
+            .ok()
+            .filter(intact)
+            .ok_or_else(|| refuse("the previous release was modified or pruned (`rollout.retain_releases`)"))?;
+        let describe = |plan: &Plan| match &plan.recipe().state {
+            Some(state) => format!("state generation {} in {}", state.schema_generation, plan.binding().state_root()),
+            None => "no state".to_owned(),
+        };
+        let (then, now) = (describe(&previous.plan), describe(&current.plan));
+        if then != now {
+            return Err(refuse(&format!("the previous release uses {then}, and the current one {now}")).into());
+        }
+        Ok(previous)
+    }
+
+    /// Reads the secrets for a new instance and records their fingerprint.
+    pub(super) fn load_secrets(&self, plan: &Plan, instance: &Digest) -> Result<Secrets, Cause> {
+        let secrets = read_secrets(plan)?;
+        let file = self.options.paths.instance(plan.target(), instance).join(FINGERPRINT_FILE);
+        replace_file(&file, 0o600, fingerprint(&secrets).as_bytes())?;
+        Ok(secrets)
+    }
+
+    /// Whether a secret file is known to differ from the copy that the admitted process has.
+    pub(super) fn secrets_changed(&self, state: &State) -> bool {
+        let compare = || {
+            let admitted = state.serving()?;
+            let built = self.built.get(&state.target, &admitted.sealed.release).ok()?;
+            let file = self.options.paths.instance(&state.target, &admitted.member.instance).join(FINGERPRINT_FILE);
+            Some(fs::read(file).ok()? != fingerprint(&read_secrets(&built.plan).ok()?).as_bytes())
+        };
+        compare().unwrap_or(false)
+    }
+}
+
+fn read_secrets(plan: &Plan) -> Result<Secrets, String> {
+    let mut secrets = Secrets::new();
+    for (name, path) in plan.secret_files() {
+        let secret = fs::read(path.as_path()).map_err(|error| format!("the secret {name} in {path}: {error}"))?;
+        secrets.insert(name, secret);
+    }
+    Ok(secrets)
+}
+
+/// The service's random signing key is among the secrets, so the fingerprint does not help to guess a weak one.
+fn fingerprint(secrets: &Secrets) -> Digest {
+    Digest::of(secrets.values().flat_map(|secret| *Digest::of(secret).as_bytes()).collect::<Vec<u8>>())
+}

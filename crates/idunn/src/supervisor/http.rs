@@ -1,0 +1,105 @@
+//! Proxies HTTP/1 request by request, so that a client's connection survives a change of the backend.
+
+use super::proxy::Proxy;
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::{Bytes, Incoming};
+use hyper::header::{CONNECTION, CONTENT_TYPE, HeaderValue, UPGRADE};
+use hyper::upgrade::{self, OnUpgrade};
+use hyper::{Method, Request, StatusCode, Version, client, server};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+
+/// Closes a connection that sends no request header for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long an idle connection stays open after SIGTERM, in case a request is on its way.
+const LINGER: Duration = Duration::from_millis(250);
+
+type Response = hyper::Response<BoxBody<Bytes, hyper::Error>>;
+
+pub(super) async fn serve(proxy: Arc<Proxy>, client: TcpStream, mut stopping: watch::Receiver<bool>) {
+    let service = hyper::service::service_fn(|request| respond(proxy.clone(), request));
+    let mut builder = server::conn::http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).preserve_header_case(true).half_close(true);
+    let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(client), service).with_upgrades());
+    let stop = async {
+        let _ = stopping.wait_for(|stopping| *stopping).await;
+        tokio::time::sleep(LINGER).await;
+    };
+    tokio::select! {
+        _ = &mut connection => return,
+        () = stop => {}
+    }
+    connection.as_mut().graceful_shutdown();
+    let _ = connection.await;
+}
+
+async fn respond(proxy: Arc<Proxy>, request: Request<Incoming>) -> Result<Response, Infallible> {
+    if request.method() == Method::POST && request.uri().path() == idunn_runtime::PATH {
+        return Ok(presence(&proxy, request.into_body()).await);
+    }
+    let mut response = forward(&proxy, request).await.unwrap_or_else(|error| {
+        eprintln!("idunn: cannot proxy a request: {}", runtime::error_chain(&error));
+        reply(StatusCode::BAD_GATEWAY, "text/plain", "the service sent no valid response\n")
+    });
+    if !proxy.keeps_alive() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    Ok(response)
+}
+
+async fn presence(proxy: &Proxy, body: Incoming) -> Response {
+    let question = Limited::new(body, idunn_runtime::MOST_REQUEST_BYTES).collect().await;
+    match question.and_then(|question| Ok(proxy.service.answer(&question.to_bytes())?)) {
+        Ok(answer) => reply(StatusCode::OK, idunn_runtime::CONTENT_TYPE, answer),
+        Err(error) => reply(StatusCode::BAD_REQUEST, "text/plain", format!("{error}\n")),
+    }
+}
+
+async fn forward(proxy: &Proxy, mut request: Request<Incoming>) -> hyper::Result<Response> {
+    // A connection per request: a reused one could be closed by the program just as a request is sent on it.
+    let Some((stream, backend)) = proxy.connect().await else {
+        return Ok(reply(StatusCode::SERVICE_UNAVAILABLE, "text/plain", "the service is not ready\n"));
+    };
+    let (mut sender, connection) =
+        client::conn::http1::Builder::new().preserve_header_case(true).handshake(TokioIo::new(stream)).await?;
+    runtime::spawn(async move { drop(connection.with_upgrades().await) });
+    if !request.headers().contains_key(UPGRADE) {
+        request.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    let client = upgrade::on(&mut request);
+    let mut response = sender.send_request(request).await?;
+    *response.version_mut() = Version::HTTP_11;
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        runtime::spawn(tunnel(client, upgrade::on(&mut response)));
+    } else {
+        response.headers_mut().remove(CONNECTION);
+        response.headers_mut().remove("keep-alive");
+    }
+    // The request is in flight until its body is dropped. Event streams and tunnels never end, so a drain ignores them.
+    let endless =
+        response.headers().get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"text/event-stream"));
+    let in_flight = (!endless).then_some(backend);
+    let hold = move |error| {
+        let _in_flight = &in_flight;
+        error
+    };
+    Ok(response.map(|body| body.map_err(hold).boxed()))
+}
+
+async fn tunnel(client: OnUpgrade, server: OnUpgrade) {
+    if let Ok((client, server)) = tokio::try_join!(client, server) {
+        let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(server)).await;
+    }
+}
+
+fn reply(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response {
+    let mut response = Response::new(Full::new(body.into()).map_err(|never| match never {}).boxed());
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}
