@@ -65,6 +65,16 @@ pub(super) fn begin(view: &View<'_>) -> Option<Step> {
 
 /// The next step of a transaction.
 pub(super) fn advance(view: &View<'_>, tx: &Transaction) -> Step {
+    // An older daemon that was still running took a restart request without converting it.
+    if tx.kind == Kind::Restart && view.state.deployment.as_ref().is_some_and(|deployment| deployment.id == tx.id) {
+        return view.write(|state| {
+            state.deployment = Some(Transaction {
+                kind: Kind::Redeploy,
+                sealed: state.admitted.map(|admitted| admitted.sealed),
+                ..tx.clone()
+            })
+        });
+    }
     let step = match (tx.phase, tx.sealed) {
         (Phase::Aborting, _) => aborting(view, tx),
         (Phase::Complete, _) => complete(view, tx),

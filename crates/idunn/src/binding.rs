@@ -7,8 +7,8 @@ mod runner;
 mod tests;
 
 use crate::document::text::{
-    AbsolutePath, Branch, Endpoint, EnvironmentName, FirewallSet, GroupName, LeafName, Login, NameText, Origin,
-    RelativePath, Revision, Sha256, TagPattern, UrlPath, UserAndGroup, Word,
+    AbsolutePath, Branch, Endpoint, EnvironmentName, FirewallSet, GroupName, IpAddress, LeafName, Login, NameText,
+    Origin, PublicUrl, RelativePath, Revision, Sha256, TagPattern, UrlPath, UserAndGroup, Word,
 };
 use idunn_runtime::Name;
 pub(crate) use rules::PRESENCE_IDENTITY;
@@ -101,6 +101,16 @@ pub struct Repository {
     pub gitlinks: BTreeMap<RelativePath, Gitlink>,
     /// A file with `user:password` for its HTTPS server, or `user:token`. Only root need be able to read it.
     pub credentials_file: Option<AbsolutePath>,
+    /// The private key for SSH origins, without a passphrase. Only root needs to be able to read it.
+    pub ssh_key_file: Option<AbsolutePath>,
+    /// The host keys of SSH origins, in addition to `/etc/ssh/ssh_known_hosts`. Unknown hosts are refused.
+    pub ssh_known_hosts_file: Option<AbsolutePath>,
+    /// Whether to fetch the files that Git LFS stores. Requires `git-lfs`.
+    #[serde(default)]
+    pub lfs: bool,
+    /// How often the daemon checks for a newly selected commit and deploys it. Never, if absent.
+    #[schemars(range(min = 1))]
+    pub poll_seconds: Option<u32>,
     /// As whom Git runs.
     #[serde(default = "unprivileged")]
     pub user: UserAndGroup,
@@ -265,6 +275,15 @@ pub struct Route {
     /// The set of nftables by which the firewall lets clients in. It has the stable endpoint, as `address . protocol . port`,
     /// while the route leads somewhere. Without it, the firewall is left alone.
     pub firewall_set: Option<FirewallSet>,
+    /// A virtual host that serves the route in addition to `stable_endpoint`, for `nginx-http`. Routes can share its port.
+    pub public_url: Option<PublicUrl>,
+    /// The addresses on which `public_url` listens; `0.0.0.0` if empty.
+    #[serde(default)]
+    pub public_addresses: Vec<IpAddress>,
+    /// The PEM certificate chain for an `https://` `public_url`.
+    pub tls_certificate_file: Option<AbsolutePath>,
+    /// The PEM private key for an `https://` `public_url`.
+    pub tls_key_file: Option<AbsolutePath>,
 }
 
 /// What passes connections on.

@@ -216,3 +216,10 @@ impl Drop for Running {
 pub(crate) fn memory_file(name: &str) -> io::Result<File> {
     Ok(rustix::fs::memfd_create(name, rustix::fs::MemfdFlags::CLOEXEC)?.into())
 }
+
+/// The proxy variables of this process, for Git and curl.
+pub(crate) fn proxy_variables() -> impl Iterator<Item = (&'static str, std::ffi::OsString)> {
+    const NAMES: [&str; 7] =
+        ["http_proxy", "https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY", "no_proxy", "NO_PROXY"];
+    NAMES.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?)))
+}

@@ -83,6 +83,7 @@ impl Inputs {
         let refused = |problem| InputError::Refused { input: input.id.to_string(), problem };
         let mut command = Command::new("curl");
         command.env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin").stdin(Stdio::null()).current_dir("/");
+        command.envs(crate::command::proxy_variables());
         // Its own configuration is nobody's, which is said first.
         command.args(["--disable", "--fail", "--silent", "--show-error", "--location", "--max-redirs", "5"]);
         command.args([

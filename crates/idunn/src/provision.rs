@@ -146,6 +146,8 @@ fn files(binding: &Binding) -> Vec<Item> {
     of_service.for_each(|(_, path)| add(path, "a secret of the service", Readers));
     let repository = &binding.repository;
     repository.credentials_file.iter().for_each(|path| add(path, "the credentials for its repository", Readers));
+    repository.ssh_key_file.iter().for_each(|path| add(path, "the SSH key for its repository", Readers));
+    repository.ssh_known_hosts_file.iter().for_each(|path| add(path, "the SSH host keys", Writers));
     repository.release_authority_store.iter().for_each(|path| add(path, "who may sign releases", Writers));
     workload.carry.iter().for_each(|carry| add(&carry.source, "the file that goes beside each release", Nobody));
     if let Some(incidents) = &binding.incidents {

@@ -15,6 +15,7 @@ mod observe;
 mod pager;
 mod projection;
 mod reuse;
+mod schedule;
 mod signal;
 mod target;
 

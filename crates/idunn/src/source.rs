@@ -1,7 +1,9 @@
 //! Source: which commit is deployed, proved from the repository itself, and its tree, copied and verified.
 
 mod git;
+pub(crate) mod lfs;
 mod signature;
+mod ssh;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -165,7 +167,11 @@ impl Sources {
         let mut room = u64::from(repository.maximum_mebibytes) << 20;
         let origins: BTreeMap<&RelativePath, &Origin> =
             repository.gitlinks.iter().map(|(path, link)| (path, &link.origin)).collect();
-        tree::write(&git, &facts.revision, into, &mut room)?;
+        let mut write = |git: &Git<'_>, revision: &Revision, into: &Path| {
+            tree::write(git, revision, into, &mut room)?;
+            if repository.lfs { lfs::resolve(git, revision, into, &mut room) } else { Ok(()) }
+        };
+        write(&git, &facts.revision, into)?;
         for (path, revision) in &facts.gitlinks {
             let origin = origins
                 .get(path)
@@ -177,7 +183,7 @@ impl Sources {
             if !git.gitlinks(revision)?.is_empty() {
                 return Err(SourceError::Refused(format!("the submodule {path} has submodules itself")));
             }
-            tree::write(&git, revision, &into.join(path.as_str()), &mut room)?;
+            write(&git, revision, &into.join(path.as_str()))?;
         }
         Ok(())
     }

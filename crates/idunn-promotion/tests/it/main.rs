@@ -65,6 +65,7 @@ fn a_broken_rule_is_noticed() {
         (Broken::Answers, "which proved nothing"),
         (Broken::Route, "which proved nothing"),
         (Broken::State, "writes to None"),
+        (Broken::Mount, "counted as reversible"),
     ] {
         let seed = first_failure(0..5000, broken).expect_err("no schedule notices it");
         let what = schedule::random(seed, broken, false).0.unwrap_err();

@@ -239,6 +239,7 @@ fn chaos(run: &mut Run) -> Result<(), String> {
                 2 | 3 => Kind::Down,
                 4 => Kind::Remove,
                 5 => Kind::Redeploy,
+                6 => Kind::Restart,
                 _ => Kind::Deploy,
             };
             run.submit(kind);

@@ -474,3 +474,27 @@ fn a_candidate_that_ends_again_and_again_is_an_incident_as_long_as_it_does() {
         assert!(is_open(&run.world));
     }
 }
+
+#[test]
+fn the_first_crash_with_the_lease_requires_an_operator() {
+    let mut run = admitted(Terms { slots: 3, ..terms() });
+    deploy(&mut run, Nature::EndsWithLease, terms());
+    run.until(|world| !world.store.incidents.is_empty());
+    let Transaction { id, attempt, .. } = candidate(&run).clone();
+    assert_eq!((attempt, &run.world.store.incidents[0].condition), (2, &Condition::OperatorRequired(id.clone())));
+    assert!(waits_on(&mut run).contains(&Note::Operator(id)));
+    run.settle(|_, _| Mishap::Nothing).unwrap();
+    assert_eq!(run.world.shows(), Some(0));
+}
+
+#[test]
+fn a_restart_request_that_an_older_daemon_began_is_completed() {
+    let mut run = admitted(terms());
+    let before = run.world.store.admitted.unwrap();
+    deploy(&mut run, Nature::Good, terms());
+    until_phase(&mut run, Phase::Sealing);
+    run.world.store.deployment.as_mut().unwrap().kind = Kind::Restart;
+    run.settle(|_, _| Mishap::Nothing).unwrap();
+    let after = run.world.store.admitted.unwrap();
+    assert!(after.sealed == before.sealed && after.member != before.member);
+}

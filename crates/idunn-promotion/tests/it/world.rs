@@ -30,9 +30,15 @@ pub(super) enum Nature {
     CannotMigrate,
     /// Does not serve with what was made of the state.
     MigratesInVain,
+    /// An unmodified program: not warm during its trial run, and started only once its supervisor holds the lock.
+    Supervised,
+    /// Writes whenever its state is mounted writable, without taking the lock first.
+    WritesEarly,
 }
 
-const NATURES: [Nature; 14] = [
+const NATURES: [Nature; 16] = [
+    Nature::Supervised,
+    Nature::WritesEarly,
     Nature::Good,
     Nature::CannotBeBuilt,
     Nature::RouteRefused,
@@ -61,6 +67,8 @@ pub(super) enum Broken {
     Route,
     /// State is said to be as the candidate expects it, whatever it is.
     State,
+    /// State is mounted writable from the start.
+    Mount,
 }
 
 #[derive(Clone, Debug)]
@@ -81,6 +89,10 @@ struct Running {
     served: bool,
     /// It runs, keeps what it has, and does nothing more.
     hangs: bool,
+    /// Its state is mounted writable.
+    writable: bool,
+    /// Its age when it last took the lock; zero if it never did.
+    locked_at: u32,
 }
 
 /// A release that was, or could be, deployed.
@@ -275,7 +287,15 @@ impl World {
                 continue;
             }
             let lease = self.record.filter(|lease| lease.instance == process.member.instance).map(|lease| lease.epoch);
+            if process.nature == Nature::WritesEarly
+                && process.writable
+                && process.locked_at == 0
+                && self.store.transactions().any(|tx| tx.instance == process.member.instance && tx.is_reversible())
+            {
+                return Err(format!("{:?} wrote while its deployment counted as reversible", process.member));
+            }
             if lease.is_some() && process.locked.is_none() {
+                process.locked_at = process.age;
                 process.locked = lease;
                 process.journal = self.journal;
                 if let Some(transaction) = wants_migration(&self.store, process.release, process.nature) {
@@ -505,7 +525,12 @@ impl World {
             }
             Effect::Migrate(instance) => self.migrate(*instance)?,
             Effect::Revoke => self.record = None,
-            Effect::Grant(lease) => self.record = Some(*lease),
+            Effect::Grant(lease) => {
+                for process in &mut self.processes {
+                    process.writable = process.member.instance == lease.instance;
+                }
+                self.record = Some(*lease);
+            }
             Effect::Preflight(member) => {
                 let nature = self.processes.iter().find(|process| process.member == *member).map(|p| p.nature);
                 let refused = (nature == Some(Nature::RouteRefused)).then(String::new);
@@ -548,6 +573,8 @@ impl World {
             proved: false,
             served: false,
             hangs: false,
+            writable: self.broken == Broken::Mount,
+            locked_at: 0,
         });
         Ok(())
     }
@@ -595,6 +622,8 @@ impl World {
         let nature = if self.calm && admitted == Some(process.release) { Nature::Good } else { process.nature };
         let said = match nature {
             Nature::NeverAnswers => return None,
+            Nature::Supervised if process.age < process.locked_at + 4 => return None,
+            Nature::Supervised if process.locked_at > 0 && process.locked.is_none() => return None,
             Nature::SaysItFailed => Presence { health: Health::Failed, ..warm },
             Nature::NeverReady => warm,
             Nature::MigratesInVain if process.locked.is_some() => Presence { health: Health::Failed, ..warm },

@@ -49,24 +49,25 @@ impl Journal {
     /// Appends an entry and returns its number when it is on the disk. The guard is held until then.
     pub(crate) fn append(&self, guard: &WriteGuard, line: &str) -> io::Result<usize> {
         let mut known = self.known();
+        // Open for writing only under the guard: without the lease, the state may be mounted read-only.
+        let file = OpenOptions::new().write(true).create(true).truncate(false).open(&self.path)?;
         if known.file.is_none() {
-            let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&self.path)?;
             // The file's name must be as durable as what it holds.
             File::open(self.path.parent().ok_or(ErrorKind::NotFound)?)?.sync_all()?;
-            known.file = Some(file);
+            known.file = Some(File::open(&self.path)?);
         }
         // Forgotten until this write has succeeded, so that the next one looks at what it left.
         if known.lease.take() != Some(guard.lease()) {
             known.ends.clear();
             known.catch_up()?;
             // Half a line is an entry that nobody was told of.
-            known.file()?.set_len(known.end())?;
+            file.set_len(known.end())?;
         }
         let (line, end) = (format!("{line}\n"), known.end());
-        let written = known.file()?.write_all_at(line.as_bytes(), end).and_then(|()| known.file()?.sync_data());
+        let written = file.write_all_at(line.as_bytes(), end).and_then(|()| file.sync_data());
         if let Err(error) = written {
             // If this fails too, the entry may be there although its client was told otherwise.
-            let _ = known.file()?.set_len(end);
+            let _ = file.set_len(end);
             return Err(error);
         }
         known.ends.push(end + line.len() as u64);
@@ -82,7 +83,7 @@ impl Journal {
     fn caught_up(&self) -> io::Result<MutexGuard<'_, Known>> {
         let mut known = self.known();
         if known.file.is_none() {
-            match OpenOptions::new().read(true).write(true).open(&self.path) {
+            match File::open(&self.path) {
                 Ok(file) => known.file = Some(file),
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(known),
                 Err(error) => return Err(error),

@@ -70,8 +70,13 @@ impl Binding {
             findings.add_if(wanted && !there, &path, "is missing, which this `selection` needs");
             findings.add_if(!wanted && there, &path, "has no meaning with this `selection`");
         }
-        let credentials = repository.credentials_file.is_some() && repository.origin.is_local();
+        let credentials =
+            repository.credentials_file.is_some() && (repository.origin.is_local() || repository.origin.is_ssh());
         findings.add_if(credentials, &["repository", "credentials_file"], "is for `https://` origins");
+        let ssh = repository.origin.is_ssh() || repository.gitlinks.values().any(|link| link.origin.is_ssh());
+        let path = ["repository", "ssh_key_file"];
+        findings.add_if(ssh && repository.ssh_key_file.is_none(), &path, "is missing, which an SSH origin needs");
+        findings.add_if(!ssh && repository.ssh_key_file.is_some(), &path, "is for SSH origins");
         let range = 1..=86_400;
         findings.add_if(
             !range.contains(&repository.timeout_seconds),
@@ -137,6 +142,30 @@ impl Binding {
         findings.add_if(any, &path, "must name one address of this host, from which datagrams are answered");
         let file = ours && route.config_path.is_some();
         findings.add_if(file, &["route", "config_path"], "is for the drivers of nginx");
+        let public = route.public_url.as_ref().map(|url| url.parts());
+        let path = ["route", "public_url"];
+        findings.add_if(
+            public.is_some() && route.driver != RouteDriver::NginxHttp,
+            &path,
+            "needs the driver `nginx-http`",
+        );
+        let clash = public.is_some_and(|(_, _, port)| route.uses_port(port));
+        findings.add_if(clash, &path, "must have a port other than the stable and private ones");
+        findings.add_if(
+            public.is_none() && !route.public_addresses.is_empty(),
+            &["route", "public_addresses"],
+            "is for `public_url`",
+        );
+        let tls = public.is_some_and(|(tls, ..)| tls);
+        for (file, field) in
+            [(&route.tls_certificate_file, "tls_certificate_file"), (&route.tls_key_file, "tls_key_file")]
+        {
+            findings.add_if(
+                tls != file.is_some(),
+                &["route", field],
+                "must be set if, and only if, `public_url` begins with `https://`",
+            );
+        }
     }
 
     /// Whoever may write a path could forge what stands there, so no authority lies below one.
@@ -190,6 +219,22 @@ impl Binding {
         let cached = self.runners.iter().filter(|(_, runner)| runner.affordances.contains(&Affordance::BuildCache));
         let caches: Vec<AbsolutePath> = cached.map(|(name, _)| self.runner_cache(name)).collect();
         state.into_iter().chain(caches).chain(self.workload.read_write_paths.clone())
+    }
+}
+
+impl super::Route {
+    fn uses_port(&self, port: u16) -> bool {
+        port == self.stable_endpoint.parts().1.port()
+            || (self.private_port_start..=self.private_port_end).contains(&port)
+    }
+
+    /// Whether this route's virtual host cannot be served beside `other`.
+    fn public_url_conflicts(&self, other: &Self) -> bool {
+        let Some((tls, host, port)) = self.public_url.as_ref().map(|url| url.parts()) else { return false };
+        other.uses_port(port)
+            || other.public_url.as_ref().map(|url| url.parts()).is_some_and(|(other_tls, other_host, other_port)| {
+                port == other_port && (tls != other_tls || host.eq_ignore_ascii_case(other_host))
+            })
     }
 }
 
@@ -299,6 +344,8 @@ fn compare(binding: &Binding, other: &Binding, findings: &mut Findings) {
     let same_kind = route.stable_endpoint.takes_datagrams() == taken.stable_endpoint.takes_datagrams();
     let same = same_address && same_kind && stable.port() == taken_stable.port();
     shared(same, &["route", "stable_endpoint"], "is also");
+    let conflict = route.public_url_conflicts(taken) || taken.public_url_conflicts(route);
+    shared(conflict, &["route", "public_url"], "its host name, port or scheme conflicts with");
     let ports = route.private_port_start..=route.private_port_end;
     let taken_ports = taken.private_port_start..=taken.private_port_end;
     let common = ports.start() <= taken_ports.end() && taken_ports.start() <= ports.end();

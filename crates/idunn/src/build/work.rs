@@ -13,9 +13,10 @@ use crate::release::{self, Manifest, ManifestSchema, Releases, Sealed};
 use crate::release_link::Carry;
 use crate::replace::replace_file;
 use crate::runner::{self, Place, give, log::Log};
-use crate::source::Facts;
+use crate::source::{Facts, lfs};
 use idunn_runtime::{Digest, Name};
 use serde::{Deserialize, Serialize};
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::fs::{self, DirBuilder, Permissions};
@@ -73,7 +74,17 @@ pub(super) fn build(options: &Options, order: &Order, cancel: &Cancel, report: &
     let mut log = begin().map_err(|error| format!("the log cannot be written: {error}"))?;
     let workspace = Workspace::of(options, transaction);
     let admitted = admitted.as_deref();
-    let build = Build { options, transaction, binding, admitted, anew: *anew, cancel, report, workspace };
+    let build = Build {
+        options,
+        transaction,
+        binding,
+        admitted,
+        anew: *anew,
+        cancel,
+        report,
+        workspace,
+        lfs_pointers: RefCell::default(),
+    };
     let result = build.run(&mut log).map_err(|error| runtime::error_chain(&*error));
     if result.is_err()
         && let Err(error) = build.tidy()
@@ -102,6 +113,8 @@ struct Build<'a> {
     cancel: &'a Cancel,
     report: &'a dyn Fn(&str),
     workspace: Workspace,
+    /// The Git LFS pointers that remain in the unpacked source.
+    lfs_pointers: RefCell<Vec<lfs::Pointer>>,
 }
 
 impl Build<'_> {
@@ -202,7 +215,22 @@ impl Build<'_> {
     fn unpack(&self, facts: &Facts, into: &Path) -> Result<()> {
         release::remove(into)?;
         let (target, repository) = (&self.binding.target, &self.binding.repository);
-        Ok(self.options.sources.materialize(target, repository, facts, into, &self.bounds())?)
+        self.options.sources.materialize(target, repository, facts, into, &self.bounds())?;
+        self.lfs_pointers.replace(lfs::pointers(into)?);
+        Ok(())
+    }
+
+    /// Refuses a release that would serve a Git LFS pointer in place of a file.
+    fn check_lfs(&self) -> Result<()> {
+        let committed = self.lfs_pointers.borrow();
+        if committed.is_empty() {
+            return Ok(());
+        }
+        let released: BTreeSet<_> =
+            lfs::pointers(&self.workspace.release())?.into_iter().map(|pointer| pointer.oid).collect();
+        let Some(pointer) = committed.iter().find(|pointer| released.contains(&pointer.oid)) else { return Ok(()) };
+        Err(format!("{} is stored in Git LFS: set `repository.lfs = true` in the binding", pointer.path.display())
+            .into())
     }
 
     /// The artifacts that are part of the source, taken before anything runs that could change them.
@@ -273,6 +301,7 @@ impl Build<'_> {
 
     fn seal(&self, plan: Plan, facts: Facts, inputs: Vec<(Name, Digest)>, artifacts: Vec<Sealed>) -> Result<Built> {
         (self.report)("sealing the release");
+        self.check_lfs()?;
         let manifest = Manifest {
             schema: ManifestSchema::V1,
             transaction: self.transaction.clone(),

@@ -25,11 +25,22 @@ pub(super) fn up(records: &Records, up: &Up) -> Result<u8> {
         }
         return profile::up(records, &interruption, &targets, up);
     }
+    let started = Instant::now();
+    let providers = if up.no_wait { Vec::new() } else { profile::missing_providers(records, &targets[0])? };
+    if !providers.is_empty() {
+        let names: Vec<&str> = providers.iter().map(Name::as_str).collect();
+        say(&format!("deploying the providers of {} first: {}\n", up.selector, names.join(", ")))?;
+        let code = profile::up(records, &interruption, &providers, up)?;
+        if code != 0 {
+            say(&format!("{} was not ordered, because its providers are not admitted\n", up.selector))?;
+            return Ok(code);
+        }
+    }
     let by = asked_by(up.requested_by.as_deref());
     let kind = if up.again { Kind::Redeploy } else { Kind::Deploy };
     let submitted: Vec<Name> =
         targets.iter().map(|target| submit(records, target, kind, &by)).collect::<Result<_>>()?;
-    wait(records, &interruption, &submitted, up.no_wait, up.timeout_seconds)
+    wait(records, &interruption, &submitted, up.no_wait, up.timeout_seconds.saturating_sub(started.elapsed().as_secs()))
 }
 
 /// Asks for a rollback or an end.

@@ -13,7 +13,7 @@ use crate::source::Sources;
 use crate::together::each;
 use idunn_promotion::{Kind, State};
 use idunn_runtime::Name;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 /// Sources that are fetched at once.
@@ -22,19 +22,13 @@ const FETCHES: usize = 8;
 /// Starts what is missing of these targets, and follows it to its end.
 pub(super) fn up(records: &Records, interruption: &Interruption, targets: &[Name], up: &Up) -> Result<u8> {
     let states = records.control.targets()?.records;
-    let mut there = Vec::new();
-    for state in states.values() {
-        // A release that cannot be read concerns its target alone; it only provides nothing here.
-        let release = state.serving().map(|admitted| admitted.sealed.release);
-        let built = release.and_then(|release| records.built.get(&state.target, &release).ok());
-        there.extend(built.map(|built| member(&built.plan)));
-    }
+    let there = admitted_members(records, &states);
     let is_there = |target: &&Name| {
         states.get(target.as_str()).is_some_and(|state| state.serving().is_some() || state.site.is_some())
     };
     let (old, new): (Vec<&Name>, Vec<&Name>) = targets.iter().partition(is_there);
     // What is wrong with one recipe refuses the whole, before anything begins.
-    let order = order(&recipes(records, &new)?, &there)?;
+    let order = order(&recipes(records, &new)?.into_iter().collect::<Result<Vec<_>>>()?, &there)?;
     old.iter().try_for_each(|target| say(&format!("{target} is admitted already, and stays as it is\n")))?;
     for (spare, other) in &order.spare {
         say(&format!("{spare} is not started: {other} provides the same, and is shared\n"))?;
@@ -68,8 +62,39 @@ pub(super) fn up(records: &Records, interruption: &Interruption, targets: &[Name
     Ok(follow::code(&ended))
 }
 
+fn admitted_members(records: &Records, states: &BTreeMap<String, State>) -> Vec<Member> {
+    let mut there = Vec::new();
+    for state in states.values() {
+        // A release that cannot be read concerns its target alone; it only provides nothing here.
+        let release = state.serving().map(|admitted| admitted.sealed.release);
+        let built = release.and_then(|release| records.built.get(&state.target, &release).ok());
+        there.extend(built.map(|built| member(&built.plan)));
+    }
+    there
+}
+
+/// The bound services that `target` needs and that were never admitted. One that an operator took down stays down.
+pub(super) fn missing_providers(records: &Records, target: &Name) -> Result<Vec<Name>> {
+    let (states, bindings) = (records.control.targets()?.records, records.bindings.all()?.bindings);
+    let is_new = |name: &&Name| {
+        *name != target
+            && states
+                .get(name.as_str())
+                .is_none_or(|state| state.admitted.is_none() && state.site.is_none() && state.down.is_none())
+    };
+    let new: Vec<&Name> = bindings.iter().map(|binding| &binding.target).filter(is_new).collect();
+    if new.is_empty() {
+        return Ok(Vec::new());
+    }
+    // A recipe that cannot be read is reported by its own deployment.
+    let own = recipes(records, &[target])?.into_iter().flatten().find(|own| !own.dependencies.is_empty());
+    let Some(own) = own else { return Ok(Vec::new()) };
+    let candidates: Vec<Member> = recipes(records, &new)?.into_iter().flatten().collect();
+    Ok(own.missing_providers(&admitted_members(records, &states), &candidates))
+}
+
 /// What each of these targets would provide and need, by the source that would be deployed now.
-fn recipes(records: &Records, targets: &[&Name]) -> Result<Vec<Member>> {
+fn recipes(records: &Records, targets: &[&Name]) -> Result<Vec<Result<Member>>> {
     records.paths.make()?;
     let (bindings, sources) = (records.bindings.all()?, Sources::open(&records.paths.mirrors())?);
     let fetched = each(targets, FETCHES, |target| -> Result<Member> {
@@ -78,7 +103,7 @@ fn recipes(records: &Records, targets: &[&Name]) -> Result<Vec<Member>> {
         let (facts, recipe) = sources.select(target, &binding.repository, &Bounds::new(limit, Cancel::default()))?;
         Ok(member(&admit_commit(&facts.revision, &recipe, binding)?))
     });
-    fetched.into_iter().collect()
+    Ok(fetched)
 }
 
 fn member(plan: &Plan) -> Member {

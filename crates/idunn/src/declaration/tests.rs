@@ -64,7 +64,7 @@ fn contradictions_are_refused() {
         ),
         (LEDGER, "runner = \"build\"\nsource", "source", "artifacts.0.runner: name the runner"),
         (LEDGER, "[state]", "[static_release]\nartifact = \"ledger\"\n[state]", "static_release: a target is"),
-        (WEBSITE, "[static_release]\nartifact = \"pages\"", "", "declare a `[service]`, or"),
+        (WEBSITE, "[static_release]\nartifact = \"pages\"", "", "a `[service]` or"),
         (
             WEBSITE,
             "[static_release]",

@@ -127,3 +127,22 @@ proptest! {
         let _ = Document::<Binding>::read("f", mixed.as_bytes());
     }
 }
+
+#[test]
+fn the_reference_names_every_field() {
+    fn check(schema: &serde_json::Value, page: &str) {
+        for name in schema["properties"].as_object().into_iter().flat_map(|fields| fields.keys()) {
+            assert!(
+                ["`", ".", "]"].iter().any(|end| page.contains(&format!("{name}{end}"))),
+                "docs/idunn lacks `{name}`"
+            );
+        }
+        let values = schema.as_object().into_iter().flat_map(|object| object.values());
+        values.chain(schema.as_array().into_iter().flatten()).for_each(|inner| check(inner, page));
+    }
+    for (page, schema) in [("recipe", json_schema::<Recipe>()), ("binding", json_schema::<Binding>())] {
+        let page =
+            std::fs::read_to_string(format!("{}/../../docs/idunn/{page}.md", env!("CARGO_MANIFEST_DIR"))).unwrap();
+        check(&serde_json::from_str(&schema).unwrap(), &page);
+    }
+}

@@ -101,8 +101,8 @@ texts! {
     /// A pattern of tag names.
     TagPattern "tag-pattern", |text| text.matches('*').count() <= 1 && is_ref_part(&text.replace('*', "x")),
         "a tag name with at most one `*`, as in `v*`";
-    /// Where a repository is: an HTTPS address without credentials, or a directory of this host.
-    Origin "origin", |text| is_https(text) || is_absolute(text), "an `https://` address without credentials, or the absolute path of a local repository";
+    /// Where a repository is: an HTTPS address without credentials, an SSH address, or a directory of this host.
+    Origin "origin", |text| is_https(text) || is_ssh(text) || is_absolute(text), "an `https://` address without credentials, `user@host:path`, `ssh://user@host/path`, or the absolute path of a local repository";
     /// Where a file can be fetched.
     HttpsUrl "https-url", is_https, "an `https://` address without credentials";
     /// A SHA-256 in hexadecimal digits.
@@ -121,7 +121,11 @@ texts! {
     UrlPath "url-path", |text| text.len() <= 1024 && text.starts_with('/') && is_plain(text, "-_.~%/=&?,"),
         "a path that begins with `/`, as in `/healthz`";
     /// The address that clients know.
-    Endpoint "endpoint", |text| endpoint(text).is_some(), "`http://`, `tcp://` or `udp://`, an IPv4 address and a port";
+    Endpoint "endpoint", |text| endpoint(text).is_some(), "`http://`, `tcp://` or `udp://`, an IPv4 address and a port (for a host name or TLS, add `route.public_url`)";
+    /// The scheme, host name and optional port of a virtual host.
+    PublicUrl "public-url", |text| public_url(text).is_some(), "`http://` or `https://`, a host name and optionally a port, as in `https://notes.example.org`";
+    /// An IPv4 or IPv6 address.
+    IpAddress "ip-address", |text| text.parse::<std::net::IpAddr>().is_ok(), "an IPv4 or IPv6 address without a port";
 }
 
 impl UserAndGroup {
@@ -154,7 +158,21 @@ impl Sha256 {
     }
 }
 
+impl PublicUrl {
+    /// Whether it uses TLS, its host name, and its port.
+    #[must_use]
+    pub fn parts(&self) -> (bool, &str, u16) {
+        public_url(&self.0).expect("it was validated")
+    }
+}
+
 impl Origin {
+    /// Whether Git reaches it over SSH.
+    #[must_use]
+    pub fn is_ssh(&self) -> bool {
+        is_ssh(&self.0)
+    }
+
     /// Whether it is a directory of this host.
     #[must_use]
     pub fn is_local(&self) -> bool {
@@ -228,6 +246,38 @@ fn is_https(text: &str) -> bool {
         && port.parse::<u16>().is_ok_and(|port| port != 0)
         && is_plain(path, "-_.+~%/=,")
         && path.split('/').all(|part| part != "..")
+}
+
+/// A host or user name that no program can mistake for an option.
+fn is_host(text: &str) -> bool {
+    text.len() <= 253 && is_plain(text, "-_.") && text.starts_with(|first: char| first.is_ascii_alphanumeric())
+}
+
+fn host_and_port(text: &str, default: u16) -> Option<(&str, u16)> {
+    let (host, port) = match text.split_once(':') {
+        Some((host, port)) => (host, port.parse().ok()?),
+        None => (text, default),
+    };
+    (is_host(host) && port != 0).then_some((host, port))
+}
+
+fn is_ssh(text: &str) -> bool {
+    let parts = text.strip_prefix("ssh://").map_or(text.split_once(':'), |rest| rest.split_once('/'));
+    let Some((authority, path)) = parts else { return false };
+    authority.split_once('@').is_some_and(|(user, host)| is_host(user) && host_and_port(host, 22).is_some())
+        && path.len() <= 1024
+        && is_plain(path, "-_.+~/")
+        && !path.starts_with('-')
+}
+
+fn public_url(text: &str) -> Option<(bool, &str, u16)> {
+    let (tls, rest) = match text.split_once("://")? {
+        ("https", rest) => (true, rest),
+        ("http", rest) => (false, rest),
+        _ => return None,
+    };
+    let (host, port) = host_and_port(rest.strip_suffix('/').unwrap_or(rest), if tls { 443 } else { 80 })?;
+    Some((tls, host, port))
 }
 
 fn is_image(text: &str) -> bool {

@@ -225,10 +225,13 @@ impl Incarnation {
         if !activation.is_issued_by(idunn) {
             found.disagreements.push(disagreement("activation-issuer", "this Idunn", Some("another".to_owned())));
         }
+        let mut detail = String::new();
         let unheard = || Err("it was not asked".to_owned());
         match seen.heard.get(&activation.digest()).cloned().unwrap_or_else(unheard) {
             Ok(heard) => {
                 found.health = Some(heard.presence.state);
+                // The first word is the nonce.
+                detail.extend(heard.presence.detail.split_once(' ').map(|(_, text)| format!(" ({text})")));
                 found.disagreements.extend(self.against(activation, &heard, now));
             }
             Err(why) => {
@@ -240,7 +243,7 @@ impl Incarnation {
             found.disagreements.push(disagreement("projected-write-lease", "one for this process", None));
         }
         if let Some(health) = found.health.filter(|health| *health != Health::Active) {
-            found.disagreements.push(disagreement("health", "active", Some(word(health).to_owned())));
+            found.disagreements.push(disagreement("health", "active", Some(word(health).to_owned() + &detail)));
         }
         found.ready = found.disagreements.is_empty();
         found

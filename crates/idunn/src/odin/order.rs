@@ -90,6 +90,24 @@ pub fn order(members: &[Member], there: &[Member]) -> Result<Order, OrderError> 
 }
 
 impl Member {
+    /// Selects the `candidates` that this target needs, directly or through each other, given the `admitted` targets.
+    /// A dependency with several possible providers selects none: that choice is the operator's.
+    pub(crate) fn missing_providers(&self, admitted: &[Self], candidates: &[Self]) -> Vec<Name> {
+        let (mut selected, mut pending): (Vec<&Self>, _) = (Vec::new(), vec![self]);
+        while let Some(member) = pending.pop() {
+            for needed in member.required() {
+                let provides = |other: &&Self| other.target != member.target && other.provides(needed);
+                if !admitted.iter().chain(selected.iter().copied()).any(|other| provides(&other))
+                    && let [only] = candidates.iter().filter(provides).collect::<Vec<_>>()[..]
+                {
+                    selected.push(only);
+                    pending.push(only);
+                }
+            }
+        }
+        selected.into_iter().map(|member| member.target.clone()).collect()
+    }
+
     fn required(&self) -> impl Iterator<Item = &Dependency> {
         let inside = |needed: &&Dependency| needed.kind != DependencyKind::ExternalOperatorBinding;
         self.dependencies.iter().filter(|needed| is_required(needed)).filter(inside)

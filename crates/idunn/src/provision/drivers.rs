@@ -40,7 +40,7 @@ fn preflight(binding: &Binding, drivers: &Drivers) -> Result<(), route::Error> {
     route::firewall::check(binding)?;
     let nobody = Membership { instance: Digest::of("nobody yet"), slot: 0 };
     match drivers.route(binding)?.zip(incarnation::route(binding, nobody)) {
-        Some((driver, membership)) => driver.preflight(&membership),
+        Some((driver, membership)) => driver.preflight_with(&membership, route::VirtualHost::of(binding).as_ref()),
         None => Ok(()),
     }
 }

@@ -8,6 +8,8 @@ pub mod firewall;
 pub mod front;
 pub mod nginx;
 
+use crate::binding::Binding;
+use crate::document::text::AbsolutePath;
 use idunn_runtime::{Digest, Name};
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -50,6 +52,54 @@ pub trait Route: Send + Sync {
     /// # Errors
     /// When it cannot be told now.
     fn routes(&self) -> Result<Vec<Name>, Error>;
+
+    /// Like [`Route::preflight`], with an optional virtual host.
+    ///
+    /// # Errors
+    /// As [`Route::preflight`]. The default implementation refuses a virtual host.
+    fn preflight_with(&self, membership: &Membership, host: Option<&VirtualHost>) -> Result<(), Error> {
+        host.map_or_else(|| self.preflight(membership), VirtualHost::unsupported)
+    }
+
+    /// Like [`Route::set`], with an optional virtual host, which must be the same for every call about one instance.
+    ///
+    /// # Errors
+    /// As [`Route::set`]. The default implementation refuses a virtual host.
+    fn set_with(&self, membership: &Membership, host: Option<&VirtualHost>) -> Result<Changed, Error> {
+        host.map_or_else(|| self.set(membership), VirtualHost::unsupported)
+    }
+}
+
+/// A host name under which a route is served in addition to its stable endpoint.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VirtualHost {
+    name: String,
+    addresses: Vec<SocketAddr>,
+    /// The certificate chain and the private key.
+    tls: Option<(AbsolutePath, AbsolutePath)>,
+}
+
+impl VirtualHost {
+    /// The virtual host of a binding's `route.public_url`.
+    #[must_use]
+    pub fn of(binding: &Binding) -> Option<Self> {
+        let route = binding.route.as_ref()?;
+        let (_, name, port) = route.public_url.as_ref()?.parts();
+        let ips = route.public_addresses.iter().filter_map(|ip| ip.as_str().parse().ok());
+        let mut addresses: Vec<_> = ips.map(|ip| SocketAddr::new(ip, port)).collect();
+        if addresses.is_empty() {
+            addresses.push(([0, 0, 0, 0], port).into());
+        }
+        Some(Self {
+            name: name.to_owned(),
+            addresses,
+            tls: route.tls_certificate_file.clone().zip(route.tls_key_file.clone()),
+        })
+    }
+
+    fn unsupported<T>(&self) -> Result<T, Error> {
+        Err(Error::Refused(format!("this route driver cannot serve the host name {}", self.name)))
+    }
 }
 
 /// One route and the one instance that it leads to.

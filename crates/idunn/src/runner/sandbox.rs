@@ -96,10 +96,19 @@ pub(super) fn check(runner: &Runner) -> Result<(), String> {
     if status.success() {
         return Ok(());
     }
+    Err(explain(&complaint))
+}
+
+/// Adds the fix to an error message of bubblewrap.
+pub(super) fn explain(complaint: &str) -> String {
     let mut message = format!("bubblewrap cannot make a sandbox: {complaint}");
+    if complaint.contains("Unknown option") {
+        message += "\nThe driver `sandbox` needs bubblewrap 0.8 or newer (Debian 12, Ubuntu 24.04): upgrade it, or use \
+                    the driver `docker` or `podman`";
+    }
     if complaint.contains("namespace") {
         message += "\nThe kernel must let users make user namespaces: see `sysctl user.max_user_namespaces`, \
             `kernel.unprivileged_userns_clone` and `kernel.apparmor_restrict_unprivileged_userns`";
     }
-    Err(message)
+    message
 }

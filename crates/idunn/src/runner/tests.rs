@@ -187,3 +187,8 @@ fn an_engine_is_told_every_limit_and_no_secret() {
     assert_eq!(client, [("HOME", "/root"), ("PATH", super::PROGRAMS)]);
     assert_eq!(fs::read_to_string(scratch.join("job.env")).unwrap(), "HOME=/tmp\nLANG=C.UTF-8\nMODE=quiet\n");
 }
+
+#[test]
+fn an_old_bubblewrap_is_named_as_the_cause() {
+    assert!(super::sandbox::explain("bwrap: Unknown option --disable-userns").contains("needs bubblewrap 0.8"));
+}

@@ -191,7 +191,9 @@ impl Host {
         let binding = built.plan.binding();
         let route = self.drivers.route(binding)?.zip(incarnation::route(binding, member));
         let (driver, wanted) = route.ok_or("there is no route")?;
-        match route::firewall::check(binding).and_then(|()| driver.preflight(&wanted)) {
+        match route::firewall::check(binding)
+            .and_then(|()| driver.preflight_with(&wanted, route::VirtualHost::of(binding).as_ref()))
+        {
             Ok(()) => Ok(Preflight { member, refused: None }),
             Err(route::Error::Refused(why)) => Ok(Preflight { member, refused: Some(why) }),
             Err(error) => Err(error.into()),
@@ -204,7 +206,7 @@ impl Host {
         let route = self.drivers.route(binding)?.zip(incarnation::route(binding, member));
         let (driver, wanted) = route.ok_or("there is no route")?;
         self.announce_successor(state, &wanted)?;
-        driver.set(&wanted)?;
+        driver.set_with(&wanted, route::VirtualHost::of(binding).as_ref())?;
         let named = self.named(state)?;
         self.admit_clients(&named, Some(binding))?;
         for (id, other, _) in self.routes(&named)? {

@@ -34,6 +34,7 @@ pub(super) struct Host {
     pub(super) drivers: Drivers,
     pub(super) firewall: Firewall,
     pub(super) builds: Builds,
+    pub(super) sources: source::Sources,
     pub(super) identity: SigningKey,
     pub(super) topology: store::Kept,
     /// Asks providers, for decisions alone.
@@ -59,7 +60,7 @@ impl Host {
             workspaces: root.join("workspaces"),
             logs: paths.build_logs(),
             retain_logs: options.retain_logs,
-            sources,
+            sources: sources.clone(),
             inputs: input::Inputs {
                 root: root.join("inputs"),
                 maximum_bytes: options.most_input_bytes,
@@ -85,6 +86,7 @@ impl Host {
             drivers: Drivers::new(paths, options.keeper.clone(), options.nginx.clone()),
             firewall: Firewall::default(),
             builds,
+            sources,
             identity,
             options,
         })

@@ -103,6 +103,7 @@ fn post(file: &Path, message: &str) -> Result<(), Cause> {
 
 fn run_with(command: &mut Command, input: &[u8]) -> Result<(), Cause> {
     command.env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin").current_dir("/");
+    command.envs(crate::command::proxy_variables());
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     // A message fits into a pipe, so this does not wait for the program; one that does not read it may still succeed.
     let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input));

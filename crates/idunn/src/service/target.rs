@@ -5,6 +5,7 @@ use super::handover::Awaited;
 use super::host::{Cause, Host, now};
 use super::live::Live;
 use super::observe::{Look, remember};
+use super::schedule::Schedule;
 use super::signal::Signal;
 use crate::store::Past;
 use idunn_promotion::{
@@ -43,6 +44,7 @@ pub(super) struct Target {
     preflights: Vec<Seen<Preflight>>,
     /// What takes long is done beside the rest, one thing at a time.
     beside: Option<Beside>,
+    schedule: Schedule,
     pause: Duration,
 }
 
@@ -57,7 +59,18 @@ impl Target {
     pub(super) fn new(host: Arc<Host>, name: Name, signal: Arc<Signal>) -> Self {
         let live = Live::new(host.options.paths.live(&name));
         let (tried, answers, preflights) = (Vec::new(), Vec::new(), Vec::new());
-        Self { host, name, signal, live, tried, answers, preflights, beside: None, pause: FIRST_PAUSE }
+        Self {
+            host,
+            name,
+            signal,
+            live,
+            tried,
+            answers,
+            preflights,
+            beside: None,
+            schedule: Schedule::default(),
+            pause: FIRST_PAUSE,
+        }
     }
 
     /// Works as long as the daemon.
@@ -100,6 +113,7 @@ impl Target {
                 };
                 let unseen = if self.pause > NEWS { &look.unseen[..] } else { &[] };
                 self.live.tell(Some(&state), &self.notes(&state, wait.on), unseen);
+                let wake = wake.into_iter().chain(self.schedule.tick(&self.host, &state)).min();
                 match Awaited::of(&state, &look.observed) {
                     Some((awaited, since)) => self.poll(&state, awaited, now.since(&since), wake, &look),
                     None => self.wait(wake, &look),
@@ -271,7 +285,7 @@ impl Target {
     /// Like [`Self::wait`], but also returns as soon as `awaited` has happened.
     fn poll(&mut self, state: &State, awaited: Awaited, waited: Duration, wake: Option<Duration>, look: &Look) {
         let timeout = wake.unwrap_or(Duration::MAX).min(self.host.options.look_again) / super::crash::haste();
-        let (started, interval) = (Instant::now(), (waited / 50).clamp(SHORTEST_POLL, LONGEST_POLL));
+        let (started, interval) = (Instant::now(), (waited / 500).clamp(SHORTEST_POLL, LONGEST_POLL));
         while !self.signal.wait(&look.running, interval.min(timeout)) && started.elapsed() < timeout {
             if self.host.has_happened(state, awaited).unwrap_or(false) {
                 if let Awaited::Warm(instance) | Awaited::Ready(instance) = awaited {

@@ -2,6 +2,7 @@
 
 use super::SourceError;
 use super::signature::Signers;
+use super::ssh::Ssh;
 use crate::binding::Repository;
 use crate::bindings::check_trusted;
 use crate::command::{Bounds, Running, lock, run_as};
@@ -38,6 +39,8 @@ const CONFIG: &str = "\
 \tfsckObjects = true
 [fetch]
 \trecurseSubmodules = false
+[versionsort]
+\tsuffix = -
 [http]
 \tfollowRedirects = initial
 ";
@@ -63,6 +66,7 @@ pub(super) struct Git<'a> {
     repository: &'a Repository,
     origin: &'a Origin,
     bounds: Bounds,
+    ssh: Option<Ssh>,
     _lock: File,
 }
 
@@ -76,7 +80,8 @@ impl<'a> Git<'a> {
     ) -> Result<Self, SourceError> {
         let failed = || SourceError::io(format!("cannot open {}", mirror.display()));
         let lock = lock(&mirror.with_extension("lock"), &bounds).map_err(failed())?;
-        let git = Self { mirror: mirror.clone(), config: config(root), repository, origin, bounds, _lock: lock };
+        let ssh = origin.is_ssh().then(|| Ssh::prepare(&mirror, repository)).transpose()?;
+        let git = Self { mirror: mirror.clone(), ssh, config: config(root), repository, origin, bounds, _lock: lock };
         make_mirror(&mirror, repository.user.ids()).map_err(failed())?;
         // Whoever left locks has ended: this process holds the mirror, and Git ends with its parent.
         let mut find = Command::new("find");
@@ -97,6 +102,29 @@ impl<'a> Git<'a> {
 
     pub(super) fn fetch_commit(&self, revision: &Revision) -> Result<(), SourceError> {
         self.fetch(&[revision.to_string()])
+    }
+
+    /// Downloads the Git LFS objects of a commit. The mirror has no `HEAD`, so the source's `.lfsconfig` is not read.
+    pub(super) fn fetch_lfs(&self, revision: &Revision) -> Result<(), SourceError> {
+        if self.origin.is_local() {
+            return Ok(());
+        }
+        if !self.says(["lfs", "version"])? {
+            return Err(SourceError::Refused("`repository.lfs` needs Git LFS: `apt-get install git-lfs`".to_owned()));
+        }
+
+        self.run(["config", "remote.origin.url", self.origin.as_str()])?;
+        self.run(["lfs", "fetch", "origin", revision.as_str()]).map(drop)
+    }
+
+    /// Reads a Git LFS object as Git's user. A local origin is read directly, because `git lfs` would need to write there.
+    pub(super) fn lfs_object(&self, oid: &str) -> Result<Running, SourceError> {
+        let mut path = if self.origin.is_local() { self.origin.as_str().into() } else { self.mirror.clone() };
+        if path.join(".git").is_dir() {
+            path.push(".git");
+        }
+        path.extend(["lfs/objects", &oid[..2], &oid[2..4], oid]);
+        self.start(Command::new("cat").arg(path), "lfs")
     }
 
     fn fetch(&self, wanted: &[String]) -> Result<(), SourceError> {
@@ -226,9 +254,16 @@ impl<'a> Git<'a> {
     }
 
     fn start_with(&self, command: &mut Command, verb: &str) -> Result<Running, SourceError> {
-        let protocol = if self.origin.is_local() { "file" } else { "https" };
+        let protocol = if self.origin.is_local() {
+            "file"
+        } else if self.origin.is_ssh() {
+            "ssh"
+        } else {
+            "https"
+        };
         command
             .env_clear()
+            .envs(crate::command::proxy_variables())
             .env("PATH", "/usr/local/bin:/usr/bin:/bin")
             .env("HOME", "/nonexistent")
             .env("LC_ALL", "C")
@@ -242,6 +277,9 @@ impl<'a> Git<'a> {
             .env("GIT_ALLOW_PROTOCOL", protocol)
             .current_dir(&self.mirror);
         self.authenticate(command)?;
+        if let Some(ssh) = &self.ssh {
+            ssh.configure(command);
+        }
         run_as(command, self.repository.user.ids());
         let file_bytes = Some(u64::from(self.repository.maximum_mebibytes) << 20);
         let limits = ChildLimits { file_bytes, ..ChildLimits::default() };

@@ -135,6 +135,8 @@ fn only_signed_releases_are_selected_when_signatures_decide() {
     tag("v1.9", "key");
     world.commit("recipe.toml", "second");
     assert_eq!(world.select(&repository).unwrap().0.release.as_deref(), Some("v1.9"));
+    tag("v1.10-rc1", "key");
+    assert_eq!(world.select(&repository).unwrap().0.release.as_deref(), Some("v1.10-rc1"));
     tag("v1.10", "key");
     let (facts, recipe) = world.select(&repository).unwrap();
     assert_eq!((facts.release.as_deref(), recipe.as_slice()), (Some("v1.10"), &b"second"[..]));
@@ -232,4 +234,79 @@ fn a_file_whose_name_is_not_safe_is_named() {
     let head = world.commit("two\nlines", "");
     let error = world.select(&world.repository(&head, "")).unwrap_err().to_string();
     assert!(error.ends_with("has a file whose name is not safe: \"two\\nlines\""), "{error}");
+}
+
+/// An SSH server that accepts `key.pub`, runs the requested command, and prints its port. Its Git LFS server has
+/// one object, the file `large`.
+const SSH_SERVER: &str = "
+import asyncio, asyncssh, http.server, json, subprocess, threading
+class Lfs(http.server.SimpleHTTPRequestHandler):
+    def do_POST(self):
+        batch = json.loads(self.rfile.read(int(self.headers['Content-Length'])))
+        batch['objects'][0].update(authenticated=True, actions={'download': {'href': url + '/large'}})
+        self.send_response(200)
+        self.send_header('Content-Type', 'application/vnd.git-lfs+json')
+        self.end_headers()
+        self.wfile.write(json.dumps(batch).encode())
+lfs = http.server.HTTPServer(('127.0.0.1', 0), Lfs)
+url = f'http://127.0.0.1:{lfs.server_port}'
+threading.Thread(target=lfs.serve_forever, daemon=True).start()
+async def run(session):
+    if session.command.startswith('git-lfs-authenticate'):
+        session.stdout.write(json.dumps({'href': url}).encode())
+        return session.exit(0)
+    child = subprocess.Popen(session.command, shell=True, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    await session.redirect(stdin=child.stdin, stdout=child.stdout)
+    await session.stdout.drain()
+    session.exit(child.wait())
+async def main():
+    server = await asyncssh.listen('127.0.0.1', 0, server_host_keys=['host'], authorized_client_keys='key.pub',
+                                   process_factory=run, encoding=None, gss_host=None)
+    print(server.sockets[0].getsockname()[1], flush=True)
+    await asyncio.Future()
+asyncio.run(main())
+";
+
+#[test]
+fn an_ssh_origin_with_lfs_needs_an_authorized_key_and_a_known_host() {
+    use std::io::{BufRead, BufReader};
+    let world = World::new();
+    for name in ["key", "host", "other"] {
+        let status =
+            Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(world.path(name)).status();
+        assert!(status.unwrap().success());
+    }
+    let mut server = test_support::ProcessGuard::spawn(
+        Command::new("/usr/bin/python3")
+            .args(["-W", "ignore", "-c", SSH_SERVER])
+            .current_dir(world.path(""))
+            .stdout(Stdio::piped()),
+    );
+    let port = BufReader::new(server.child().stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    let head = world.git("origin", &["rev-parse", "HEAD"]);
+    fs::write(world.path("large"), "pixels").unwrap();
+    let oid = idunn_runtime::Digest::of("pixels").hex();
+    world.commit("logo", &format!("version https://git-lfs.github.com/spec/v1\noid sha256:{oid}\nsize 6\n"));
+    let select = |key: &str, host: &str| {
+        let (key, hosts) = (world.path(key), world.path("hosts"));
+        fs::write(&hosts, format!("[127.0.0.1]:{port} {}", read(&world.path(host)))).unwrap();
+        let mut repository = world.repository(
+            &head,
+            &format!("user = \"65534:65534\"\nssh_key_file = {key:?}\nssh_known_hosts_file = {hosts:?}"),
+        );
+        repository.origin = format!("ssh://git@127.0.0.1:{port}{}", repository.origin).parse().unwrap();
+        repository.lfs = true;
+        world
+            .select(&repository)
+            .and_then(|(facts, _)| world.copy(&repository, &facts))
+            .map_err(|error| error.to_string())
+    };
+    assert_eq!(read(&select("key", "host.pub").unwrap().join("logo")), "pixels");
+    assert!(select("other", "host.pub").unwrap_err().contains("Permission denied"));
+    assert!(select("key", "other.pub").unwrap_err().contains("Host key verification failed"));
+    assert!(
+        fs::read_dir(world.path("mirrors"))
+            .unwrap()
+            .all(|entry| entry.unwrap().path().extension() != Some("key".as_ref()))
+    );
 }

@@ -293,7 +293,7 @@ fn orders_that_make_no_sense_say_what_does() {
         (&["up", "lantern"][..], "has no binding for lantern; it has: ledger"),
         (&["up", "profile:some"], "there are: all"),
         (&["cancel", "ledger-00000000"], "neither waiting nor under way"),
-        (&["rollback", "ledger"], "no static release"),
+        (&["rollback", "ledger"], "no release to roll back"),
         (&["status", "ledger"], "`idunn up ledger` does"),
     ] {
         let output = stage.idunn(arguments);

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod app;
 mod bad_input;
 mod builds;
 mod crashes;
@@ -10,11 +11,16 @@ mod ending;
 mod examples;
 mod firewall;
 mod fronts;
+mod init;
+mod lease;
 mod migrations;
 mod nginx;
 mod odin;
+mod operations;
 mod processes;
+mod programs;
 mod promises;
+mod released;
 mod stage;
 #[cfg(feature = "systemd")]
 mod systemd;

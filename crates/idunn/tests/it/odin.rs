@@ -225,3 +225,19 @@ fn odin_loss_preserves_current_continuity_and_routes_and_blocks_graph_changes() 
     stage.serve();
     assert_eq!(stage.settled("app")["commit"], commit);
 }
+
+#[test]
+fn up_deploys_missing_providers_first_and_nothing_else() {
+    let books = provides("books") + &needs("bootstrap", "sql");
+    let stage = stage(&[
+        ("app", &needs("required", "books")),
+        ("books", &books),
+        ("db", &provides("sql")),
+        ("mail", &provides("mail")),
+    ]);
+    stage.serve();
+    let output = stage.must(&["up", "app"]);
+    assert!(output.contains("providers of app first: books, db"), "{output}");
+    assert_eq!(stage.processes().len(), 3);
+    assert!(!stage.must(&["status"]).contains("mail"));
+}

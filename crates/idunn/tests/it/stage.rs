@@ -120,7 +120,7 @@ pub(crate) struct Stage {
 static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
 /// The first of so many free ports in a row, below those that the kernel gives away by itself.
-fn ports(count: u16) -> u16 {
+pub(crate) fn ports(count: u16) -> u16 {
     let mut taken = TAKEN.lock().unwrap();
     let begin = 10_000 + u16::try_from(std::process::id() % 1000).unwrap() * 20;
     let free = |port: u16| !taken.contains(&port) && TcpListener::bind(("127.0.0.1", port)).is_ok();
@@ -288,7 +288,7 @@ lifecycle_store = "{path}/stops/lifecycle.cc"
         stage
     }
 
-    fn new(stable: u16) -> Self {
+    pub(crate) fn new(stable: u16) -> Self {
         let directory = test_support::tempdir();
         fs::set_permissions(directory.path(), Permissions::from_mode(0o755)).unwrap();
         fs::create_dir_all(directory.path().join("etc/idunn/bindings")).unwrap();
@@ -341,17 +341,22 @@ lifecycle_store = "{path}/stops/lifecycle.cc"
     /// A host whose service is behind an nginx, and a daemon.
     pub(crate) fn behind(nginx: &nginx::Host) -> Self {
         let mut stage = Self::with_ledger();
+        stage.use_nginx(nginx);
+        let binding = fs::read_to_string(stage.binding("ledger")).unwrap();
+        let route = format!("driver = \"nginx-http\"\nconfig_path = {:?}", nginx.path().join("fragments/ledger.conf"));
+        stage.bind("ledger", &binding.replace("driver = \"l4\"", &route));
+        stage.serve();
+        stage
+    }
+
+    /// Makes the next daemon use this nginx.
+    pub(crate) fn use_nginx(&mut self, nginx: &nginx::Host) {
         let file = |name: &str| nginx.path().join(name).display().to_string();
-        stage.nginx = vec![
+        self.nginx = vec![
             ("IDUNN_NGINX_CONFIGURATION", file("nginx.conf")),
             ("IDUNN_NGINX_PID_FILE", file("pid")),
             ("IDUNN_NGINX_ERROR_LOG", file("error.log")),
         ];
-        let binding = fs::read_to_string(stage.binding("ledger")).unwrap();
-        let route = format!("driver = \"nginx-http\"\nconfig_path = \"{}\"", file("fragments/ledger.conf"));
-        stage.bind("ledger", &binding.replace("driver = \"l4\"", &route));
-        stage.serve();
-        stage
     }
 
     /// Starts the daemon; one that runs is killed first.
@@ -504,7 +509,7 @@ impl Drop for Stage {
 }
 
 /// Makes a repository. To compress programs would take longer than all that Idunn does with them.
-fn begin(origin: &Path) {
+pub(crate) fn begin(origin: &Path) {
     git(origin, &["init", "--quiet", "--initial-branch=main"]);
     git(origin, &["config", "core.compression", "0"]);
 }
@@ -522,7 +527,7 @@ fn commit(origin: &Path) -> String {
     git(origin, &["rev-parse", "HEAD"])
 }
 
-fn git(origin: &Path, arguments: &[&str]) -> String {
+pub(crate) fn git(origin: &Path, arguments: &[&str]) -> String {
     let mut command = Command::new("git");
     command.args(["-c", "user.name=A", "-c", "user.email=a@example.org"]).args(arguments).current_dir(origin);
     let output = command.env("GIT_CONFIG_GLOBAL", "/dev/null").stdin(Stdio::null()).output().unwrap();

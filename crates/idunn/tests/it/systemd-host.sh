@@ -42,6 +42,9 @@ mount -t tmpfs -o mode=755 tmpfs "$root/run"
 mount -t tmpfs -o mode=1777 tmpfs "$root/tmp"
 mkdir "$root/run/shared"
 mount --bind "$shared" "$root/run/shared"
+# The programs under test may be on another file system, which the overlay does not show.
+mkdir -p "$root${PROGRAMS:?}"
+mount --bind -o ro "$PROGRAMS" "$root$PROGRAMS"
 
 # Nothing of the host starts but the bus and the journal.
 rm -rf "$root"/etc/systemd/system/*.wants "$root"/usr/lib/systemd/system/*.wants "$root"/etc/fstab \

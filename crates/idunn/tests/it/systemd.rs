@@ -35,6 +35,20 @@ fn units_keep_every_promise_of_a_workload_driver() {
         eprintln!("missing here: {:?}", host.open().check().unwrap());
         return conformance::run(&host);
     }
+    run_under_systemd(TEST, "/tmp");
+}
+
+#[test]
+fn units_enforce_the_lease_and_run_unmodified_programs() {
+    if std::env::var_os(INSIDE).is_none() {
+        // The driver mounts state below /tmp differently from state in its usual place.
+        return run_under_systemd("systemd::units_enforce_the_lease_and_run_unmodified_programs", "/srv");
+    }
+    crate::lease::check_enforcement("systemd-transient");
+    crate::programs::check_private_state("systemd-transient");
+}
+
+fn run_under_systemd(test: &str, temporary: &str) {
     if !rustix::process::geteuid().is_root() {
         println!("not root, so no systemd can be booted: this shows nothing");
         return;
@@ -43,11 +57,13 @@ fn units_keep_every_promise_of_a_workload_driver() {
     let shared = directory.path();
     let this = std::env::current_exe().unwrap();
     fs::copy(this, shared.join("test")).unwrap();
-    let program = format!("#!/bin/sh\n{INSIDE}=1 exec /run/shared/test --exact {TEST} --nocapture\n");
+    let program =
+        format!("#!/bin/sh\nTMPDIR={temporary} {INSIDE}=1 exec /run/shared/test --exact {test} --nocapture\n");
     fs::write(shared.join("program"), program).unwrap();
     assert!(Command::new("chmod").arg("755").arg(shared.join("program")).status().unwrap().success());
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/systemd-host.sh");
-    let booted = Command::new(script).arg(shared).status().unwrap();
+    let programs = Path::new(crate::stage::IDUNN).parent().unwrap();
+    let booted = Command::new(script).arg(shared).env("PROGRAMS", programs).status().unwrap();
     let read = |name| fs::read_to_string(shared.join(name)).unwrap_or_default();
     let (output, console) = (read("output"), read("console"));
     println!("{output}");

@@ -66,6 +66,9 @@ impl Lines {
             })?;
         self.text("repository.origin", origin);
         self.text("repository.minimum_revision", git(tree, &["rev-parse", "--verify", "HEAD"], "make a commit first")?);
+        if std::fs::read_to_string(tree.join(".gitattributes")).is_ok_and(|text| text.contains("filter=lfs")) {
+            self.set("repository.lfs", true);
+        }
         let branch = git(tree, &["symbolic-ref", "HEAD"], "check out the branch to deploy")?;
         if branch != "refs/heads/main" {
             self.text("repository.admitted_ref", branch);

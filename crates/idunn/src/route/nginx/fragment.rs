@@ -1,6 +1,6 @@
 //! The text that makes nginx serve one route.
 
-use crate::route::Membership;
+use crate::route::{Membership, VirtualHost};
 use idunn_runtime::{Digest, Name};
 use std::path::{Path, PathBuf};
 
@@ -33,7 +33,13 @@ pub(super) struct Fragment {
 }
 
 impl Fragment {
-    pub(super) fn new(kind: Kind, membership: &Membership, state: &Path, error_log: &Path) -> Self {
+    pub(super) fn new(
+        kind: Kind,
+        membership: &Membership,
+        host: Option<&VirtualHost>,
+        state: &Path,
+        error_log: &Path,
+    ) -> Self {
         let Membership { route, stable, instance, backend } = membership;
         let mut marker_text = serde_json::to_string(membership).expect("names, addresses and digests are JSON");
         marker_text.push('\n');
@@ -41,9 +47,11 @@ impl Fragment {
         // Names may have characters that nginx gives a meaning.
         let name = format!("idunn_{}", short(&Digest::of(route.as_str())));
         let serve = match kind {
-            Kind::Stream => format!("    proxy_connect_timeout 5s;\n    proxy_pass {name};\n"),
+            Kind::Stream => format!("    proxy_connect_timeout 5s;\n    proxy_timeout 1d;\n    proxy_pass {name};\n"),
             Kind::Http => format!(
                 "    client_max_body_size 0;\n    location / {{\n        proxy_pass http://{name};\n        \
+                 proxy_request_buffering off;\n        proxy_buffering off;\n        \
+                 proxy_read_timeout 1d;\n        proxy_send_timeout 1d;\n        \
                  proxy_http_version 1.1;\n        proxy_set_header Host $http_host;\n        \
                  proxy_set_header Upgrade $http_upgrade;\n        proxy_set_header Connection ${name};\n        \
                  proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for;\n        \
@@ -54,19 +62,35 @@ impl Fragment {
             Kind::Stream => String::new(),
             Kind::Http => format!("map $http_upgrade ${name} {{ default upgrade; \"\" \"\"; }}\n"),
         };
-        let body = format!(
+        let mut body = format!(
             "upstream {name} {{ server {backend}; }}\n{upgrade}server {{\n    listen {stable};\n    \
              error_log {log};\n    # Never written by nginx: idunn sees by it which workers use this.\n    \
              error_log {marker} emerg;\n{serve}}}\n",
             log = quoted(error_log),
             marker = quoted(&marker),
         );
+        body.extend(host.map(|host| virtual_host(host, error_log, &serve)));
         let text = format!(
             "# {}\n# Route {route} to instance {instance}. Written by idunn: changes are lost.\n{body}",
             Digest::of(&body)
         );
         Self { membership: membership.clone(), text, marker, marker_text }
     }
+}
+
+/// The `server` block of a virtual host. It does not expose the presence endpoint.
+fn virtual_host(host: &VirtualHost, error_log: &Path, serve: &str) -> String {
+    let ssl = if host.tls.is_some() { " ssl" } else { "" };
+    let mut lines: Vec<String> = host.addresses.iter().map(|address| format!("listen {address}{ssl};")).collect();
+    lines.push(format!("server_name {};", host.name));
+    if let Some((certificate, key)) = &host.tls {
+        lines.push(format!("ssl_certificate {};", quoted(certificate.as_path())));
+        lines.push(format!("ssl_certificate_key {};", quoted(key.as_path())));
+        lines.push("ssl_protocols TLSv1.2 TLSv1.3;".to_owned());
+    }
+    lines.push(format!("error_log {};", quoted(error_log)));
+    lines.push(format!("location = {} {{ return 404; }}", idunn_runtime::PATH));
+    format!("server {{\n    {}\n{serve}}}\n", lines.join("\n    "))
 }
 
 /// Whether a file is the marker of some membership of the route.
@@ -101,7 +125,7 @@ mod tests {
             instance: Digest::of("an instance"),
             backend: ([127, 0, 0, 1], port).into(),
         };
-        Fragment::new(kind, &membership, Path::new("/var/lib/idunn/nginx"), Path::new("/var/log/nginx/error.log"))
+        Fragment::new(kind, &membership, None, Path::new("/var/lib/idunn/nginx"), Path::new("/var/log/nginx/error.log"))
     }
 
     #[test]

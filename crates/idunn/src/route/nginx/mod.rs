@@ -7,7 +7,7 @@
 mod fragment;
 mod workers;
 
-use super::{Changed, Error, Membership, Route, Tried};
+use super::{Changed, Error, Membership, Route, Tried, VirtualHost};
 use crate::command::{Bounds, Cancel, hold};
 use crate::helper;
 use crate::replace::replace_file;
@@ -102,8 +102,8 @@ impl Nginx {
         self.options.fragments.join(format!("{route}.conf"))
     }
 
-    fn fragment(&self, membership: &Membership) -> Fragment {
-        Fragment::new(self.options.kind, membership, &self.options.state, &self.options.error_log)
+    fn fragment(&self, membership: &Membership, host: Option<&VirtualHost>) -> Fragment {
+        Fragment::new(self.options.kind, membership, host, &self.options.state, &self.options.error_log)
     }
 
     fn written(&self, route: &Name) -> Result<Option<String>, Error> {
@@ -224,6 +224,10 @@ impl Nginx {
 
 impl Route for Nginx {
     fn preflight(&self, membership: &Membership) -> Result<(), Error> {
+        self.preflight_with(membership, None)
+    }
+
+    fn preflight_with(&self, membership: &Membership, host: Option<&VirtualHost>) -> Result<(), Error> {
         membership.check()?;
         let _changing = self.changing()?;
         let Membership { route, stable, .. } = membership;
@@ -231,15 +235,26 @@ impl Route for Nginx {
             // nginx's own test overlooks this.
             TcpListener::bind(stable).map_err(|error| membership.taken(&error))?;
         }
-        self.test(route, Some(&self.fragment(membership)))?;
+        for address in host.iter().flat_map(|host| &host.addresses) {
+            if let Err(error) = TcpListener::bind(address)
+                && !self.workers.listens_on(address.port())?
+            {
+                return Err(Error::Refused(format!("`route.public_url` cannot be served at {address}: {error}")));
+            }
+        }
+        self.test(route, Some(&self.fragment(membership, host)))?;
         // Nobody gives up anything for a route that leads nowhere.
         self.workers.running().map(drop)
     }
 
     fn set(&self, membership: &Membership) -> Result<Changed, Error> {
+        self.set_with(membership, None)
+    }
+
+    fn set_with(&self, membership: &Membership, host: Option<&VirtualHost>) -> Result<Changed, Error> {
         membership.check()?;
         let _changing = self.changing()?;
-        let (route, fragment) = (&membership.route, self.fragment(membership));
+        let (route, fragment) = (&membership.route, self.fragment(membership, host));
         let same = self.written(route)?.as_ref() == Some(&fragment.text);
         if same && self.observe(route)?.as_ref() == Some(membership) {
             return Ok(Changed::No);

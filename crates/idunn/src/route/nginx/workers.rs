@@ -55,6 +55,22 @@ impl Workers {
         found.ok_or_else(gone).tried(|| "use nginx".to_owned())
     }
 
+    /// Whether nginx has a TCP socket on this port, which a virtual host can then share.
+    pub(super) fn listens_on(&self, port: u16) -> Result<bool, Error> {
+        let pid = self.running()?.id().pid;
+        let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).tried(|| "list the sockets of nginx".to_owned())?;
+        let open: Vec<PathBuf> = descriptors.flatten().filter_map(|entry| fs::read_link(entry.path()).ok()).collect();
+        // A host without IPv6 has no second table.
+        let tables =
+            ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/{pid}/net/{name}")).unwrap_or_default());
+        let suffix = format!(":{port:04X}");
+        Ok(tables.iter().flat_map(|table| table.lines()).any(|line| {
+            let mut fields = line.split_ascii_whitespace();
+            fields.nth(1).is_some_and(|local| local.ends_with(&suffix))
+                && fields.nth(7).is_some_and(|inode| open.contains(&format!("socket:[{inode}]").into()))
+        }))
+    }
+
     pub(super) fn reload(&self) -> Result<(), Error> {
         self.running()?.hang_up().tried(|| "reload nginx".to_owned())
     }

@@ -1,0 +1,175 @@
+//! Fixtures for programs that know nothing of Idunn, set up with `idunn init` as the target `app`.
+
+use crate::stage::{Stage, begin, ports};
+use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+pub(crate) const RECIPE: &str = "origin/deployment/idunn/recipe.toml";
+pub(crate) const BINDING: &str = "etc/idunn/bindings/app.toml";
+
+/// Counts in SQLite, in private files. Has no SIGTERM handler.
+pub(crate) const PYTHON: &str = r#"
+import http.server, os, resource, sqlite3, time
+os.umask(0o077)
+os.makedirs("data", exist_ok=True)
+os.chmod("data", 0o700)
+def sql(statement):
+    with sqlite3.connect("data/db", timeout=60) as db:
+        return db.execute(statement).lastrowid
+sql("create table if not exists hits(id integer primary key)")
+# startup
+class Handler(http.server.BaseHTTPRequestHandler):
+    def reply(self, status, value):
+        self.send_response(status)
+        self.send_header("Content-Length", len(str(value)))
+        self.end_headers()
+        self.wfile.write(str(value).encode())
+    def do_GET(self):
+        values = dict(os.environ, version="one", files=resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+        self.reply(200 if self.path[1:] in values else 404, values.get(self.path[1:]))
+    def do_POST(self):
+        time.sleep(0.1)
+        self.reply(201, sql("insert into hits values(null)"))
+http.server.ThreadingHTTPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
+"#;
+
+/// Counts in memory and saves to a file, so two concurrent processes would repeat numbers. Echoes after an upgrade.
+pub(crate) const NODE: &str = r"
+const fs = require('fs'), file = process.env.HOME + '/count';
+let count = fs.existsSync(file) ? Number(fs.readFileSync(file)) : 0;
+require('http').createServer((request, response) => setTimeout(() => {
+  fs.writeFileSync(file, String(++count));
+  response.statusCode = 201;
+  response.end(String(count));
+}, 100)).on('upgrade', (request, socket) => {
+  socket.write('HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n');
+  socket.pipe(socket);
+}).listen(process.env.PORT, process.env.HOST);
+";
+
+impl Stage {
+    /// A host with a repository of these files, and no binding.
+    pub(crate) fn with_files(files: &[(&str, &str)]) -> Self {
+        let stage = Self::new(ports(4));
+        for (name, content) in files {
+            let path = stage.path("origin").join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, content).unwrap();
+        }
+        begin(&stage.path("origin"));
+        stage.commit();
+        stage
+    }
+
+    /// A host on which `init` and `idunn-provision` have run, with a daemon.
+    pub(crate) fn with_app(files: &[(&str, &str)], options: &[&str]) -> Self {
+        let stage = Self::with_files(files);
+        stage.init(options);
+        stage.append("origin/notes", "initialized");
+        stage.commit();
+        let provision = ["target", "app", "--yes"];
+        stage.succeeded(&provision, stage.provision(&provision));
+        stage.serve();
+        stage
+    }
+
+    pub(crate) fn init(&self, options: &[&str]) -> String {
+        let (origin, listen, private) = (self.path("origin"), self.stable.to_string(), self.stable.port().to_string());
+        let mut arguments =
+            vec!["init", origin.to_str().unwrap(), "--target=app", "--listen", &listen, "--private-ports", &private];
+        if !options.contains(&"--stateless") {
+            arguments.push("--state-group=nogroup");
+        }
+        self.must(&[&arguments, options].concat())
+    }
+
+    pub(crate) fn read(&self, file: &str) -> String {
+        fs::read_to_string(self.path(file)).unwrap()
+    }
+
+    pub(crate) fn append(&self, file: &str, line: &str) {
+        writeln!(fs::File::options().create(true).append(true).open(self.path(file)).unwrap(), "{line}").unwrap();
+    }
+
+    pub(crate) fn edit(&self, file: &str, old: &str, new: &str) {
+        let text = self.read(file);
+        assert!(text.contains(old), "{file} lacks {old}");
+        fs::write(self.path(file), text.replace(old, new)).unwrap();
+    }
+
+    /// Deploys `app`, and shows its log on failure.
+    pub(crate) fn up(&self) -> String {
+        let (code, output) = self.run(&["up", "app", "--timeout-seconds=120"]);
+        assert_eq!(code, 0, "{output}\n{}\n{}", self.run(&["logs", "app"]).1, self.log());
+        output
+    }
+
+    /// Returns the exit code and both outputs of a command.
+    pub(crate) fn run(&self, arguments: &[&str]) -> (i32, String) {
+        let output = self.idunn(arguments);
+        (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    }
+
+    #[track_caller]
+    pub(crate) fn expect(&self, arguments: &[&str], code: i32, text: &str) {
+        let found = self.run(arguments);
+        assert!(found.0 == code && found.1.contains(text), "{arguments:?}: {found:?}");
+    }
+
+    pub(crate) fn wait_for(&self, arguments: &[&str], text: &str) {
+        test_support::eventually_blocking(text, || {
+            let (_, output) = self.run(arguments);
+            if output.contains(text) { Ok(()) } else { Err(output) }
+        });
+    }
+
+    pub(crate) fn get(&self, path: &str) -> String {
+        self.http("GET", path, "").unwrap().1
+    }
+
+    /// Runs `work` while two clients write without retrying; the first uses `connection` as its header of that name.
+    /// Returns the acknowledged numbers in ascending order, each with its time.
+    pub(crate) fn under_load(&self, connection: &'static str, work: impl FnOnce()) -> Vec<(u64, Instant)> {
+        let stop = Arc::new(AtomicBool::new(false));
+        let clients = [connection, "close"].map(|header| {
+            let (stop, address) = (stop.clone(), self.stable);
+            std::thread::spawn(move || {
+                let (mut acknowledged, mut open) = (Vec::new(), None);
+                while !stop.load(Ordering::Relaxed) {
+                    let mut stream =
+                        open.take().unwrap_or_else(|| BufReader::new(TcpStream::connect(address).unwrap()));
+                    let head = exchange(
+                        &mut stream,
+                        &format!("POST / HTTP/1.1\r\nHost: app\r\nContent-Length: 0\r\nConnection: {header}\r\n\r\n"),
+                    );
+                    assert!(head.starts_with("http/1.1 201"), "{head}");
+                    let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
+                    let body = std::io::read_to_string(stream.by_ref().take(length.parse().unwrap())).unwrap();
+                    acknowledged.push((body.parse().unwrap(), Instant::now()));
+                    open = (header != "close" && !head.contains("connection: close")).then_some(stream);
+                }
+                acknowledged
+            })
+        });
+        work();
+        stop.store(true, Ordering::Relaxed);
+        let mut all = clients.map(|client| client.join().unwrap()).concat();
+        all.sort();
+        all
+    }
+}
+
+/// Sends a request and returns the response's header in lower case.
+pub(crate) fn exchange(stream: &mut BufReader<TcpStream>, request: &str) -> String {
+    stream.get_ref().set_read_timeout(Some(Duration::from_secs(90))).unwrap();
+    stream.get_mut().write_all(request.as_bytes()).unwrap();
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        assert_ne!(stream.read_line(&mut head).unwrap(), 0, "the connection closed after {head:?}");
+    }
+    head.to_lowercase()
+}

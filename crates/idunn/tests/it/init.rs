@@ -1,0 +1,64 @@
+//! `idunn init`, and the validation of the files that it writes.
+
+use crate::app::{BINDING, RECIPE};
+use crate::stage::Stage;
+use std::fs;
+
+#[test]
+fn init_detects_the_kind_of_repository() {
+    let package = r#"{"dependencies": {"a": "1"}, "scripts": {"build": "tsc", "start": "node dist/main.js"}}"#;
+    for (files, expected) in [
+        (&[("main.py", ""), ("requirements.txt", "")][..], r#"["python3", "${APP_DIRECTORY}/main.py"]"#),
+        (&[("package.json", package), ("package-lock.json", "")], r#"[["npm", "ci"], ["npm", "run", "build"]]"#),
+        (&[("package.json", r#"{"scripts": {"start": "next start"}}"#)], r#"["npm", "start", "--prefix""#),
+        (&[("Cargo.toml", "[package]\nname = 'tool'")], "target/release/tool"),
+        (&[("index.html", ""), ("app.js", "")], "static_release"),
+    ] {
+        let stage = Stage::with_files(files);
+        stage.init(&[]);
+        let text = stage.read(RECIPE) + &stage.read(BINDING);
+        assert!(text.contains(expected), "{text}");
+        stage.expect(
+            &["validate", stage.path(RECIPE).to_str().unwrap(), stage.path(BINDING).to_str().unwrap()],
+            0,
+            "admitted",
+        );
+        // The paths below `srv` are written only because of `--root`.
+        let lines = text.lines().filter(|line| !line.contains("/srv/app/")).count();
+        assert!(lines <= 20 || files[0].0 == "Cargo.toml", "{text}");
+    }
+}
+
+#[test]
+fn init_asks_for_an_unknown_command_and_overwrites_nothing() {
+    let stage = Stage::with_files(&[("my \"tool\".rb", "")]);
+    let origin = stage.path("origin");
+    let init = ["init", origin.to_str().unwrap()];
+    stage.expect(&init, 1, "give the command");
+    assert!(!stage.path(RECIPE).exists());
+    assert!(stage.init(&["--", "ruby", "my \"tool\".rb"]).contains(r#"["ruby", "${APP_DIRECTORY}/my \"tool\".rb"]"#));
+    stage.expect(&init, 1, "app.toml exists");
+}
+
+#[test]
+fn validation_names_the_cause() {
+    let stage = Stage::with_files(&[("app.py", "")]);
+    stage.init(&[]);
+    let paths = [RECIPE, BINDING, "origin"].map(|file| stage.path(file).display().to_string());
+    for (file, old, new, cause) in [
+        (BINDING, "target = ", "target =\u{a0}", ":2:9: found a no-break space"),
+        (BINDING, "\"app\"", "\u{201c}app\u{201d}", "typographic quote"),
+        (BINDING, "http://127.0.0.1", "https://app.test", "route.public_url"),
+        (BINDING, &paths[2], "git@git.test:app.git", "ssh_key_file: is missing"),
+        (BINDING, &paths[2], "git@-option:app.git", "repository.origin: expected"),
+        (BINDING, "enforce_lease = true", "environment.PORT = '1'", "is set by the supervisor"),
+        (RECIPE, "[program]", "[program]\ntransport = 'udp'", "does not proxy UDP"),
+        (RECIPE, "[program]", "[program]\nsecret_values = ['KEY']", "`KEY` is not in the binding"),
+        (RECIPE, "[program]", "[program]\nbuild = [[]]", "program.build.0: must begin"),
+    ] {
+        let original = stage.read(file);
+        stage.edit(file, old, new);
+        stage.expect(&["validate", &paths[0], &paths[1]], 1, cause);
+        fs::write(stage.path(file), original).unwrap();
+    }
+}
