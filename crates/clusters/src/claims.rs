@@ -1,6 +1,7 @@
 //! Fulfilment of claims: asks the provider for a machine, follows it, and destroys it.
 
 use crate::conditions;
+use crate::observe::{is_ready, size};
 use crate::options::{Options, POD_ADDRESSES};
 use api::{NODE_CLAIM_FINALIZER, NodeClaim, NodeClaimPhase};
 use async_trait::async_trait;
@@ -12,9 +13,14 @@ use controller_runtime::{
 };
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use node_api::size::SIZE_LABEL;
 use node_api::{BootConfig, JoinSecret};
+use scheduling::POD_LIMIT_LABEL;
 use serde_json::json;
 use std::sync::Arc;
+
+const WEBHOOK_HINT: &str = ". A webhook that runs in the cluster cannot admit its first node: remove nodes from the \
+                            webhook's rules, or set failurePolicy: Ignore";
 
 pub(crate) struct Claims {
     pub(crate) client: Client,
@@ -50,6 +56,10 @@ impl Claims {
         let spec = &claim.spec;
         let lifetime = self.options.join_token_lifetime;
         let token = self.logical_clusters.issue_join_token(&spec.logical_cluster, &spec.node_name, lifetime).await?;
+        let size = size(spec, &self.options);
+        let mut labels = claim.metadata.labels.clone().unwrap_or_default();
+        labels.retain(|key, _| key == POD_LIMIT_LABEL);
+        labels.insert(SIZE_LABEL.to_owned(), size.to_label());
         let boot = BootConfig {
             server: self.options.node_url.clone(),
             cluster: spec.logical_cluster.clone(),
@@ -60,7 +70,7 @@ impl Claims {
             service_cidr: self.options.service_cidr.clone(),
             cluster_dns: self.options.cluster_dns.clone(),
             cluster_domain: self.options.cluster_domain.clone(),
-            labels: std::collections::BTreeMap::new(),
+            labels,
             insecure_registries: self.options.insecure_registries.clone(),
             registry_mirrors: self.options.registry_mirrors.clone(),
         };
@@ -68,13 +78,13 @@ impl Claims {
             id: id.clone(),
             cluster: spec.logical_cluster.clone(),
             node_name: spec.node_name.clone(),
-            cpus: u32::try_from(spec.cpus).unwrap_or(1),
-            memory_mib: u32::try_from(spec.memory_mi_b).unwrap_or(0),
+            cpus: size.cpus,
+            memory_mib: size.memory_mib,
             boot_config: serde_json::to_string(&boot)?,
             join_secret: Secret::new(serde_json::to_string(&JoinSecret { token })?),
         };
         let mut options = ProvisionOptions::default();
-        options.disk_mib = spec.disk_mi_b.map(|mib| mib.unsigned_abs().min(self.options.max_node_disk_mib));
+        options.disk_mib = Some(size.disk_mib);
         match self.provider.provision_with(&request, &options).await {
             Ok(accepted) => {
                 let expiry = accepted.expiry.map(|expiry| match expiry {
@@ -103,7 +113,7 @@ impl Claims {
 
     /// A joined node is one that its cluster reports Ready; a machine that is up is not enough.
     async fn await_join(&self, home: &Client, claim: &NodeClaim, id: &MachineId) -> Result<Action, BoxError> {
-        if self.node(claim).is_some_and(|node| ready(&node)) {
+        if self.node(claim).is_some_and(|node| is_ready(&node)) {
             self.provider.joined(id).await;
             self.update(home, claim, |claim| {
                 claim.status.phase = NodeClaimPhase::Joined;
@@ -113,7 +123,8 @@ impl Claims {
             return Ok(Action::After(self.options.observe_interval));
         }
         if let MachineState::Lost { reason } = self.provider.observe(id).await {
-            return self.fail(home, claim, false, &format!("the machine was lost: {reason}")).await;
+            let hint = if reason.contains("failed calling webhook") { WEBHOOK_HINT } else { "" };
+            return self.fail(home, claim, false, &format!("the machine was lost: {reason}{hint}")).await;
         }
         let created = claim.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second());
         let limit = self.options.join_timeout;
@@ -141,7 +152,8 @@ impl Claims {
             let patch = Patch::Strategic(json!({"status": {"conditions": [condition]}}));
             let tenant = self.client.cluster(claim.spec.logical_cluster.as_str());
             match tenant.patch_status::<Node>("", &claim.spec.node_name, &patch).await {
-                Err(error) if !error.is_not_found() => return Err(error.into()),
+                // A webhook that ran on the lost machine must not prevent its replacement.
+                Err(error) if !error.is_not_found() => tracing::warn!(%error, "cannot mark a lost node as not Ready"),
                 _ => {}
             }
         }
@@ -158,7 +170,13 @@ impl Claims {
         let tenant = self.client.cluster(claim.spec.logical_cluster.as_str());
         match tenant.delete::<Node>("", &claim.spec.node_name, &DeleteOptions::default()).await {
             // The cluster itself may be gone.
-            Err(error) if !error.is_not_found() && !error.is_forbidden() => return Err(error.into()),
+            Err(error) if !error.is_not_found() && !error.is_forbidden() => {
+                // A failing webhook must not block the deletion of its cluster, which removes the Node anyway.
+                let cluster = home.get::<api::Cluster>("", &claim.spec.cluster_name).await?;
+                if cluster.is_some_and(|cluster| cluster.metadata.deletion_timestamp.is_none()) {
+                    return Err(error.into());
+                }
+            }
             _ => {}
         }
         self.update(home, claim, |claim| {
@@ -196,9 +214,4 @@ impl Claims {
         let ObjectMeta { name, uid, .. } = &claim.metadata;
         crate::change::change(home, name.as_deref().unwrap_or_default(), uid.as_deref(), change).await
     }
-}
-
-fn ready(node: &Node) -> bool {
-    let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-    conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }

@@ -1,6 +1,6 @@
 //! Every bound and default of the clusters component.
 
-use crate::scale::{self, Resources};
+use crate::{LogArchive, scale};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub struct Options {
     pub max_node_memory_mib: u32,
     /// Maximum disk of any node, MiB.
     pub max_node_disk_mib: u32,
-    /// Memory of a node that is not offered to Pods, MiB.
+    /// Ignored: [`node_api::size::NodeSize::allocatable`] determines the memory that is not offered to Pods.
     pub node_reserved_mib: u32,
     /// The API server as clients reach it, `https://host:port`.
     pub url: String,
@@ -52,6 +52,8 @@ pub struct Options {
     pub gate_interval: Duration,
     /// Clusters worked on at a time.
     pub workers: usize,
+    /// Where the logs of finished Pods are kept. Without an archive they are lost with the node.
+    pub logs: Option<LogArchive>,
 }
 
 impl Default for Options {
@@ -78,48 +80,7 @@ impl Default for Options {
             observe_interval: Duration::from_secs(1),
             gate_interval: Duration::from_secs(10),
             workers: 16,
-        }
-    }
-}
-
-/// The shape of a cluster's nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Shape {
-    pub(crate) cpus: u32,
-    pub(crate) memory_mib: u32,
-    pub(crate) disk_mib: u32,
-}
-
-impl Options {
-    /// What one node of the cluster is.
-    pub(crate) fn shape(&self, spec: &api::ClusterSpec) -> Shape {
-        let positive = |value: Option<i32>, default: u32| {
-            value.and_then(|value| u32::try_from(value).ok()).filter(|value| *value > 0).unwrap_or(default)
-        };
-        Shape {
-            cpus: positive(spec.nodes.cpus, self.node_cpus),
-            memory_mib: positive(spec.nodes.memory_mi_b, self.node_memory_mib),
-            disk_mib: positive(spec.nodes.disk_mi_b, self.node_disk_mib).min(self.max_node_disk_mib),
-        }
-    }
-
-    /// How the cluster's nodes scale.
-    pub(crate) fn scale_of(&self, spec: &api::ClusterSpec) -> scale::Options {
-        let shape = self.shape(spec);
-        let positive = |value: Option<i32>, default: u32| {
-            value.and_then(|value| u32::try_from(value).ok()).filter(|value| *value > 0).unwrap_or(default)
-        };
-        let cpu_milli = u64::from(shape.cpus) * 1000;
-        scale::Options {
-            max_nodes: positive(spec.nodes.max, self.scale.max_nodes),
-            pods_per_node: positive(spec.nodes.pods_per_node, self.scale.pods_per_node),
-            hold: spec.nodes.hold_seconds.map_or(self.scale.hold, |seconds| i64::from(seconds.max(0))),
-            node: Resources {
-                cpu_milli,
-                memory: u64::from(shape.memory_mib.saturating_sub(self.node_reserved_mib)) << 20,
-            },
-            machine: Resources { cpu_milli, memory: u64::from(shape.memory_mib) << 20 },
-            ..self.scale.clone()
+            logs: None,
         }
     }
 }

@@ -4,17 +4,17 @@ use crate::claims::Claims;
 use crate::homes::Homes;
 use crate::lifecycle::Lifecycle;
 use crate::options::Options;
-use crate::scale::Baseline;
-use crate::scaler::{Remembered, Scaler};
+use crate::scaler::Scaler;
 use api::{Cluster, NodeClaim};
 use compute_api::NodeProvider;
 use controller_runtime::{
     ApiResource, Change, Client, Controller, ControllerOptions, EventOptions, EventRecorder, Informers,
     LogicalClusters, ObjectKey, QueueOptions,
 };
-use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
-use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::apps::v1::DaemonSet;
+use k8s_openapi::api::core::v1::{LimitRange, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::api::storage::v1::StorageClass;
 use runtime::TaskSet;
 use std::sync::Arc;
 
@@ -40,8 +40,8 @@ impl Clusters {
         let claims = self.informers.of::<NodeClaim>();
         let nodes = self.informers.of::<Node>();
         let homes = Homes::of(&clusters);
-        // The keys are of `Cluster`s, which may all be in one cluster.
-        let queue = QueueOptions { per_cluster: options.workers, ..QueueOptions::default() };
+        // The keys of all tenants are in one workspace, so a limit per cluster would let tenants block each other.
+        let queue = QueueOptions { per_cluster: usize::MAX, ..QueueOptions::default() };
         let limits = ControllerOptions { workers: options.workers, queue, ..ControllerOptions::default() };
 
         let owner = |change: &Change<NodeClaim>| vec![change.key.sibling(&change.object().spec.cluster_name)];
@@ -75,33 +75,29 @@ impl Clusters {
                 }),
             );
         let events = EventRecorder::start(&self.client, "cluster-autoscaler", EventOptions::default(), tasks);
+        if let Some(archive) = options.logs.clone() {
+            crate::logs::collector::spawn(&self.client, &self.informers, archive, events.clone(), tasks);
+        }
         // A cluster in which nothing is stored is not looked at: all its sources are below.
         Controller::new("scaler", limits)
             .watch(&clusters, |change| match (&change.before, &change.after) {
                 (Some(before), Some(after)) if before.spec != after.spec => vec![change.key.clone()],
+                // After a restart, the cluster's Pods may have been listed before its home was known.
+                (None, Some(after)) if after.status.nodes.is_some() => vec![change.key.clone()],
                 (Some(_), None) => vec![change.key.clone()],
                 _ => Vec::new(),
             })
             .watch(&claims, owner)
             .watch(&nodes, in_home(&homes))
             .watch(&self.informers.of::<Pod>(), in_home(&homes))
-            .watch(&self.informers.of::<Deployment>(), in_home(&homes))
-            .watch(&self.informers.of::<ReplicaSet>(), in_home(&homes))
-            .watch(&self.informers.of::<StatefulSet>(), in_home(&homes))
             .watch(&self.informers.of::<DaemonSet>(), in_home(&homes))
-            .watch(&self.informers.of::<Job>(), in_home(&homes))
-            .spawn(
-                tasks,
-                Arc::new(Scaler {
-                    client: self.client,
-                    clusters,
-                    options,
-                    baseline: Baseline::default(),
-                    states: Remembered::default(),
-                    told: Remembered::default(),
-                    events,
-                }),
-            );
+            .watch(&self.informers.of::<LimitRange>(), in_home(&homes))
+            .watch(&self.informers.of::<PersistentVolumeClaim>(), in_home(&homes))
+            .watch(&self.informers.of::<PersistentVolume>(), in_home(&homes))
+            .watch(&self.informers.of::<StorageClass>(), in_home(&homes))
+            .watch(&self.informers.of::<PodDisruptionBudget>(), in_home(&homes))
+            .watch(&self.informers.of::<Namespace>(), in_home(&homes))
+            .spawn(tasks, Arc::new(Scaler::new(self.client, clusters, options, events)));
     }
 }
 

@@ -3,12 +3,7 @@
 use apimachinery::selector::LabelSelector;
 use controller_runtime::{ApiResource, Change, ObjectKey};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{self, ObjectMeta, OwnerReference};
-use std::collections::BTreeMap;
-
-/// The reference to the object that controls it.
-pub(crate) fn controller_of(metadata: &ObjectMeta) -> Option<&OwnerReference> {
-    metadata.owner_references.iter().flatten().find(|owner| owner.controller == Some(true))
-}
+pub(crate) use scheduling::meta::{annotation, controller_of, labels, name, uid};
 
 /// Whether the object with that uid controls it.
 pub(crate) fn is_controlled_by(metadata: &ObjectMeta, uid: &str) -> bool {
@@ -39,27 +34,6 @@ pub(crate) fn controllers<K: ApiResource>(change: &Change<K>, kind: &str) -> Vec
         }
     }
     keys
-}
-
-/// The uid, empty when there is none.
-pub(crate) fn uid(metadata: &ObjectMeta) -> &str {
-    metadata.uid.as_deref().unwrap_or_default()
-}
-
-/// The name, empty when there is none.
-pub(crate) fn name(metadata: &ObjectMeta) -> &str {
-    metadata.name.as_deref().unwrap_or_default()
-}
-
-/// The labels, which may be absent.
-pub(crate) fn labels(metadata: &ObjectMeta) -> &BTreeMap<String, String> {
-    static NONE: BTreeMap<String, String> = BTreeMap::new();
-    metadata.labels.as_ref().unwrap_or(&NONE)
-}
-
-/// An annotation.
-pub(crate) fn annotation<'a>(metadata: &'a ObjectMeta, key: &str) -> Option<&'a str> {
-    metadata.annotations.as_ref()?.get(key).map(String::as_str)
 }
 
 /// A selector that can be asked. One that breaks the rules selects nothing, and so does an empty

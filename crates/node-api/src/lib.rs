@@ -9,6 +9,7 @@
 pub mod disk;
 pub mod frame;
 pub mod join_drive;
+pub mod size;
 pub mod tunnel;
 pub mod volume;
 

@@ -40,6 +40,8 @@ struct AgentOptions {
     drives: Duration,
     /// Longest time in which joining and registering are tried.
     register: Duration,
+    /// How long registration is retried if admission control rejects the Node.
+    register_rejected: Duration,
     /// Delays between tries.
     backoff: BackoffOptions,
     /// Where names outside the cluster are asked for: the host's resolver in user-mode networking.
@@ -55,6 +57,7 @@ impl Default for AgentOptions {
         Self {
             drives: Duration::from_secs(10),
             register: Duration::from_secs(120),
+            register_rejected: Duration::from_secs(5),
             backoff: BackoffOptions {
                 initial: Duration::from_millis(200),
                 max: Duration::from_secs(5),
@@ -240,12 +243,14 @@ async fn register(
     node: &NodeOptions,
     options: &AgentOptions,
 ) -> Result<String, BoxError> {
-    let deadline = tokio::time::Instant::now() + options.register;
+    let started = tokio::time::Instant::now();
+    let timeout =
+        |error: &_| if node_object::is_rejected(error) { options.register_rejected } else { options.register };
     let mut backoff = Backoff::new(options.backoff);
     loop {
         match node_object::register(client, config, machine, node).await {
             Ok(uid) => return Ok(uid),
-            Err(error) if tokio::time::Instant::now() < deadline => {
+            Err(error) if started.elapsed() < timeout(&error) => {
                 tracing::warn!(error = runtime::error_chain(&error), "cannot register the node yet");
                 tokio::time::sleep(backoff.next_delay()).await;
             }

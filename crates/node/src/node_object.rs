@@ -5,6 +5,7 @@ use controller_runtime::{ApiKind, Client, ClientError, Patch};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use node_api::BootConfig;
+use node_api::size::{MAX_PODS, NodeSize, SIZE_LABEL};
 use serde_json::{Value, json};
 use std::fs;
 use std::time::Duration;
@@ -57,7 +58,7 @@ fn memory_kib(meminfo: &str) -> u64 {
 pub(crate) struct NodeOptions {
     /// Pods at most.
     pub(crate) max_pods: u32,
-    /// Memory that Pods do not get: the agent's own, KiB.
+    /// Memory that Pods do not get: the agent's own, KiB. Applies only if the control plane has not set the node's size.
     pub(crate) reserved_memory_kib: u64,
     /// How often the Lease is renewed.
     pub(crate) lease_every: Duration,
@@ -70,7 +71,7 @@ pub(crate) struct NodeOptions {
 impl Default for NodeOptions {
     fn default() -> Self {
         Self {
-            max_pods: 110,
+            max_pods: MAX_PODS,
             reserved_memory_kib: 48 * 1024,
             lease_every: Duration::from_secs(10),
             lease_duration: Duration::from_secs(40),
@@ -99,6 +100,10 @@ pub(crate) fn status(config: &BootConfig, machine: &Machine, options: &NodeOptio
             "ephemeral-storage": format!("{}Ki", machine.storage_bytes / 1024), "pods": options.max_pods.to_string(),
         })
     };
+    let allocatable = match config.labels.get(SIZE_LABEL).and_then(|label| NodeSize::from_label(label)) {
+        Some(size) => json!(size.allocatable()),
+        None => resources(machine.memory_kib.saturating_sub(options.reserved_memory_kib)),
+    };
     let condition = |kind: &str, status: &str, reason: &str, message: &str| {
         json!({
             "type": kind, "status": status, "reason": reason, "message": message,
@@ -107,7 +112,7 @@ pub(crate) fn status(config: &BootConfig, machine: &Machine, options: &NodeOptio
     };
     json!({
         "capacity": resources(machine.memory_kib),
-        "allocatable": resources(machine.memory_kib.saturating_sub(options.reserved_memory_kib)),
+        "allocatable": allocatable,
         "addresses": [
             {"type": "InternalIP", "address": machine.address},
             {"type": "Hostname", "address": config.node_name},
@@ -173,6 +178,11 @@ pub(crate) async fn register(
         write_status(client, config, machine, options).await?;
     }
     Ok(stored["metadata"]["uid"].as_str().unwrap_or_default().to_owned())
+}
+
+/// Whether admission control rejected the Node. The agent then stops retrying early, so that the cause is reported.
+pub(crate) fn is_rejected(error: &ClientError) -> bool {
+    error.is_forbidden() || error.is_invalid() || error.api().is_some_and(|status| status.message.contains("webhook"))
 }
 
 /// Writes the whole status.

@@ -60,6 +60,10 @@ impl TunnelHub {
         self.tunnels.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn is_connected(&self, cluster: &str, node: &str) -> bool {
+        self.tunnels().get(&(cluster.to_owned(), node.to_owned())).is_some_and(|tunnel| !tunnel.sender.is_closed())
+    }
+
     async fn sender(&self, key: &Key) -> Option<http2::SendRequest<Body>> {
         let wait = async {
             loop {

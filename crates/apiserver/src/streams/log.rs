@@ -8,12 +8,49 @@ use apimachinery::status::ApiError;
 use async_trait::async_trait;
 use controller_runtime::Body;
 use http::{Request, Response, header};
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, Full};
 use node_api::tunnel::LogOptions;
 use serde_json::Value;
 use std::sync::Arc;
 
-pub(super) struct Log(pub(super) Arc<TunnelHub>);
+const TRUNCATED_WARNING: &str = "299 - \"the Pod's node is gone, and only the end of this log was retained\"";
+
+/// Copies of the logs of finished Pods.
+#[async_trait]
+pub trait RetainedLogs: Send + Sync + 'static {
+    /// Reads the lines of a container's log that `options` select. Returns `None` if there is no copy.
+    async fn read(
+        &self,
+        cluster: &str,
+        pod_uid: &str,
+        container: &str,
+        options: &LogOptions,
+    ) -> Result<Option<RetainedLog>, ApiError>;
+}
+
+/// The result of [`RetainedLogs::read`].
+#[derive(Clone, Debug, Default)]
+pub struct RetainedLog {
+    /// The response body.
+    pub text: Vec<u8>,
+    /// Whether the copy lacks the oldest lines. The client gets a warning.
+    pub truncated: bool,
+}
+
+impl RetainedLog {
+    fn into_response(self) -> Result<Response<Body>, ApiError> {
+        let mut response = text(Full::from(self.text).map_err(|never| match never {}).boxed_unsync())?;
+        if self.truncated {
+            response.headers_mut().append(header::WARNING, header::HeaderValue::from_static(TRUNCATED_WARNING));
+        }
+        Ok(response)
+    }
+}
+
+pub(super) struct Log {
+    pub(super) hub: Arc<TunnelHub>,
+    pub(super) retained: Option<Arc<dyn RetainedLogs>>,
+}
 
 #[async_trait]
 impl ConnectHandler for Log {
@@ -30,8 +67,31 @@ impl ConnectHandler for Log {
         let Some(node) = target.node else { return text(empty()) };
         let path = target.path("logs", Some(&container), &options);
         let request = Request::get(path).body(empty()).map_err(ApiError::internal)?;
-        let answer = self.0.send(target.cluster, node, request).await?;
-        text(answer.into_body().map_err(Into::into).boxed_unsync())
+        let from_node = async {
+            let answer = self.hub.send(target.cluster, node, request).await?;
+            text(answer.into_body().map_err(Into::into).boxed_unsync())
+        };
+        let is_finished = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+        let Some(retained) = self.retained.as_ref().filter(|_| is_finished) else { return from_node.await };
+        let from_copy = retained.read(target.cluster, target.uid, &container, &options);
+        // The node is preferred, because the copy may be truncated.
+        if self.hub.is_connected(target.cluster, node) {
+            return match from_node.await {
+                Ok(response) => Ok(response),
+                Err(error) => from_copy.await?.ok_or(error)?.into_response(),
+            };
+        }
+        if let Some(log) = from_copy.await? {
+            return log.into_response();
+        }
+        // The node may be about to reconnect.
+        from_node.await.map_err(|error| match error.code {
+            503 => ApiError::unavailable(format!(
+                "node {node:?} is not connected, and this log of container {container:?} was not retained: it never \
+                 existed, was lost with the node, or was deleted to make room for newer logs"
+            )),
+            _ => error,
+        })
     }
 }
 

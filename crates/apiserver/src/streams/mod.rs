@@ -16,6 +16,8 @@ mod websocket;
 
 pub(crate) use hub::Connection;
 pub use hub::TunnelHub;
+pub use log::{RetainedLog, RetainedLogs};
+pub use node_api::tunnel::LogOptions;
 pub use options::StreamOptions;
 
 use crate::connect::ConnectHandler;
@@ -24,7 +26,13 @@ use std::sync::Arc;
 /// The `log` subresource of Pods.
 #[must_use]
 pub fn log(hub: &Arc<TunnelHub>) -> Arc<dyn ConnectHandler> {
-    Arc::new(log::Log(hub.clone()))
+    Arc::new(log::Log { hub: hub.clone(), retained: None })
+}
+
+/// Like [`log()`], and serves the logs of finished Pods from `retained` when their node is not available.
+#[must_use]
+pub fn log_with_retained(hub: &Arc<TunnelHub>, retained: Arc<dyn RetainedLogs>) -> Arc<dyn ConnectHandler> {
+    Arc::new(log::Log { hub: hub.clone(), retained: Some(retained) })
 }
 
 /// The `exec` subresource of Pods.

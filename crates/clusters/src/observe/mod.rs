@@ -1,57 +1,71 @@
 //! Reading one cluster for its scale decision: every list is of the same revision.
 
 mod convert;
-mod places;
 #[cfg(test)]
 mod tests;
+mod view;
 
-pub(crate) use convert::claim;
+pub(crate) use convert::{claim, size};
+pub(crate) use view::{Machine, View, is_ready};
 
-use crate::scale::{Observation, WorkloadKind};
+use crate::Options;
 use api::NodeClaim;
 use controller_runtime::{ApiKind, ApiResource, BoxError, Client};
-use convert::Chain;
-use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
-use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use places::Places;
+use scheduling::Storage;
+use scheduling::meta::uid;
+use scheduling::pods::{is_finished, node_of};
+use scheduling::volumes::claims_of;
 use serde::Deserialize;
+use std::sync::Arc;
 
 /// The label of a claim that names its `Cluster`.
 pub(crate) const CLUSTER_LABEL: &str = "socialweb.computer/cluster";
 
 /// Reads a cluster and its claims. A list that fails is an error, never an empty observation: an
 /// unreadable cluster is not an idle one.
-pub(crate) async fn observe(tenant: &Client, home: &Client, cluster: &str) -> Result<Observation, BoxError> {
+pub(crate) async fn observe(
+    tenant: &Client,
+    home: &Client,
+    cluster: &str,
+    options: &Options,
+) -> Result<View, BoxError> {
     let (nodes, revision) = list::<Node>(tenant, "", None).await?;
     let at = Some(revision.as_str());
-    let claims = list::<NodeClaim>(home, &format!("labelSelector={CLUSTER_LABEL}%3D{cluster}&"), at).await?.0;
-    let replica_sets = list::<ReplicaSet>(tenant, "", at).await?.0;
-    let places = Places::of(&nodes);
-    let mut workloads = Vec::new();
-    for deployment in list::<Deployment>(tenant, "", at).await?.0 {
-        workloads.push(convert::deployment(&deployment, &places));
+    let mut claims = list::<NodeClaim>(home, &format!("labelSelector={CLUSTER_LABEL}%3D{cluster}&"), at).await?.0;
+    claims.sort_by_cached_key(|object| (object.metadata.creation_timestamp.clone(), claim(object).pod_range));
+    let machines =
+        claims.iter().map(|object| Machine { claim: claim(object), size: size(&object.spec, options) }).collect();
+    let (mut finished, pods): (Vec<_>, _) =
+        list::<Pod>(tenant, "", at).await?.0.into_iter().partition(|pod| is_finished(pod));
+    let mut view = View { machines, nodes, pods, ..View::default() };
+
+    // The other kinds are read only if they can affect the decision.
+    if !view.pods.is_empty() {
+        view.daemon_sets = list(tenant, "", at).await?.0;
     }
-    workloads.extend(replica_sets.iter().filter_map(|set| convert::replica_set(set, &places)));
-    for stateful_set in list::<StatefulSet>(tenant, "", at).await?.0 {
-        workloads.push(convert::stateful_set(&stateful_set, &places));
+    if !view.daemon_sets.is_empty() {
+        view.limit_ranges = list(tenant, "", at).await?.0;
     }
-    for daemon_set in list::<DaemonSet>(tenant, "", at).await?.0 {
-        workloads.push(convert::daemon_set(&daemon_set, &places));
+    if view.pods.iter().any(|pod| pod.spec.as_ref().is_some_and(|spec| spec.affinity.is_some())) {
+        view.namespaces = list(tenant, "", at).await?.0;
     }
-    for job in list::<Job>(tenant, "", at).await?.0 {
-        workloads.push(convert::job(&job, &places));
+    if view.pods.iter().any(|pod| claims_of(pod).next().is_some()) {
+        let (claims, volumes) = (list(tenant, "", at).await?.0, list(tenant, "", at).await?.0);
+        view.storage = Storage::new(claims, volumes, list(tenant, "", at).await?.0);
     }
-    let chain = Chain::of(&replica_sets);
-    let pods = list::<Pod>(tenant, "", at).await?.0.iter().map(|pod| convert::pod(pod, &chain, &places)).collect();
-    workloads.sort_by(|a, b| a.key.cmp(&b.key));
-    debug_assert!(workloads.iter().all(|w| w.key.kind != WorkloadKind::DaemonSet || w.wants == 0));
-    Ok(Observation {
-        nodes: nodes.iter().map(convert::node).collect(),
-        claims: claims.iter().map(convert::claim).collect(),
-        workloads,
-        pods,
-    })
+    if view.nodes.len() > 1 {
+        view.budgets = list(tenant, "", at).await?.0;
+    }
+    finished.retain(|pod| view.node(node_of(pod)).is_some());
+    if let Some(archive) = options.logs.clone().filter(|_| !finished.is_empty()) {
+        let logical = tenant.cluster_name().clone();
+        // An unreadable archive must not stop scaling. The collector reports the error.
+        let archived = runtime::spawn_blocking(move || archive.pods(&logical)).await?.unwrap_or_default();
+        finished.retain(|pod| !archived.contains(uid(&pod.metadata)));
+        view.unsaved_logs = finished.iter().map(|pod| node_of(pod).to_owned()).collect();
+    }
+    Ok(view)
 }
 
 #[derive(Deserialize)]
@@ -70,7 +84,11 @@ struct PageMetadata {
 }
 
 /// Lists a kind in every namespace, exactly as it was at a revision, or as it is now.
-async fn list<K: ApiResource>(client: &Client, select: &str, at: Option<&str>) -> Result<(Vec<K>, String), BoxError> {
+async fn list<K: ApiResource>(
+    client: &Client,
+    select: &str,
+    at: Option<&str>,
+) -> Result<(Vec<Arc<K>>, String), BoxError> {
     let path = ApiKind::of::<K>().path("");
     let limit = client.options().page_size;
     let mut objects = Vec::new();
@@ -78,7 +96,7 @@ async fn list<K: ApiResource>(client: &Client, select: &str, at: Option<&str>) -
     let mut query = format!("{path}?{select}limit={limit}{exact}");
     loop {
         let page: Page<K> = client.get_json(&query).await?;
-        objects.extend(page.items);
+        objects.extend(page.items.into_iter().map(Arc::new));
         if page.metadata.next.is_empty() {
             return Ok((objects, page.metadata.resource_version));
         }

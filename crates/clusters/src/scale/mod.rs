@@ -1,4 +1,7 @@
-//! The scale decision: a pure function of one observation, what was remembered, and the time.
+//! Estimates the number of nodes from Pod counts and requests, as a pure function of one observation.
+//!
+//! The server's scaler simulates the scheduler and does not call [`decide`], which remains for users of this library.
+//! The scaler shares [`Options`], [`Claim`], [`Backoff`] and the expiry functions with it.
 //!
 //! It asks whether *anything* wants to run, not whether a specific Pod does, so that an error in a
 //! count can only ask for the wrong number of nodes and never make zero unreachable. The number of

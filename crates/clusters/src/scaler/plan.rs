@@ -1,10 +1,10 @@
 //! The claims that a decision to provision becomes: names, addresses, owner.
 
-use crate::observe::CLUSTER_LABEL;
-use crate::options::Shape;
-use crate::scale::Observation;
+use crate::observe::{CLUSTER_LABEL, View};
 use api::{API_VERSION, Cluster, NODE_CLAIM_FINALIZER, NodeClaim, NodeClaimSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use node_api::size::NodeSize;
+use scheduling::POD_LIMIT_LABEL;
 use std::fmt::Write;
 
 /// Why no claim can be written.
@@ -18,14 +18,19 @@ pub(crate) enum Error {
     NoRange,
 }
 
-/// Writes `count` claims, each with a node name and a Pod range of its own.
-pub(super) fn claims(cluster: &Cluster, seen: &Observation, count: u32, shape: Shape) -> Result<Vec<NodeClaim>, Error> {
+/// Builds one claim per size, each with a node name and a Pod range of its own.
+pub(super) fn claims(
+    cluster: &Cluster,
+    view: &View,
+    sizes: &[NodeSize],
+    pod_limit: u32,
+) -> Result<Vec<NodeClaim>, Error> {
     let name = cluster.metadata.name.clone().ok_or(Error::NoIdentity)?;
     let uid = cluster.metadata.uid.clone().ok_or(Error::NoIdentity)?;
     let logical_cluster = cluster.status.logical_cluster.clone().ok_or(Error::NoIdentity)?;
-    let mut taken: Vec<u8> = seen.claims.iter().filter_map(|claim| claim.pod_range).collect();
+    let mut taken: Vec<u8> = view.machines.iter().filter_map(|machine| machine.claim.pod_range).collect();
     let mut claims = Vec::new();
-    for _ in 0..count {
+    for size in sizes {
         let range = (0..=u8::MAX).find(|range| !taken.contains(range)).ok_or(Error::NoRange)?;
         taken.push(range);
         let node_name = node_name(&name, rand::random());
@@ -34,7 +39,10 @@ pub(super) fn claims(cluster: &Cluster, seen: &Observation, count: u32, shape: S
             kind: "NodeClaim".to_owned(),
             metadata: ObjectMeta {
                 name: Some(node_name.clone()),
-                labels: Some([(CLUSTER_LABEL.to_owned(), name.clone())].into()),
+                labels: Some(
+                    [(CLUSTER_LABEL.to_owned(), name.clone()), (POD_LIMIT_LABEL.to_owned(), pod_limit.to_string())]
+                        .into(),
+                ),
                 finalizers: Some(vec![NODE_CLAIM_FINALIZER.to_owned()]),
                 owner_references: Some(vec![OwnerReference {
                     api_version: API_VERSION.to_owned(),
@@ -51,9 +59,9 @@ pub(super) fn claims(cluster: &Cluster, seen: &Observation, count: u32, shape: S
                 logical_cluster: logical_cluster.clone(),
                 node_name,
                 pod_cidr: format!("10.244.{range}.0/24"),
-                cpus: i32::try_from(shape.cpus).unwrap_or(i32::MAX),
-                memory_mi_b: i32::try_from(shape.memory_mib).unwrap_or(i32::MAX),
-                disk_mi_b: i32::try_from(shape.disk_mib).ok(),
+                cpus: i32::try_from(size.cpus).unwrap_or(i32::MAX),
+                memory_mi_b: i32::try_from(size.memory_mib).unwrap_or(i32::MAX),
+                disk_mi_b: i32::try_from(size.disk_mib).ok(),
             },
             ..NodeClaim::default()
         });

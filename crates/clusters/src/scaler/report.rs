@@ -1,41 +1,88 @@
-//! What the scaler tells of a cluster: its nodes, when they expire, and what it is doing.
+//! Reports a scaling decision in the Cluster's status, and in Events like those of the cluster autoscaler.
 
+use super::decide::{Decision, Status, Step};
+use crate::change::change;
 use crate::conditions;
-use crate::scale::{Action, Decision, Observation, roll_up};
+use crate::observe::View;
+use crate::scale::roll_up;
+use crate::settings::Settings;
 use api::Cluster;
 use compute_api::NodeExpiry;
-use controller_runtime::{BoxError, Client, ObjectKey};
+use controller_runtime::{BoxError, Client, EventRecorder};
+use scheduling::meta::{name, namespace, uid};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-/// Writes the scaler's part of a cluster's status, when it differs. `unfit` tells of a Pod that no node
-/// can ever hold.
-pub(super) async fn report(
-    home: &Client,
-    key: &ObjectKey,
-    seen: &Observation,
-    decision: &Decision,
-    unfit: Option<String>,
-) -> Result<(), BoxError> {
-    let Some(mut cluster) = home.get::<Cluster>("", &key.name).await? else { return Ok(()) };
-    let before = cluster.status.clone();
-    cluster.status.nodes = Some(i32::try_from(seen.nodes.len()).unwrap_or(i32::MAX));
-    cluster.status.node_expiry = roll_up(&seen.claims).map(|expiry| match expiry {
-        NodeExpiry::Unlimited => 0,
-        NodeExpiry::At(at) => at,
-    });
-    let (status, reason) = match decision.action {
-        Action::Provision(_) => (true, "Provisioning"),
-        Action::Release { .. } | Action::Teardown => (true, "Releasing"),
-        Action::GiveUp(_) if decision.state.backoff.is_some() => (true, "Declined"),
-        Action::GiveUp(_) => (true, "MachineLost"),
-        Action::Nothing if decision.state.backoff.is_some() => (true, "BackingOff"),
-        Action::Nothing if decision.state.idle_since.is_some() => (false, "Holding"),
-        Action::Nothing if unfit.is_some() => (false, "PodTooLarge"),
-        Action::Nothing => (false, "Steady"),
-    };
-    let message = unfit.as_ref().filter(|_| reason == "PodTooLarge").unwrap_or(&decision.reason);
-    conditions::set(&mut cluster.status.conditions, "Scaling", status, reason, message);
-    if cluster.status != before {
-        home.update_status(&cluster).await?;
+/// Pods that get an Event from one decision, for each of the two reasons.
+const MAX_REPORTED_PODS: usize = 256;
+
+/// The obstacle last reported for each pending Pod, by uid. `None` if a node is starting for the Pod.
+pub(super) type Reported = BTreeMap<String, Option<String>>;
+
+pub(super) struct Report<'a> {
+    pub(super) cluster: &'a Cluster,
+    pub(super) view: &'a View,
+    pub(super) decision: &'a Decision,
+    pub(super) settings: &'a Settings,
+}
+
+impl Report<'_> {
+    /// Records the Events that are not in `before`.
+    pub(super) fn record_events(
+        &self,
+        events: &EventRecorder,
+        home: &Arc<str>,
+        tenant: &Arc<str>,
+        before: Reported,
+    ) -> Reported {
+        let Decision { steps, status, scale_out, .. } = self.decision;
+        if matches!(steps.first(), Some(Step::Abandon(_))) {
+            events.warning(home, self.cluster, status.reason, &status.message);
+            return before;
+        }
+        let mut after = Reported::new();
+        let mut is_new = |uid: &str, obstacle: Option<String>| {
+            let changed = before.get(uid) != Some(&obstacle);
+            after.insert(uid.to_owned(), obstacle);
+            changed
+        };
+        let (cluster, active, max) =
+            (name(&self.cluster.metadata), self.view.active().count(), self.settings.max_nodes);
+        let (from, to) = (active - self.view.starting().count(), active + scale_out.launch.len());
+        for pod in scale_out.waiting.iter().take(MAX_REPORTED_PODS) {
+            if is_new(uid(&pod.metadata), None) {
+                let message = format!("pod triggered scale-up: [{{{cluster} {from}->{to} (max: {max})}}]");
+                events.normal(tenant, &**pod, "TriggeredScaleUp", message);
+            }
+        }
+        // The Cluster gets one Event per obstacle, however many Pods it blocks.
+        let mut on_cluster: BTreeSet<String> = before.values().flatten().cloned().collect();
+        for (pod, obstacle) in scale_out.blocked.iter().take(MAX_REPORTED_PODS) {
+            if is_new(uid(&pod.metadata), Some(obstacle.to_string())) {
+                events.warning(tenant, &**pod, "NotTriggerScaleUp", format!("pod didn't trigger scale-up: {obstacle}"));
+            }
+            if on_cluster.insert(obstacle.to_string()) {
+                let message =
+                    format!("Pod {}/{} is pending: {obstacle}", namespace(&pod.metadata), name(&pod.metadata));
+                events.warning(home, self.cluster, "NotTriggerScaleUp", message);
+            }
+        }
+        after
     }
-    Ok(())
+
+    /// Writes the scaler's part of the Cluster's status, if it has changed.
+    pub(super) async fn write_status(&self, home: &Client) -> Result<(), BoxError> {
+        let Status { scaling, reason, message } = &self.decision.status;
+        let expiry = roll_up(self.view.machines.iter().map(|machine| &machine.claim)).map(|expiry| match expiry {
+            NodeExpiry::Unlimited => 0,
+            NodeExpiry::At(at) => at,
+        });
+        let metadata = &self.cluster.metadata;
+        change(home, name(metadata), metadata.uid.as_deref(), |cluster: &mut Cluster| {
+            cluster.status.nodes = Some(i32::try_from(self.view.nodes.len()).unwrap_or(i32::MAX));
+            cluster.status.node_expiry = expiry;
+            conditions::set(&mut cluster.status.conditions, "Scaling", *scaling, reason, message);
+        })
+        .await
+    }
 }

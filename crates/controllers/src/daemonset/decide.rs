@@ -8,43 +8,19 @@ use crate::template;
 use apimachinery::selector::allows_node;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetSpec, DaemonSetStatus};
-use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Taint, Toleration};
+use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, NodeSelectorTerm, Pod, Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use scheduling::daemons::{GENERATION, GENERATION_LABEL, tolerations};
+use scheduling::taints::draining_since;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Says on a DaemonSet how often its template has changed, and on a Pod of which change it is.
-const GENERATION: &str = "deprecated.daemonset.template.generation";
-const GENERATION_LABEL: &str = "pod-template-generation";
 
 /// Where Pods are lacking, and which are to go.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) create: Vec<String>,
     pub(super) delete: Vec<Arc<Pod>>,
-}
-
-/// What nodes may be afflicted with and the Pods of a DaemonSet bear all the same.
-fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
-    let on = |key: &str, effect: &str| Toleration {
-        key: Some(key.to_owned()),
-        operator: Some("Exists".to_owned()),
-        effect: Some(effect.to_owned()),
-        ..Toleration::default()
-    };
-    let mut list = vec![
-        on("node.kubernetes.io/not-ready", "NoExecute"),
-        on("node.kubernetes.io/unreachable", "NoExecute"),
-        on("node.kubernetes.io/disk-pressure", "NoSchedule"),
-        on("node.kubernetes.io/memory-pressure", "NoSchedule"),
-        on("node.kubernetes.io/pid-pressure", "NoSchedule"),
-        on("node.kubernetes.io/unschedulable", "NoSchedule"),
-    ];
-    if spec.host_network == Some(true) {
-        list.push(on("node.kubernetes.io/network-unavailable", "NoSchedule"));
-    }
-    list
 }
 
 /// Whether a toleration bears a taint.
@@ -83,7 +59,7 @@ fn fits(spec: &DaemonSetSpec, node: &Node) -> (bool, bool) {
         let hard = taints.iter().filter(|taint| effects.contains(&taint.effect.as_str()));
         hard.into_iter().any(|taint| !borne.iter().any(|toleration| bears(toleration, taint)))
     };
-    (!not_borne(&["NoSchedule", "NoExecute"]), !not_borne(&["NoExecute"]))
+    (draining_since(node).is_none() && !not_borne(&["NoSchedule", "NoExecute"]), !not_borne(&["NoExecute"]))
 }
 
 /// The node that a Pod is on or meant for.

@@ -247,7 +247,7 @@ fn every_kind(visit: &mut impl Visit) {
 
 /// Those that no other controller watches.
 fn bare_kinds(visit: &mut impl Visit) {
-    visit.visit_bare::<core::v1::LimitRange>();
+    visit.visit::<core::v1::LimitRange>();
     visit.visit_bare::<core::v1::PodTemplate>();
     visit.visit_bare::<core::v1::ResourceQuota>();
     visit.visit_bare::<admissionregistration::v1::MutatingAdmissionPolicy>();

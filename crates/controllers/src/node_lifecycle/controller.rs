@@ -1,10 +1,10 @@
 //! Keeps the conditions and taints of nodes right, evicts Pods, and removes those whose node is gone.
 
-use super::absent::kept_for;
+use super::absent::{excess_finished, kept_for};
 use super::condition;
 use super::evict::{Eviction, eviction};
 use super::health::health;
-use super::taints::taints_to_write;
+use super::taints_to_write;
 use async_trait::async_trait;
 use controller_runtime::{
     Action, Change, Client, ClientError, Controller, ControllerOptions, DeleteOptions, EventRecorder, Informers,
@@ -39,6 +39,8 @@ pub struct Options {
     pub presumed_toleration: Duration,
     /// For how long a Pod is kept whose node has not joined yet.
     pub quarantine: Duration,
+    /// Maximum number of finished Pods per cluster that are kept after their node is gone.
+    pub max_finished_pods: usize,
     /// Requests for one node that are under way at a time.
     pub concurrent_requests: usize,
 }
@@ -51,6 +53,7 @@ impl Default for Options {
             startup_grace: Duration::from_secs(60),
             presumed_toleration: Duration::from_secs(300),
             quarantine: Duration::from_secs(40),
+            max_finished_pods: 1000,
             concurrent_requests: 16,
         }
     }
@@ -107,6 +110,14 @@ fn ended(pod: &Pod) -> bool {
     matches!(phase, Some("Succeeded" | "Failed"))
 }
 
+/// Whether the Pod is kept after its node is gone, so that its status and logs can be read.
+fn is_retained(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    ended(pod)
+        && pod.metadata.deletion_timestamp.is_none()
+        && !conditions.any(|condition| condition.reason.as_deref() == Some("DeletionByPodGC"))
+}
+
 /// What a node last said, by its own clock, and when that was noticed, by ours. A clock that differs,
 /// or a restart of this process, then looks like no silence.
 struct Sign {
@@ -142,10 +153,12 @@ impl Lifecycle {
         sign.noticed
     }
 
-    fn forget(&self, key: &ObjectKey) {
+    /// Returns whether the node was known.
+    fn forget(&self, key: &ObjectKey) -> bool {
         let mut signs = self.signs.lock().unwrap_or_else(PoisonError::into_inner);
-        signs.remove(key);
+        let known = signs.remove(key).is_some();
         signs.shrink_if_sparse();
+        known
     }
 
     fn on_node(&self, key: &ObjectKey) -> Vec<(ObjectKey, Arc<Pod>)> {
@@ -221,7 +234,7 @@ impl Lifecycle {
         self.patch_status(&key, &pod, json!({"conditions": [condition]})).await
     }
 
-    async fn without_node(&self, key: &ObjectKey) -> Result<Action, BoxError> {
+    async fn without_node(&self, key: &ObjectKey, quarantine: Duration) -> Result<Action, BoxError> {
         let mut pods = self.on_node(key);
         if key.name.is_empty() {
             pods.retain(|(_, pod)| pod.metadata.deletion_timestamp.is_some());
@@ -236,11 +249,20 @@ impl Lifecycle {
         }
         let now = jiff::Timestamp::now();
         let mut next: Option<Duration> = None;
+        let has_finished = pods.iter().any(|(_, pod)| is_retained(pod));
+        pods.retain(|(_, pod)| !is_retained(pod));
         pods.retain(|(_, pod)| {
-            let left = kept_for(pod, now, self.options.quarantine);
+            let left = kept_for(pod, now, quarantine);
             next = next.into_iter().chain(left).min();
             left.is_none()
         });
+        if has_finished {
+            let has_node = |pod: &Pod| self.nodes.get(&key.sibling(node_of(pod))).is_some();
+            let mut finished = self.pods.in_cluster(&key.cluster);
+            finished.retain(|pod| is_retained(pod) && !has_node(pod));
+            let excess = excess_finished(finished, self.options.max_finished_pods).into_iter();
+            pods.extend(excess.map(|pod| (ObjectKey::of(key.cluster.clone(), &pod.metadata), pod)));
+        }
         self.each(pods, |key, pod| self.remove(key, pod)).await?;
         Ok(next.map_or(Action::Done, Action::After))
     }
@@ -300,8 +322,9 @@ fn says_ready(pod: &Pod) -> bool {
 impl Reconciler for Lifecycle {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         let Some(node) = self.nodes.get(key) else {
-            self.forget(key);
-            return self.without_node(key).await;
+            // A node that has been deleted is not about to join.
+            let quarantine = if self.forget(key) { Duration::ZERO } else { self.options.quarantine };
+            return self.without_node(key, quarantine).await;
         };
         let now = jiff::Timestamp::now();
         let (node, mut next) = self.judge(key, node, now).await?;
@@ -313,6 +336,7 @@ impl Reconciler for Lifecycle {
         let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
         if taints.iter().any(|taint| taint.effect == "NoExecute") {
             let mut leaving = self.on_node(key);
+            leaving.retain(|(_, pod)| !ended(pod));
             leaving.retain(|(_, pod)| match eviction(pod, taints, now, self.options.presumed_toleration) {
                 Eviction::Stays => false,
                 Eviction::After(left) => {

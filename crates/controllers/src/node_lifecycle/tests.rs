@@ -175,6 +175,17 @@ fn a_pod_waits_for_its_node_to_join_for_a_while() {
     }
 }
 
+#[test]
+fn the_pods_that_finished_first_are_deleted_above_the_limit() {
+    let pods = [30, 10, 20].map(|finished| {
+        let state = json!({"terminated": {"exitCode": 0, "finishedAt": at(finished).to_string()}});
+        let pod = json!({"status": {"containerStatuses": [{"name": "c", "state": state}]}});
+        std::sync::Arc::new(test_support::from_value::<Pod>(pod).unwrap())
+    });
+    assert_eq!(super::absent::excess_finished(pods.to_vec(), 1), pods[1..]);
+    assert!(super::absent::excess_finished(pods.to_vec(), 3).is_empty());
+}
+
 fn any_conditions() -> impl Strategy<Value = Value> {
     let status = || prop_oneof![Just("True"), Just("False"), Just("Unknown")];
     proptest::option::of((status(), status())).prop_map(|conditions| match conditions {

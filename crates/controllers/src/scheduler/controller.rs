@@ -1,9 +1,6 @@
 //! Binds waiting Pods, cluster by cluster, and says why others wait.
 
-use super::decide::decide;
 use super::prepare::Volumes;
-use super::snapshot::{Snapshot, ended};
-use super::storage::{Claims, Preparation, Progress, Storage};
 use crate::node_lifecycle::taints_by_state;
 use crate::volumes::claims_of;
 use async_trait::async_trait;
@@ -12,19 +9,19 @@ use controller_runtime::{
     Reconciler, Store,
 };
 use futures_util::{StreamExt, stream};
-use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::apps::v1::DaemonSet;
+use k8s_openapi::api::core::v1::{LimitRange, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use runtime::{BoxError, Shrink, TaskSet};
+use scheduling::daemons::Daemons;
+use scheduling::pods::{custom_scheduler, is_daemon, is_finished, is_pending, node_of, nominated_node, queue_key};
+use scheduling::{Preparation, Progress, Snapshot, Storage};
 use serde_json::json;
-use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// The scheduler that a Pod names when it names none.
-const NAME: &str = "default-scheduler";
 
 /// The index of Pods that wait for a node.
 const WAITING: &str = "scheduler.waiting";
@@ -67,6 +64,7 @@ pub fn spawn(client: &Client, informers: &Informers, events: EventRecorder, opti
     let (pods, nodes, namespaces) = (informers.of::<Pod>(), informers.of::<Node>(), informers.of::<Namespace>());
     let (claims, volumes) = (informers.of::<PersistentVolumeClaim>(), informers.of::<PersistentVolume>());
     let classes = informers.of::<StorageClass>();
+    let (daemon_sets, limit_ranges) = (informers.of::<DaemonSet>(), informers.of::<LimitRange>());
     pods.store().add_index(WAITING, |pod| if waits(pod) { vec![String::new()] } else { Vec::new() });
     let scheduler = Scheduler {
         client: client.clone(),
@@ -75,6 +73,8 @@ pub fn spawn(client: &Client, informers: &Informers, events: EventRecorder, opti
         namespaces: namespaces.store().clone(),
         volumes: Volumes { claims: claims.store().clone(), volumes: volumes.store().clone() },
         classes: classes.store().clone(),
+        daemon_sets: daemon_sets.store().clone(),
+        limit_ranges: limit_ranges.store().clone(),
         events,
         options,
         assumed: Mutex::default(),
@@ -86,6 +86,8 @@ pub fn spawn(client: &Client, informers: &Informers, events: EventRecorder, opti
         .watch(&claims, |change| cluster_if(change, true))
         .watch(&volumes, |change| cluster_if(change, true))
         .watch(&classes, |change| cluster_if(change, true))
+        .watch(&daemon_sets, |change| cluster_if(change, true))
+        .watch(&limit_ranges, |change| cluster_if(change, true))
         .spawn(tasks, Arc::new(scheduler));
 }
 
@@ -100,7 +102,8 @@ pub(super) fn pod_matters(change: &Change<Pod>) -> bool {
         || before.metadata.labels != after.metadata.labels
         || before.metadata.uid != after.metadata.uid
         || before.metadata.deletion_timestamp.is_some() != after.metadata.deletion_timestamp.is_some()
-        || ended(before) != ended(after)
+        || is_finished(before) != is_finished(after)
+        || nominated_node(before) != nominated_node(after)
 }
 
 /// Whether a change of a node may change where a Pod goes. Heartbeats do not.
@@ -122,26 +125,14 @@ fn namespace_matters(change: &Change<Namespace>) -> bool {
     labels(&change.before) != labels(&change.after)
 }
 
-fn node_of(pod: &Pod) -> &str {
-    pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default()
-}
-
 /// Whether a Pod waits for this scheduler.
 pub(super) fn waits(pod: &Pod) -> bool {
-    let Some(spec) = &pod.spec else { return false };
-    let ours = spec.scheduler_name.as_deref().is_none_or(|name| name.is_empty() || name == NAME);
-    ours && node_of(pod).is_empty()
-        && spec.scheduling_gates.as_ref().is_none_or(Vec::is_empty)
-        && pod.metadata.deletion_timestamp.is_none()
-        && !ended(pod)
+    is_pending(pod) && custom_scheduler(pod).is_none()
 }
 
-/// Puts Pods in the order in which they are placed: by priority, then age, then name.
+/// Puts Pods in the order in which they are placed.
 pub(super) fn in_order(pods: &mut [(ObjectKey, Arc<Pod>)]) {
-    pods.sort_by_cached_key(|(key, pod)| {
-        let priority = pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
-        (Reverse(priority), pod.metadata.creation_timestamp.as_ref().map(|created| created.0), key.clone())
-    });
+    pods.sort_by_cached_key(|(_, pod)| queue_key(pod));
 }
 
 /// A Pod that was bound, is just being bound, or will be once its volumes are.
@@ -166,6 +157,8 @@ struct Scheduler {
     namespaces: Store<Namespace>,
     volumes: Volumes,
     classes: Store<StorageClass>,
+    daemon_sets: Store<DaemonSet>,
+    limit_ranges: Store<LimitRange>,
     events: EventRecorder,
     options: Options,
     /// Never more than Pods were bound within [`Options::assumed_for`].
@@ -226,7 +219,7 @@ impl Scheduler {
 
     fn snapshot(&self, cluster: &Arc<str>, assumed: &HashMap<ObjectKey, Place>, storage: Storage) -> Snapshot {
         let mut snapshot = Snapshot::new(self.nodes.in_cluster(cluster));
-        snapshot.storage = storage;
+        snapshot.set_storage(storage);
         for namespace in self.namespaces.in_cluster(cluster) {
             let name = namespace.metadata.name.as_deref().unwrap_or_default();
             snapshot.add_namespace(name, namespace.metadata.labels.clone().unwrap_or_default());
@@ -334,13 +327,6 @@ impl Scheduler {
     }
 }
 
-/// What has to be done about a Pod's claims before it can be bound to that node.
-fn needed(snapshot: &Snapshot, pod: &Pod, node: &str) -> Vec<Preparation> {
-    let (claims, node) = (Claims::of(&snapshot.storage, pod), snapshot.node(node));
-    let (Ok(claims), Some(node)) = (claims, node) else { return Vec::new() };
-    claims.preparations(&snapshot.storage, &node.node).unwrap_or_default()
-}
-
 #[async_trait]
 impl Reconciler<Arc<str>> for Scheduler {
     async fn reconcile(&self, cluster: &Arc<str>) -> Result<Action, BoxError> {
@@ -361,16 +347,19 @@ impl Reconciler<Arc<str>> for Scheduler {
         }
         in_order(&mut waiting);
         let mut snapshot = self.snapshot(cluster, &assumed, storage);
+        let (sets, ranges) = (self.daemon_sets.in_cluster(cluster), self.limit_ranges.in_cluster(cluster));
+        let mut daemons = (!sets.is_empty()).then(|| Daemons::new(&sets, &ranges, &self.pods.in_cluster(cluster)));
         for (key, pod) in waiting {
             if bindings.len() + promises.len() >= self.options.max_bindings {
                 more = true;
                 break;
             }
-            match decide(&snapshot, &pod).map(str::to_owned) {
-                Ok(node) => {
-                    let needed = needed(&snapshot, &pod, &node);
-                    snapshot.storage.promise(&node, &needed);
-                    snapshot.place(pod.clone(), &node);
+            // DaemonSet Pods are first in the queue. Those that do not exist yet get their room next.
+            if let Some(daemons) = daemons.take_if(|_| !is_daemon(&pod)) {
+                daemons.reserve_all(&mut snapshot);
+            }
+            match snapshot.schedule(&pod) {
+                Ok((node, needed)) => {
                     if needed.is_empty() {
                         bindings.push((key, pod, node));
                     } else {

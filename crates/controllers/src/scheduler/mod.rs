@@ -5,23 +5,11 @@
 //! that gets its node promised, and is bound when its volumes are. Whatever may change a decision (a Pod,
 //! a node, a volume, the labels of a namespace) brings the cluster back.
 
-mod affinity;
 mod controller;
-mod decide;
-mod matching;
 mod prepare;
-mod resources;
-mod score;
-mod snapshot;
-mod spread;
-mod storage;
 
 pub use controller::{Options, spawn};
-pub use decide::{Unschedulable, decide};
-pub(crate) use matching::satisfies_term;
-pub use matching::tolerates;
-pub use resources::{Resources, presumed, requests};
-pub use snapshot::Snapshot;
+pub use scheduling::{Resources, Snapshot, Unschedulable, decide, presumed, requests, tolerates};
 
 #[cfg(test)]
 mod tests;

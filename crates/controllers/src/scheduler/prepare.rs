@@ -1,11 +1,11 @@
 //! Has the claims of a Pod bound, or volumes made for them, before the Pod itself is bound.
 
-use super::storage::Preparation;
 use crate::meta::annotation;
 use crate::pod_control::change;
 use crate::volumes::{SELECTED_NODE, bind};
 use controller_runtime::{Client, ClientError, Store};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use scheduling::Preparation;
 use serde_json::json;
 
 /// What is known of claims and volumes, and written to them.

@@ -6,12 +6,11 @@
 mod binder;
 mod claim;
 mod ephemeral;
-mod matching;
 mod protection;
 mod volume;
 
-pub(crate) use matching::{SELECTED_NODE, Seeker, WITHIN, best, class_of, is_bound, is_for, is_on, size_of, volume_of};
-pub(crate) use protection::{CLAIM_FINALIZER, claim_of, claims_of};
+pub(crate) use matching::{SELECTED_NODE, claims_of, volume_of};
+pub(crate) use protection::CLAIM_FINALIZER;
 pub(crate) use volume::bind;
 
 use crate::context::Context;
@@ -23,6 +22,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use matching::BIND_COMPLETED;
 use runtime::TaskSet;
+use scheduling::volumes as matching;
 use std::sync::Arc;
 
 /// The index of Pods by the claims that they are to use, `namespace/name`.

@@ -3,10 +3,10 @@
 //!
 //! Source: the Kubernetes documentation of PersistentVolumes, "Storage Object in Use Protection".
 
-use crate::meta::name;
 use crate::pods::node;
-use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Volume};
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+pub(super) use scheduling::volumes::{claim_of, claims_of};
 
 /// Keeps a claim.
 pub(crate) const CLAIM_FINALIZER: &str = "kubernetes.io/pvc-protection";
@@ -29,19 +29,6 @@ pub(super) fn without_finalizer(metadata: &ObjectMeta, finalizer: &str) -> Optio
     let before = all.len();
     all.retain(|known| known != finalizer);
     (metadata.deletion_timestamp.is_some() && all.len() < before).then_some(all)
-}
-
-/// The claim that a volume of a Pod is on, if it is on one.
-pub(crate) fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
-    if let Some(claim) = &volume.persistent_volume_claim {
-        return Some(claim.claim_name.clone());
-    }
-    volume.ephemeral.as_ref().map(|_| format!("{}-{}", name(&pod.metadata), volume.name))
-}
-
-/// The claims that a Pod is to use.
-pub(crate) fn claims_of(pod: &Pod) -> impl Iterator<Item = String> + '_ {
-    pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter_map(|volume| claim_of(pod, volume))
 }
 
 /// Whether a Pod keeps a claim that it names: from when it has a node until it is gone.

@@ -1,7 +1,7 @@
 //! Tables and properties of which claim has which volume.
 
 use super::claim::Seen;
-use super::matching::BOUND_BY_CONTROLLER;
+use super::matching::{BOUND_BY_CONTROLLER, Seeker, best, class_of, is_bound};
 use super::*;
 use crate::meta::name;
 use jiff::Timestamp;

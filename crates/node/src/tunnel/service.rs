@@ -115,6 +115,10 @@ impl Streams {
             stream: None,
         };
         let path = logs::path(&self.log_root, &place.namespace, pod, &place.uid, container, attempt);
+        // During a rotation only the directory exists.
+        if !path.parent().is_some_and(std::path::Path::exists) {
+            return Err(error(404, "NotFound", format!("container {container:?} in pod {pod:?} has no log")));
+        }
         let id = if wanted.previous { None } else { view.id.as_deref() };
         let mut lines = self
             .runtime

@@ -77,8 +77,7 @@ fn decode(bytes: &[u8]) -> Result<String> {
     Ok(String::from_utf16(&units)?)
 }
 
-/// Parses a kubeconfig and adds the top-level fields that it omits.
-fn parse(text: &str) -> Result<Value> {
+fn single_document(text: &str) -> Result<Value> {
     let mut config = Value::Null;
     for document in serde_yaml_ng::Deserializer::from_str(text) {
         let document = Value::deserialize(document)?;
@@ -87,6 +86,13 @@ fn parse(text: &str) -> Result<Value> {
             config = document;
         }
     }
+    Ok(config)
+}
+
+/// Parses a kubeconfig and adds the top-level fields that it omits.
+fn parse(text: &str) -> Result<Value> {
+    // The YAML parser rejects the surrogate pairs that JSON encoders write.
+    let mut config = serde_json::from_str(text).or_else(|_| single_document(text))?;
     ensure!(config.is_null() || config.is_mapping(), "it is not a YAML mapping");
     config.apply_merge()?;
     let is_empty = config.as_mapping().is_none_or(|fields| fields.is_empty());

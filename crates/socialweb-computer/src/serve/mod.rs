@@ -7,6 +7,7 @@ mod file_limit;
 pub(crate) mod images;
 mod listen;
 mod node_services;
+mod retained_logs;
 mod wiring;
 
 use crate::arguments::{MachineOptions, ServeOptions};

@@ -3,6 +3,7 @@
 use super::cluster_files::WithFiles;
 use super::credential::{Admin, Kubeconfig};
 use super::node_services::{Router, Services};
+use super::retained_logs::ArchiveReader;
 use crate::arguments::{AuditOptions, ServeOptions};
 use anyhow::{Context, Result};
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};
@@ -10,7 +11,7 @@ use apimachinery::builtin::base::{self, BaseParams};
 use apimachinery::definition::{GroupResource, ResourceDefinition};
 use apiserver::streams::{self, StreamOptions, TunnelHub};
 use apiserver::{ServerBuilder, audit};
-use clusters::{Clusters, MachineIndex};
+use clusters::{Clusters, LogArchive, MachineIndex};
 use compute_api::NodeProvider;
 use controller_runtime::{Client, InformerOptions, Informers, LogicalClusters};
 use microvm::{HostOptions, HostProvider};
@@ -49,7 +50,8 @@ pub(super) async fn start(
     let address = listener.local_addr()?;
     let (url, node_url) = urls(address);
     let router = Arc::new(Router::default());
-    let server = build_server(store, address, options, router.clone()).await?;
+    let logs = LogArchive::new(&machines.state_dir);
+    let server = build_server(store, address, options, router.clone(), logs.clone()).await?;
     let mut storage = volumes::Options::new(machines.state_dir.clone());
     storage.max_cluster_bytes = u64::from(options.max_cluster_storage) << 20;
     let logical_clusters: Arc<dyn LogicalClusters> =
@@ -118,6 +120,7 @@ pub(super) async fn start(
             scale: clusters::scale::Options { hold: i64::from(options.hold), ..defaults.scale.clone() },
             url: url.clone(),
             node_url,
+            logs: Some(logs),
             max_node_cpus: options.node_limits.max_node_cpus,
             max_node_memory_mib: options.node_limits.max_node_memory,
             max_node_disk_mib: options.node_limits.max_node_disk,
@@ -144,6 +147,7 @@ async fn build_server(
     address: SocketAddr,
     options: &ServeOptions,
     router: Arc<Router>,
+    logs: LogArchive,
 ) -> Result<apiserver::Server> {
     let mut server_options = apiserver::Options {
         shutdown_grace: SHUTDOWN_GRACE,
@@ -192,7 +196,7 @@ async fn build_server(
             api::KUBECONFIG,
             Arc::new(Kubeconfig { logical_clusters: administration, url: urls(address).0 }),
         )
-        .connect(pods(), "log", streams::log(&hub))
+        .connect(pods(), "log", streams::log_with_retained(&hub, Arc::new(ArchiveReader(logs))))
         .connect(pods(), "exec", streams::exec(&hub))
         .connect(pods(), "attach", streams::attach(&hub))
         .connect(pods(), "portforward", streams::port_forward(&hub))

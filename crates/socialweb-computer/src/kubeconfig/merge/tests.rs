@@ -50,6 +50,7 @@ fn windows_encodings_and_document_markers_are_read() {
     for variant in [windows.as_bytes(), &utf16, format!("---{OTHER}---\n").as_bytes()] {
         assert_eq!(merged(variant), merged(OTHER.as_bytes()));
     }
+    assert_eq!(merged(br#"{"users": [{"name": "\ud83d\ude80"}]}"#)["users"][0]["name"], "\u{1f680}");
     assert_eq!(merged(b"# empty\n"), merged(b"clusters: null\n"));
 }
 

@@ -31,7 +31,7 @@ fn satisfies(operator: &str, value: Option<&str>, wanted: &[String]) -> bool {
 }
 
 /// Whether labels satisfy a selector: an empty one matches everything, an absent one nothing.
-pub(super) fn selects(selector: Option<&LabelSelector>, labels: Labels<'_>) -> bool {
+pub fn selects(selector: Option<&LabelSelector>, labels: Labels<'_>) -> bool {
     let Some(selector) = selector else { return false };
     let equal = selector.match_labels.iter().flatten().all(|(key, value)| label(labels, key) == Some(value));
     equal

@@ -1,19 +1,21 @@
 //! What the claims of a Pod say about where it can go, and what has to be done about them first.
 
-use super::snapshot::{NodeState, Snapshot, ended};
-use crate::meta::{annotation, name, uid};
+use super::snapshot::{NodeState, Snapshot};
+use crate::meta::{annotation, name, namespace, uid};
 use crate::volumes::{
-    SELECTED_NODE, Seeker, WITHIN, best, claim_of, class_of, is_bound, is_for, is_on, size_of, volume_of,
+    SELECTED_NODE, Seeker, WITHIN, best, claim_of, claims_of, class_of, is_bound, is_for, is_on, size_of, volume_of,
 };
-use controller_runtime::reference;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// The CSI driver name of volumes that are disks, which can be attached to one node at a time.
+pub const DISK_DRIVER: &str = apimachinery::builtin::base::DISK_PROVISIONER;
+
 /// The volumes of one cluster, and what its waiting Pods claim of them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Storage {
+pub struct Storage {
     /// By namespace and name.
     claims: BTreeMap<(String, String), Arc<PersistentVolumeClaim>>,
     volumes: BTreeMap<String, Arc<PersistentVolume>>,
@@ -22,7 +24,7 @@ pub(super) struct Storage {
 
 /// Something to do about a claim before a Pod is bound that uses it.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Preparation {
+pub enum Preparation {
     /// To bind it to that volume.
     Bind(Arc<PersistentVolumeClaim>, Arc<PersistentVolume>),
     /// To have a volume made for it, for the Pod's node.
@@ -31,7 +33,7 @@ pub(super) enum Preparation {
 
 /// How far the volumes are that a Pod was promised on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Progress {
+pub enum Progress {
     /// All there.
     Ready,
     /// Being bound or made.
@@ -41,7 +43,8 @@ pub(super) enum Progress {
 }
 
 impl Storage {
-    pub(super) fn new(
+    /// Indexes the objects of one cluster.
+    pub fn new(
         claims: impl IntoIterator<Item = Arc<PersistentVolumeClaim>>,
         volumes: impl IntoIterator<Item = Arc<PersistentVolume>>,
         classes: impl IntoIterator<Item = Arc<StorageClass>>,
@@ -53,13 +56,24 @@ impl Storage {
         }
     }
 
+    /// The volumes that the Pod's claims are bound to.
+    pub fn volumes_of<'a>(&'a self, pod: &'a Pod) -> impl Iterator<Item = &'a Arc<PersistentVolume>> {
+        let claims = claims_of(pod).filter_map(|claim| self.claims.get(&(namespace(&pod.metadata).to_owned(), claim)));
+        claims.filter_map(|claim| self.volumes.get(volume_of(claim)))
+    }
+
     /// Takes note of what will be done for a Pod that goes on a node, for the decisions after it.
     pub(super) fn promise(&mut self, node: &str, preparations: &[Preparation]) {
         for preparation in preparations {
             match preparation {
                 Preparation::Bind(claim, volume) => {
                     let mut volume = PersistentVolume::clone(volume);
-                    volume.spec.get_or_insert_default().claim_ref = Some(reference(&**claim));
+                    volume.spec.get_or_insert_default().claim_ref = Some(ObjectReference {
+                        namespace: claim.metadata.namespace.clone(),
+                        name: claim.metadata.name.clone(),
+                        uid: claim.metadata.uid.clone(),
+                        ..ObjectReference::default()
+                    });
                     self.volumes.insert(name(&volume.metadata).to_owned(), Arc::new(volume));
                 }
                 Preparation::Provision(claim) => {
@@ -73,7 +87,7 @@ impl Storage {
     }
 
     /// How far the volumes are that a Pod was promised on a node.
-    pub(super) fn progress(&self, pod: &Pod, node: &Node) -> Progress {
+    pub fn progress(&self, pod: &Pod, node: &Node) -> Progress {
         let Ok(claims) = Claims::of(self, pod) else { return Progress::Off };
         let on_node = |volume: &Option<&Arc<PersistentVolume>>| volume.is_some_and(|volume| is_on(volume, node));
         let coming = |claim: &&Arc<PersistentVolumeClaim>| {
@@ -103,6 +117,8 @@ pub(super) struct Claims<'a> {
     open: Vec<&'a Arc<PersistentVolumeClaim>>,
     /// Those that only one Pod may use at a time.
     exclusive: Vec<&'a str>,
+    /// Those whose volume is, or will be, a disk.
+    disks: Vec<&'a str>,
 }
 
 impl<'a> Claims<'a> {
@@ -135,6 +151,13 @@ impl<'a> Claims<'a> {
             }
             let class = storage.classes.get(class_of(claim));
             let waits = class.is_some_and(|class| class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"));
+            let driver = match storage.volumes.get(of) {
+                Some(volume) => volume.spec.as_ref().and_then(|spec| spec.csi.as_ref()).map(|csi| &csi.driver),
+                None => class.map(|class| &class.provisioner),
+            };
+            if driver.is_some_and(|driver| driver == DISK_DRIVER) {
+                claims.disks.push(name(&claim.metadata));
+            }
             if is_bound(claim) {
                 claims.bound.push(storage.volumes.get(of));
             } else if waits && of.is_empty() {
@@ -149,16 +172,12 @@ impl<'a> Claims<'a> {
 
     /// Whether another Pod has a claim that only one may use at a time.
     pub(super) fn are_taken(&self, snapshot: &Snapshot, pod: &Pod) -> bool {
-        if self.exclusive.is_empty() {
-            return false;
-        }
-        let uses = |other: &Pod| {
-            other.metadata.namespace == pod.metadata.namespace
-                && uid(&other.metadata) != uid(&pod.metadata)
-                && !ended(other)
-                && crate::volumes::claims_of(other).any(|claim| self.exclusive.contains(&claim.as_str()))
-        };
-        snapshot.nodes.iter().flat_map(|node| &node.pods).any(|other| uses(other))
+        !nodes_using(&self.exclusive, snapshot, pod).is_empty()
+    }
+
+    /// The nodes on which other Pods use the Pod's disks.
+    pub(super) fn disk_nodes<'s>(&self, snapshot: &'s Snapshot, pod: &Pod) -> Vec<&'s str> {
+        nodes_using(&self.disks, snapshot, pod)
     }
 
     /// Why a node cannot have the Pod.
@@ -202,6 +221,19 @@ impl<'a> Claims<'a> {
         }
         Some(preparations)
     }
+}
+
+/// The nodes on which a Pod other than `pod` uses one of these claims. A snapshot has no finished Pods.
+fn nodes_using<'s>(claims: &[&str], snapshot: &'s Snapshot, pod: &Pod) -> Vec<&'s str> {
+    if claims.is_empty() {
+        return Vec::new();
+    }
+    let uses = |other: &Arc<Pod>| {
+        other.metadata.namespace == pod.metadata.namespace
+            && uid(&other.metadata) != uid(&pod.metadata)
+            && claims_of(other).any(|claim| claims.contains(&claim.as_str()))
+    };
+    snapshot.nodes.iter().filter(|node| node.pods.iter().any(uses)).map(NodeState::name).collect()
 }
 
 /// Whether volumes of a class are made, and for that node.

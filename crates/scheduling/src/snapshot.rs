@@ -2,8 +2,10 @@
 
 use super::matching::{Labels, label};
 use super::resources::{Resources, presumed, requests};
-use super::storage::Storage;
-use crate::node_lifecycle::taints_by_state;
+use super::storage::{Claims, Preparation, Storage};
+use crate::pods::{is_finished, node_of};
+use crate::taints::taints_by_state;
+use crate::{POD_LIMIT_LABEL, Unschedulable, decide};
 use k8s_openapi::api::core::v1::{Container, Node, Pod, PodSpec, Taint};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -38,9 +40,23 @@ pub(super) struct NodeState {
     pub(super) presumed: Resources,
     pub(super) ports: Vec<HostPort>,
     pub(super) pods: Vec<Arc<Pod>>,
+    pub(super) pod_limit: Option<usize>,
 }
 
 impl NodeState {
+    fn new(node: Arc<Node>) -> Self {
+        Self {
+            taints: taints_by_state(&node),
+            allocatable: Resources::of(node.status.as_ref().and_then(|status| status.allocatable.as_ref())),
+            requested: Resources::default(),
+            presumed: Resources::default(),
+            ports: Vec::new(),
+            pods: Vec::new(),
+            pod_limit: label(node.metadata.labels.as_ref(), POD_LIMIT_LABEL).and_then(|limit| limit.parse().ok()),
+            node,
+        }
+    }
+
     pub(super) fn name(&self) -> &str {
         self.node.metadata.name.as_deref().unwrap_or_default()
     }
@@ -78,22 +94,54 @@ impl Snapshot {
     /// A snapshot of nodes without Pods. Nodes that are being deleted are not offered.
     #[must_use]
     pub fn new(nodes: impl IntoIterator<Item = Arc<Node>>) -> Self {
-        let mut nodes: Vec<NodeState> = nodes
-            .into_iter()
-            .filter(|node| node.metadata.deletion_timestamp.is_none())
-            .map(|node| NodeState {
-                taints: taints_by_state(&node),
-                allocatable: Resources::of(node.status.as_ref().and_then(|status| status.allocatable.as_ref())),
-                requested: Resources::default(),
-                presumed: Resources::default(),
-                ports: Vec::new(),
-                pods: Vec::new(),
-                node,
-            })
-            .collect();
-        nodes.sort_by(|a, b| a.name().cmp(b.name()));
-        let positions = nodes.iter().enumerate().map(|(at, node)| (node.name().to_owned(), at)).collect();
-        Self { nodes, positions, namespaces: HashMap::new(), storage: Storage::default() }
+        let nodes = nodes.into_iter().filter(|node| node.metadata.deletion_timestamp.is_none());
+        let mut snapshot = Self { nodes: nodes.map(NodeState::new).collect(), ..Self::default() };
+        snapshot.index_nodes();
+        snapshot
+    }
+
+    fn index_nodes(&mut self) {
+        self.nodes.sort_by(|a, b| a.name().cmp(b.name()));
+        self.positions = self.nodes.iter().enumerate().map(|(at, node)| (node.name().to_owned(), at)).collect();
+    }
+
+    /// Adds a node without Pods.
+    pub fn add_node(&mut self, node: Arc<Node>) {
+        self.nodes.push(NodeState::new(node));
+        self.index_nodes();
+    }
+
+    /// Sets the claims, volumes and classes that pending Pods refer to.
+    pub fn set_storage(&mut self, storage: Storage) {
+        self.storage = storage;
+    }
+
+    /// Makes later decisions ignore [`POD_LIMIT_LABEL`] on the current nodes.
+    pub fn ignore_pod_limits(&mut self) {
+        self.nodes.iter_mut().for_each(|node| node.pod_limit = None);
+    }
+
+    /// The allocatable resources of a node that no Pod has requested.
+    #[must_use]
+    pub fn free(&self, node: &str) -> Resources {
+        let Some(NodeState { allocatable, requested, .. }) = self.node(node) else { return Resources::default() };
+        Resources(
+            allocatable.0.iter().map(|(name, all)| (name.clone(), all.saturating_sub(requested.get(name)))).collect(),
+        )
+    }
+
+    /// Places a Pod on the best node. Returns the node, and what its claims need before the Pod can be bound.
+    ///
+    /// # Errors
+    /// If the Pod fits no node.
+    pub fn schedule(&mut self, pod: &Arc<Pod>) -> Result<(String, Vec<Preparation>), Unschedulable> {
+        let node = decide(self, pod)?.to_owned();
+        let claims = Claims::of(&self.storage, pod).ok().zip(self.node(&node));
+        let needed =
+            claims.and_then(|(claims, state)| claims.preparations(&self.storage, &state.node)).unwrap_or_default();
+        self.storage.promise(&node, &needed);
+        self.place(pod.clone(), &node);
+        Ok((node, needed))
     }
 
     /// Takes note of the labels of a namespace.
@@ -108,11 +156,22 @@ impl Snapshot {
 
     /// Puts a Pod on a node. Ignored when the node is not known or the Pod has ended.
     pub fn place(&mut self, pod: Arc<Pod>, node: &str) {
-        if !ended(&pod)
+        if !is_finished(&pod)
             && let Some(node) = self.positions.get(node).and_then(|at| self.nodes.get_mut(*at))
         {
             node.take(pod);
         }
+    }
+
+    /// Removes a Pod from the node that it is bound to.
+    pub fn remove(&mut self, pod: &Pod) {
+        let Some(state) = self.positions.get(node_of(pod)).and_then(|at| self.nodes.get_mut(*at)) else { return };
+        let before = std::mem::replace(state, NodeState::new(state.node.clone()));
+        before
+            .pods
+            .into_iter()
+            .filter(|other| other.metadata.uid != pod.metadata.uid)
+            .for_each(|other| state.take(other));
     }
 
     /// The labels of a namespace. One that was never changed has those it was made with.
@@ -122,12 +181,6 @@ impl Snapshot {
             .cloned()
             .unwrap_or_else(|| BTreeMap::from([("kubernetes.io/metadata.name".to_owned(), name.to_owned())]))
     }
-}
-
-/// Whether a Pod runs no more and never will.
-pub(super) fn ended(pod: &Pod) -> bool {
-    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-    matches!(phase, Some("Succeeded" | "Failed"))
 }
 
 /// The ports of the node that a Pod takes.

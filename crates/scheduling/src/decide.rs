@@ -7,7 +7,8 @@ use super::score;
 use super::snapshot::{NodeState, Snapshot, host_ports};
 use super::spread::Spread;
 use super::storage::Claims;
-use crate::node_lifecycle::UNSCHEDULABLE;
+use crate::pods::{is_daemon, is_terminating, nominated_node};
+use crate::taints::UNSCHEDULABLE;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Taint};
 use std::collections::BTreeMap;
 
@@ -54,17 +55,11 @@ pub fn decide<'a>(snapshot: &'a Snapshot, pod: &Pod) -> Result<&'a str, Unschedu
     let absent = PodSpec::default();
     let spec = pod.spec.as_ref().unwrap_or(&absent);
     let nodes = snapshot.nodes.len();
-    let claims = Claims::of(&snapshot.storage, pod).map_err(|why| Unschedulable::Nowhere { nodes, why })?;
-    let taken = claims.are_taken(snapshot, pod);
-    let (affinity, spread) = (PodAffinity::of(snapshot, pod), Spread::of(snapshot, pod));
+    let filters = Filters::new(snapshot, pod, spec).map_err(|why| Unschedulable::Nowhere { nodes, why })?;
     let mut reasons = BTreeMap::new();
     let mut fit = Vec::new();
     for node in &snapshot.nodes {
-        let of_volumes = || match taken {
-            true => vec![TAKEN],
-            false => claims.refusals(&snapshot.storage, node),
-        };
-        let why = refusals(node, spec, of_volumes, &affinity, &spread);
+        let why = filters.apply(node);
         if why.is_empty() {
             fit.push(node);
         }
@@ -72,7 +67,63 @@ pub fn decide<'a>(snapshot: &'a Snapshot, pod: &Pod) -> Result<&'a str, Unschedu
             *reasons.entry(reason).or_insert(0) += 1;
         }
     }
-    score::best(&fit, spec, &affinity, &spread).map(NodeState::name).ok_or(Unschedulable::Unfit { nodes, reasons })
+    score::best(&fit, spec, &filters.affinity, &filters.spread)
+        .map(NodeState::name)
+        .ok_or(Unschedulable::Unfit { nodes, reasons })
+}
+
+/// Applies the filters of [`decide`] to one node.
+///
+/// # Errors
+/// The reasons why the Pod does not fit the node.
+pub fn filter(snapshot: &Snapshot, pod: &Pod, node: &str) -> Result<(), Vec<String>> {
+    let absent = PodSpec::default();
+    let node = snapshot.node(node).ok_or_else(|| vec![format!("node {node:?} not found")])?;
+    let reasons =
+        Filters::new(snapshot, pod, pod.spec.as_ref().unwrap_or(&absent)).map_err(|why| vec![why])?.apply(node);
+    if reasons.is_empty() { Ok(()) } else { Err(reasons) }
+}
+
+/// The state of the filters for one Pod, which is computed once for all nodes.
+struct Filters<'a> {
+    snapshot: &'a Snapshot,
+    pod: &'a Pod,
+    spec: &'a PodSpec,
+    claims: Claims<'a>,
+    claims_taken: bool,
+    disk_nodes: Vec<&'a str>,
+    affinity: PodAffinity,
+    spread: Spread,
+}
+
+impl<'a> Filters<'a> {
+    fn new(snapshot: &'a Snapshot, pod: &'a Pod, spec: &'a PodSpec) -> Result<Self, String> {
+        let claims = Claims::of(&snapshot.storage, pod)?;
+        let (claims_taken, disk_nodes) = (claims.are_taken(snapshot, pod), claims.disk_nodes(snapshot, pod));
+        let (affinity, spread) = (PodAffinity::of(snapshot, pod), Spread::of(snapshot, pod));
+        Ok(Self { snapshot, pod, spec, claims, claims_taken, disk_nodes, affinity, spread })
+    }
+
+    fn apply(&self, node: &NodeState) -> Vec<String> {
+        let of_volumes = || {
+            if self.claims_taken {
+                vec![TAKEN]
+            } else if self.disk_nodes.iter().any(|other| *other != node.name()) {
+                vec!["node(s) couldn't attach a ReadWriteOnce volume that a pod on another node uses"]
+            } else {
+                self.claims.refusals(&self.snapshot.storage, node)
+            }
+        };
+        let reasons = refusals(node, self.spec, of_volumes, &self.affinity, &self.spread);
+        if reasons.is_empty() && self.exceeds_pod_limit(node) { vec!["Too many pods".to_owned()] } else { reasons }
+    }
+
+    fn exceeds_pod_limit(&self, node: &NodeState) -> bool {
+        let counted = node.pods.iter().filter(|pod| !is_daemon(pod) && !is_terminating(pod));
+        !is_daemon(self.pod)
+            && nominated_node(self.pod) != Some(node.name())
+            && node.pod_limit.is_some_and(|limit| counted.count() >= limit)
+    }
 }
 
 /// Why a Pod cannot be on a node, of the first kind of reason that there is.

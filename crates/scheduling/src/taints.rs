@@ -3,9 +3,33 @@
 //! The scheduler asks the same function, so it neither waits for a taint to be written nor is held
 //! up by one that is out of date.
 
-use super::{NOT_READY, UNREACHABLE, UNSCHEDULABLE, condition};
+use crate::SCALE_IN_ANNOTATION;
+use crate::meta::annotation;
 use k8s_openapi::api::core::v1::{Node, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+
+/// A node that says it is not ready.
+pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
+/// A node that says nothing any more.
+pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
+/// A node that someone has cordoned.
+pub const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
+
+/// The status of one of a node's conditions.
+pub fn condition<'a>(node: &'a Node, type_: &str) -> Option<&'a str> {
+    let conditions = node.status.as_ref()?.conditions.as_deref()?;
+    conditions.iter().find(|condition| condition.type_ == type_).map(|condition| condition.status.as_str())
+}
+
+/// Whether `spec.unschedulable` is set.
+pub fn is_cordoned(node: &Node) -> bool {
+    node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true))
+}
+
+/// The Unix time at which the scaler cordoned the node for removal. It is 0 if the annotation has no valid time.
+pub fn draining_since(node: &Node) -> Option<i64> {
+    annotation(&node.metadata, SCALE_IN_ANNOTATION).filter(|_| is_cordoned(node)).map(|time| time.parse().unwrap_or(0))
+}
 
 /// Conditions that are bad news when true, and their taints.
 const PRESSURES: [(&str, &str); 4] = [
@@ -40,7 +64,7 @@ fn wanted(node: &Node) -> Vec<(&'static str, &'static str)> {
             wanted.push((taint, "NoSchedule"));
         }
     }
-    if node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true)) {
+    if is_cordoned(node) {
         wanted.push((UNSCHEDULABLE, "NoSchedule"));
     }
     wanted

@@ -3,34 +3,36 @@
 //! Source: the Kubernetes documentation of PersistentVolumes, "Binding" and "Reserving a
 //! PersistentVolume".
 
+use crate::matching::satisfies_term;
 use crate::meta::{annotation, labels, name, uid};
-use crate::scheduler::satisfies_term;
 use apimachinery::quantity::Quantity;
 use apimachinery::selector::LabelSelector;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec};
+use k8s_openapi::api::core::v1::{
+    Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec, Pod, Volume,
+};
 use k8s_openapi::apimachinery::pkg::api::resource;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// On a claim: it was bound once. Its volume is its for good, or it is lost.
-pub(crate) const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
+pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// On a claim or a volume: it was not its user who named the other one.
-pub(crate) const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
+pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 /// On a claim: the node for which a volume is to be made.
-pub(crate) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 /// Prefix of what would make volumes within Kubernetes itself; nothing does.
-pub(crate) const WITHIN: &str = "kubernetes.io/";
+pub const WITHIN: &str = "kubernetes.io/";
 /// Where the class was said before there was a field.
 const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// The storage class of a claim; empty when it wants none.
-pub(crate) fn class_of(claim: &PersistentVolumeClaim) -> &str {
+pub fn class_of(claim: &PersistentVolumeClaim) -> &str {
     let own = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
     annotation(&claim.metadata, CLASS).or(own).unwrap_or_default()
 }
 
 /// Whether a claim says which class it wants, be it none.
-pub(super) fn says_class(claim: &PersistentVolumeClaim) -> bool {
+pub fn says_class(claim: &PersistentVolumeClaim) -> bool {
     annotation(&claim.metadata, CLASS).is_some()
         || claim.spec.as_ref().is_some_and(|spec| spec.storage_class_name.is_some())
 }
@@ -41,17 +43,17 @@ fn class_of_volume(volume: &PersistentVolume) -> &str {
 }
 
 /// The volume that a claim names; empty when it names none.
-pub(crate) fn volume_of(claim: &PersistentVolumeClaim) -> &str {
+pub fn volume_of(claim: &PersistentVolumeClaim) -> &str {
     claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default()
 }
 
 /// Whether a claim has been bound.
-pub(crate) fn is_bound(claim: &PersistentVolumeClaim) -> bool {
+pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
     annotation(&claim.metadata, BIND_COMPLETED).is_some() && !volume_of(claim).is_empty()
 }
 
 /// Whether a volume is bound to a claim or kept for it.
-pub(crate) fn is_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+pub fn is_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let Some(wanted) = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) else { return false };
     wanted.name == claim.metadata.name
         && wanted.namespace == claim.metadata.namespace
@@ -64,7 +66,7 @@ fn storage(amounts: Option<&BTreeMap<String, resource::Quantity>>) -> Quantity {
 }
 
 /// How much a claim asks for.
-pub(crate) fn size_of(claim: &PersistentVolumeClaim) -> Quantity {
+pub fn size_of(claim: &PersistentVolumeClaim) -> Quantity {
     let resources = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref());
     storage(resources.and_then(|resources| resources.requests.as_ref()))
 }
@@ -78,14 +80,14 @@ fn modes(volume: &PersistentVolume) -> &[String] {
 }
 
 /// Whether one is a file system and the other is not.
-pub(super) fn differs_in_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+pub fn differs_in_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let of = |mode: Option<&str>| mode.unwrap_or("Filesystem").to_owned();
     of(volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()))
         != of(claim.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()))
 }
 
 /// What of a volume does not suit a claim, in upstream's words.
-pub(super) fn shortcoming(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
+pub fn shortcoming(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
     let attributes = |name: Option<&str>| name.unwrap_or_default().to_owned();
     let (of, wanted) = (volume.spec.as_ref(), claim.spec.as_ref());
     let why = if volume.metadata.deletion_timestamp.is_some() {
@@ -113,7 +115,7 @@ fn has_modes(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaimSpec
 }
 
 /// Whether a volume can be used on a node.
-pub(crate) fn is_on(volume: &PersistentVolume, node: &Node) -> bool {
+pub fn is_on(volume: &PersistentVolume, node: &Node) -> bool {
     let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref());
     let required = affinity.and_then(|affinity| affinity.required.as_ref());
     required.is_none_or(|required| required.node_selector_terms.iter().any(|term| satisfies_term(node, term)))
@@ -121,7 +123,7 @@ pub(crate) fn is_on(volume: &PersistentVolume, node: &Node) -> bool {
 
 /// Who looks for a volume.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Seeker<'a> {
+pub enum Seeker<'a> {
     /// The binder, for a claim that takes any.
     Binder,
     /// The binder, for a claim that waits until the scheduler has chosen: only what is kept for it.
@@ -132,7 +134,7 @@ pub(crate) enum Seeker<'a> {
 
 /// The volume that suits a claim best: the one that is kept for it, otherwise the smallest free one,
 /// and of equals the one that does no more than is asked.
-pub(crate) fn best<'a>(
+pub fn best<'a>(
     claim: &PersistentVolumeClaim,
     volumes: impl IntoIterator<Item = &'a Arc<PersistentVolume>>,
     seeker: Seeker<'_>,
@@ -173,4 +175,17 @@ pub(crate) fn best<'a>(
         }
     }
     smallest.map(|(_, volume)| volume)
+}
+
+/// The claim that a volume of a Pod is on, if it is on one.
+pub fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
+    if let Some(claim) = &volume.persistent_volume_claim {
+        return Some(claim.claim_name.clone());
+    }
+    volume.ephemeral.as_ref().map(|_| format!("{}-{}", name(&pod.metadata), volume.name))
+}
+
+/// The claims that a Pod is to use.
+pub fn claims_of(pod: &Pod) -> impl Iterator<Item = String> + '_ {
+    pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter_map(|volume| claim_of(pod, volume))
 }

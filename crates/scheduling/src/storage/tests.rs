@@ -148,3 +148,20 @@ fn some_claims_are_for_one_pod_at_a_time() {
          access mode."
     );
 }
+
+#[test]
+fn a_disk_is_used_on_one_node_at_a_time() {
+    let disk = |name: &str| -> Arc<PersistentVolume> {
+        let spec = json!({"csi": {"driver": DISK_DRIVER, "volumeHandle": name}});
+        Arc::new(test_support::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap())
+    };
+    let mut snapshot = snapshot(&[bound("a", "va"), bound("b", "vb")], &[disk("va"), disk("vb")], STATIC);
+    let mut finished = using("finished", &["a"]);
+    Arc::make_mut(&mut finished).status.get_or_insert_default().phase = Some("Succeeded".to_owned());
+    snapshot.place(finished, "n2");
+    assert_eq!(told(&snapshot, &using("p", &["a"])), "n1");
+    snapshot.place(using("first", &["a"]), "n2");
+    assert_eq!(told(&snapshot, &using("p", &["a"])), "n2");
+    snapshot.place(using("second", &["b"]), "n1");
+    assert!(told(&snapshot, &using("p", &["a", "b"])).contains("2 node(s) couldn't attach a ReadWriteOnce volume"));
+}

@@ -1,0 +1,155 @@
+//! The controller that copies the logs of finished Pods into the archive. Its key is a logical cluster.
+
+use super::archive::{ArchivedLog, LogArchive, file_name};
+use super::text::{PREFIX_BYTES, keep_tail};
+use crate::observe::is_ready;
+use async_trait::async_trait;
+use controller_runtime::{
+    Action, BoxError, Change, Client, Controller, ControllerOptions, EventRecorder, Informers, ObjectKey, Reconciler,
+    Store, encode,
+};
+use http::{Method, StatusCode};
+use http_body_util::BodyExt;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use runtime::TaskSet;
+use scheduling::meta::{name, namespace, uid};
+use scheduling::pods::{is_finished, node_of};
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Maximum time to copy the logs of one Pod.
+const COPY_TIMEOUT: Duration = Duration::from_secs(60);
+/// A reconcile starts no further copy after this time, and is requeued.
+const BATCH_DURATION: Duration = Duration::from_secs(30);
+/// The logs of one Pod are buffered in memory. Together they may be this many times the limit of a container.
+const FULL_LOGS_PER_POD: usize = 4;
+
+pub(crate) fn spawn(
+    client: &Client,
+    informers: &Informers,
+    archive: LogArchive,
+    events: EventRecorder,
+    tasks: &mut TaskSet,
+) {
+    let (pods, nodes) = (informers.of::<Pod>(), informers.of::<Node>());
+    let controller = Controller::<Arc<str>>::new("pod-logs", ControllerOptions::default())
+        .watch(&pods, |change| cluster_if_changed(change, |pod| is_finished(pod).then(|| pod.metadata.uid.clone())))
+        .watch(&nodes, |change| cluster_if_changed(change, |node| is_ready(node).then_some(())));
+    // The previous run may have stopped between the deletion of a Pod and that of its logs.
+    match archive.clusters() {
+        Ok(clusters) => clusters.into_iter().for_each(|cluster| _ = controller.queue().add(cluster.into())),
+        Err(error) => tracing::warn!(%error, "cannot list archived logs"),
+    }
+    let (pods, nodes) = (pods.store().clone(), nodes.store().clone());
+    controller.spawn(tasks, Arc::new(Collector { client: client.clone(), pods, nodes, archive, events }));
+}
+
+fn cluster_if_changed<K, T: PartialEq>(change: &Change<K>, property: fn(&K) -> Option<T>) -> Vec<Arc<str>> {
+    let changed = change.before.as_deref().and_then(property) != change.after.as_deref().and_then(property);
+    if changed { vec![change.key.cluster.clone()] } else { Vec::new() }
+}
+
+struct Collector {
+    client: Client,
+    pods: Store<Pod>,
+    nodes: Store<Node>,
+    archive: LogArchive,
+    events: EventRecorder,
+}
+
+#[async_trait]
+impl Reconciler<Arc<str>> for Collector {
+    async fn reconcile(&self, cluster: &Arc<str>) -> Result<Action, BoxError> {
+        let started = tokio::time::Instant::now();
+        let mut pods = self.pods.in_cluster(cluster);
+        pods.retain(|pod| is_finished(pod));
+        let uids = pods.iter().map(|pod| uid(&pod.metadata).to_owned()).collect();
+        let (archive, key) = (self.archive.clone(), cluster.clone());
+        let archived = runtime::spawn_blocking(move || archive.retain(&key, &uids)).await??;
+        pods.retain(|pod| {
+            !archived.contains(uid(&pod.metadata))
+                && self
+                    .nodes
+                    .get(&ObjectKey::new(cluster.clone(), "", node_of(pod)))
+                    .is_some_and(|node| is_ready(&node))
+        });
+        // A Pod that always fails must not always come before the others of its node.
+        pods.sort_by_cached_key(|_| rand::random::<u32>());
+        let (mut result, mut failed_nodes) = (Ok(Action::Done), HashSet::new());
+        for pod in &pods {
+            if started.elapsed() > BATCH_DURATION {
+                return Ok(Action::After(Duration::ZERO));
+            }
+            if failed_nodes.contains(node_of(pod)) {
+                continue;
+            }
+            let copied = tokio::time::timeout(COPY_TIMEOUT, self.copy(cluster, pod)).await;
+            if let Err(error) = copied.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                let message = format!("cannot archive the logs, will retry: {}", runtime::error_chain(&*error));
+                self.events.warning(cluster, &**pod, "FailedArchiveLogs", message);
+                failed_nodes.insert(node_of(pod));
+                result = Err(error);
+            }
+        }
+        result
+    }
+}
+
+impl Collector {
+    async fn copy(&self, cluster: &Arc<str>, pod: &Pod) -> Result<(), BoxError> {
+        let instances = instances(pod);
+        let max_bytes = self.archive.max_container_bytes * FULL_LOGS_PER_POD / instances.len().max(FULL_LOGS_PER_POD);
+        let client = self.client.cluster(cluster.clone());
+        let mut logs = Vec::new();
+        for (container, previous) in instances {
+            let path = format!(
+                "/api/v1/namespaces/{}/pods/{}/log?container={}&previous={previous}&timestamps=true&tailLines={}",
+                encode(namespace(&pod.metadata)),
+                encode(name(&pod.metadata)),
+                encode(container),
+                max_bytes / PREFIX_BYTES + 1,
+            );
+            logs.extend(fetch(&client, &path, max_bytes).await?.map(|log| (file_name(container, previous), log)));
+        }
+        // The cluster and its directory may have been deleted in the meantime.
+        if self.pods.get(&ObjectKey::of(cluster.clone(), &pod.metadata)).is_none() {
+            return Ok(());
+        }
+        let (archive, cluster, uid) = (self.archive.clone(), cluster.clone(), uid(&pod.metadata).to_owned());
+        Ok(runtime::spawn_blocking(move || archive.save(&cluster, &uid, &logs)).await??)
+    }
+}
+
+/// The `container` and `previous` parameters of each log that the Pod can have.
+fn instances(pod: &Pod) -> Vec<(&str, bool)> {
+    let Some(status) = &pod.status else { return Vec::new() };
+    let lists = [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses];
+    let mut instances = Vec::new();
+    for container in lists.into_iter().flatten().flatten() {
+        instances.push((container.name.as_str(), false));
+        if container.restart_count > 0 {
+            instances.push((container.name.as_str(), true));
+        }
+    }
+    instances
+}
+
+/// Returns `None` if the node has no such log, for example because the container never started.
+async fn fetch(client: &Client, path: &str, max_bytes: usize) -> Result<Option<ArchivedLog>, BoxError> {
+    let response = client.raw(Method::GET, path, "application/json", Default::default()).await?;
+    match response.status() {
+        StatusCode::OK => {}
+        StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND => return Ok(None),
+        status => return Err(format!("reading from the node failed with {status}").into()),
+    }
+    let (mut body, mut log) = (response.into_body(), ArchivedLog::default());
+    while let Some(frame) = body.frame().await {
+        log.text.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        if log.text.len() > 2 * max_bytes {
+            log.truncated |= keep_tail(&mut log.text, max_bytes);
+        }
+    }
+    log.truncated |= keep_tail(&mut log.text, max_bytes);
+    Ok(Some(log))
+}

@@ -1,0 +1,62 @@
+//! The objects of one cluster at one revision of the store.
+
+use crate::scale::{Claim, ClaimState};
+use k8s_openapi::api::apps::v1::DaemonSet;
+use k8s_openapi::api::core::v1::{LimitRange, Namespace, Node, Pod};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use node_api::size::NodeSize;
+use scheduling::Storage;
+use scheduling::meta::name;
+use scheduling::pods::node_of;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The input of a scaling decision.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct View {
+    /// In the order in which they were requested.
+    pub(crate) machines: Vec<Machine>,
+    pub(crate) nodes: Vec<Arc<Node>>,
+    /// Finished Pods are omitted.
+    pub(crate) pods: Vec<Arc<Pod>>,
+    pub(crate) daemon_sets: Vec<Arc<DaemonSet>>,
+    pub(crate) limit_ranges: Vec<Arc<LimitRange>>,
+    pub(crate) namespaces: Vec<Arc<Namespace>>,
+    pub(crate) budgets: Vec<Arc<PodDisruptionBudget>>,
+    pub(crate) storage: Storage,
+    /// Nodes that have a finished Pod whose logs are not archived yet.
+    pub(crate) unsaved_logs: BTreeSet<String>,
+}
+
+/// A `NodeClaim`.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Machine {
+    pub(crate) claim: Claim,
+    pub(crate) size: NodeSize,
+}
+
+impl View {
+    pub(crate) fn node(&self, wanted: &str) -> Option<&Arc<Node>> {
+        self.nodes.iter().find(|node| name(&node.metadata) == wanted)
+    }
+
+    pub(crate) fn pods_on<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a Arc<Pod>> {
+        self.pods.iter().filter(move |pod| node_of(pod) == node)
+    }
+
+    /// Machines that are starting or have joined.
+    pub(crate) fn active(&self) -> impl Iterator<Item = &Machine> {
+        self.machines.iter().filter(|machine| matches!(machine.claim.state, ClaimState::Coming | ClaimState::Joined))
+    }
+
+    /// Machines whose node is not Ready yet.
+    pub(crate) fn starting(&self) -> impl Iterator<Item = &Machine> {
+        self.machines.iter().filter(|Machine { claim, .. }| {
+            claim.state == ClaimState::Coming && !self.node(&claim.node).is_some_and(|node| is_ready(node))
+        })
+    }
+}
+
+pub(crate) fn is_ready(node: &Node) -> bool {
+    scheduling::taints::condition(node, "Ready") == Some("True")
+}

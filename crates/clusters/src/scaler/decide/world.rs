@@ -1,0 +1,206 @@
+//! A model cluster for tests. It executes the scaler's steps and runs its own scheduling loop, without `Simulation`.
+
+use super::*;
+use crate::scaler::simulation::new_node;
+use scheduling::Snapshot;
+use scheduling::pods::{is_pending, node_of, queue_key};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+pub(super) const HOLD: i64 = 120;
+pub(super) const HOSTNAME: &str = "kubernetes.io/hostname";
+
+pub(super) fn object<K: DeserializeOwned>(value: Value) -> Arc<K> {
+    Arc::new(test_support::from_value(value).unwrap())
+}
+
+/// A Pod spec with these requests and further fields.
+pub(super) fn spec(cpu_milli: u32, memory_mib: u32, mut fields: Value) -> Value {
+    let requests = json!({"cpu": format!("{cpu_milli}m"), "memory": format!("{memory_mib}Mi")});
+    fields["containers"] = json!([{"name": "main", "resources": {"requests": requests}}]);
+    fields
+}
+
+pub(super) fn affinity(kind: &str, app: &str) -> Value {
+    let term = json!({"topologyKey": HOSTNAME, "labelSelector": {"matchLabels": {"app": app}}});
+    json!({"affinity": {kind: {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}})
+}
+
+pub(super) fn spread(key: &str, app: &str, min_domains: u32) -> Value {
+    json!({"topologySpreadConstraints": [{
+        "maxSkew": 1, "minDomains": min_domains, "topologyKey": key, "whenUnsatisfiable": "DoNotSchedule",
+        "labelSelector": {"matchLabels": {"app": app}},
+    }]})
+}
+
+pub(super) fn claim(name: &str) -> Value {
+    json!({"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": name}}]})
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct World {
+    pub(super) view: View,
+    pub(super) state: State,
+    pub(super) settings: Settings,
+    pub(super) now: i64,
+    pub(super) launched: Vec<NodeSize>,
+    pub(super) evictions: usize,
+}
+
+impl World {
+    /// A cluster with this `spec.nodes`, a claim `disk`, and a claim `local` whose node is gone.
+    pub(super) fn new(nodes: Value) -> Self {
+        let settings = Settings::new(&crate::Options::default(), &object::<api::ClusterSpec>(json!({"nodes": nodes})));
+        let claims = ["disk", "local"].map(|name| {
+            let metadata =
+                json!({"name": name, "namespace": "ns", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}});
+            object(json!({"metadata": metadata, "spec": {"volumeName": name}}))
+        });
+        let term = json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": ["gone"]}]});
+        let volumes = [
+            ("disk", json!({"csi": {"driver": scheduling::DISK_DRIVER}})),
+            ("local", json!({"nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}})),
+        ];
+        let volumes = volumes.map(|(name, spec)| object(json!({"metadata": {"name": name}, "spec": spec})));
+        let view = View { storage: scheduling::Storage::new(claims, volumes, []), ..View::default() };
+        Self { view, state: State::default(), settings, now: 1000, launched: Vec::new(), evictions: 0 }
+    }
+
+    fn add_pod(&mut self, kind: &str, app: &str, name: &str, spec: &Value) {
+        let owner = json!({"kind": kind, "uid": app, "controller": true});
+        self.view.pods.push(object(json!({
+            "metadata": {"name": name, "uid": name, "namespace": "ns", "labels": {"app": app}, "ownerReferences": [owner]},
+            "spec": spec,
+        })));
+    }
+
+    pub(super) fn deploy(&mut self, app: &str, replicas: usize, spec: &Value) {
+        (0..replicas).for_each(|index| self.add_pod("ReplicaSet", app, &format!("{app}-{index}"), spec));
+    }
+
+    pub(super) fn add_daemon_set(&mut self, spec: &Value) {
+        let set = json!({"metadata": {"uid": "agent", "namespace": "ns"}, "spec": {"template": {"spec": spec}}});
+        self.view.daemon_sets.push(object(set));
+    }
+
+    pub(super) fn pod_mut(&mut self, wanted: &str) -> &mut Pod {
+        Arc::make_mut(self.view.pods.iter_mut().find(|pod| name(&pod.metadata) == wanted).unwrap())
+    }
+
+    pub(super) fn node_mut(&mut self, wanted: &str) -> &mut Node {
+        Arc::make_mut(self.view.nodes.iter_mut().find(|node| name(&node.metadata) == wanted).unwrap())
+    }
+
+    pub(super) fn pending(&self) -> usize {
+        self.view.pods.iter().filter(|pod| is_pending(pod) && !is_daemon(pod)).count()
+    }
+
+    /// The number of Pods on each node, without DaemonSet Pods.
+    pub(super) fn loads(&self) -> Vec<usize> {
+        self.view.nodes.iter().map(|node| to_move(&self.view, name(&node.metadata)).count()).collect()
+    }
+
+    pub(super) fn schedule(&mut self) {
+        let mut snapshot = Snapshot::new(self.view.nodes.clone());
+        snapshot.set_storage(self.view.storage.clone());
+        self.view.pods.iter().for_each(|pod| snapshot.place(pod.clone(), node_of(pod)));
+        self.view.pods.sort_by_cached_key(|pod| queue_key(pod));
+        let mut bound = false;
+        for pod in self.view.pods.iter_mut().filter(|pod| is_pending(pod)) {
+            if let Ok((node, _)) = snapshot.schedule(pod) {
+                let pod = Arc::make_mut(pod);
+                pod.spec.get_or_insert_default().node_name = Some(node);
+                pod.status =
+                    test_support::from_value(json!({"conditions": [{"type": "Ready", "status": "True"}]})).ok();
+                bound = true;
+            }
+        }
+        if bound {
+            self.schedule();
+        }
+    }
+
+    /// Registers the node of one of the starting machines and creates its DaemonSet Pod.
+    pub(super) fn join(&mut self, choice: usize) -> bool {
+        let mut starting: Vec<_> =
+            self.view.machines.iter_mut().filter(|m| m.claim.state == ClaimState::Coming).collect();
+        let Some(index) = choice.checked_rem(starting.len()) else { return false };
+        starting[index].claim.state = ClaimState::Joined;
+        let node = starting[index].claim.node.clone();
+        self.view.nodes.push(new_node(&node, starting[index].size, self.settings.pods_per_node));
+        if let Some(set) = self.view.daemon_sets.first() {
+            let mut spec = json!(set.spec.as_ref().unwrap().template.spec);
+            spec["nodeSelector"] = json!({HOSTNAME: node});
+            self.add_pod("DaemonSet", "agent", &format!("agent-{node}"), &spec);
+        }
+        true
+    }
+
+    pub(super) fn execute(&mut self, step: &Step) {
+        let (now, limit) = (self.now.to_string(), self.settings.pods_per_node.to_string());
+        match step {
+            Step::Launch(sizes) => {
+                for size in sizes {
+                    let (node, state) = (format!("n{:02}", self.launched.len()), ClaimState::Coming);
+                    let claim = Claim {
+                        name: node.clone(),
+                        node,
+                        pod_range: None,
+                        state,
+                        message: String::new(),
+                        expiry: None,
+                    };
+                    self.view.machines.push(Machine { claim, size: *size });
+                    self.launched.push(*size);
+                }
+            }
+            Step::Abandon(claim) | Step::Release(claim) => {
+                assert!(matches!(step, Step::Abandon(_)) || to_move(&self.view, &claim.node).next().is_none());
+                self.view.machines.retain(|machine| machine.claim != *claim);
+                self.view.nodes.retain(|node| name(&node.metadata) != claim.node);
+                self.view.pods.retain(|pod| node_of(pod) != claim.node);
+            }
+            Step::Cordon(node) | Step::Uncordon(node) => {
+                let (node, cordon) = (self.node_mut(node), matches!(step, Step::Cordon(_)));
+                node.spec.get_or_insert_default().unschedulable = Some(cordon);
+                node.metadata.annotations = cordon.then(|| [(SCALE_IN_ANNOTATION.to_owned(), now)].into());
+            }
+            Step::Evict(pod) => {
+                self.evictions += 1;
+                let replacement = self.pod_mut(name(&pod.metadata));
+                replacement.spec.get_or_insert_default().node_name = None;
+                replacement.status = None;
+            }
+            Step::StopDaemon(pod) => self.view.pods.retain(|other| other != pod),
+            Step::Nominate(pod, node) => {
+                self.pod_mut(name(&pod.metadata)).status.get_or_insert_default().nominated_node_name =
+                    Some(node.clone());
+            }
+            Step::SetPodLimit(node) => {
+                self.node_mut(node).metadata.labels.get_or_insert_default().insert(POD_LIMIT_LABEL.to_owned(), limit);
+            }
+        }
+    }
+
+    /// Runs the scheduler, then one decision and its steps.
+    pub(super) fn step(&mut self) -> Decision {
+        self.schedule();
+        let decision = decide(&self.view, &self.state, &self.settings, self.now);
+        self.state = decision.state.clone();
+        decision.steps.iter().for_each(|step| self.execute(step));
+        assert!(self.view.machines.len() <= self.settings.max_nodes);
+        decision
+    }
+
+    /// Joins nodes and advances the time until the scaler has neither a step nor a timer.
+    pub(super) fn settle(&mut self) -> Decision {
+        for _ in 0..300 {
+            let decision = self.step();
+            if !self.join(0) && decision.steps.is_empty() {
+                let Some(time) = decision.wake_at else { return decision };
+                self.now = time;
+            }
+        }
+        panic!("the scaler does not settle: {} launches, {} evictions", self.launched.len(), self.evictions);
+    }
+}

@@ -1,0 +1,110 @@
+//! Carries out the steps of a scaling decision.
+
+use super::decide::{Step, holds_node};
+use super::plan;
+use crate::observe::View;
+use crate::scale::Claim;
+use crate::settings::Settings;
+use api::{Cluster, NodeClaim};
+use controller_runtime::{BoxError, Client, ClientError, DeleteOptions, EventRecorder, ListOptions, Patch};
+use k8s_openapi::api::core::v1::{Node, Pod};
+use scheduling::meta::{name, namespace, uid};
+use scheduling::pods::{is_daemon, is_finished, is_pending, node_of};
+use scheduling::taints::is_cordoned;
+use scheduling::{POD_LIMIT_LABEL, SCALE_IN_ANNOTATION};
+use serde_json::{Value, json};
+
+pub(super) struct Executor<'a> {
+    pub(super) tenant: &'a Client,
+    pub(super) home: &'a Client,
+    pub(super) events: &'a EventRecorder,
+    pub(super) cluster: &'a Cluster,
+    pub(super) view: &'a View,
+    pub(super) settings: &'a Settings,
+    pub(super) now: i64,
+}
+
+impl Executor<'_> {
+    pub(super) async fn execute(&self, step: &Step) -> Result<(), BoxError> {
+        let cluster = name(&self.cluster.metadata);
+        let result = match step {
+            Step::Launch(sizes) => {
+                let claims = plan::claims(self.cluster, self.view, sizes, self.settings.pods_per_node)?;
+                for (claim, size) in claims.iter().zip(sizes) {
+                    self.home.create(claim).await?;
+                    tracing::info!(cluster, node = claim.spec.node_name, size = size.to_label(), "claimed");
+                }
+                Ok(())
+            }
+            Step::Abandon(claim) => {
+                tracing::warn!(cluster, node = claim.node, reason = claim.message, "removing a failed machine");
+                self.home.delete::<NodeClaim>("", &claim.name, &DeleteOptions::default()).await
+            }
+            Step::Release(claim) => self.release(claim).await,
+            Step::Cordon(node) => self.set_cordon(node, Some(self.now)).await,
+            Step::Uncordon(node) => self.set_cordon(node, None).await,
+            Step::Evict(pod) => {
+                let options = DeleteOptions::of_uid(uid(&pod.metadata));
+                self.tenant.evict(namespace(&pod.metadata), name(&pod.metadata), &options).await.inspect(|()| {
+                    let message = format!("evicted to release node {}, whose Pods fit on other nodes", node_of(pod));
+                    self.events.normal(self.tenant.cluster_name(), &**pod, "ScaleDown", message);
+                })
+            }
+            Step::StopDaemon(pod) => {
+                let options = DeleteOptions::of_uid(uid(&pod.metadata));
+                self.tenant.delete::<Pod>(namespace(&pod.metadata), name(&pod.metadata), &options).await
+            }
+            Step::Nominate(pod, node) => {
+                let patch = json!({"metadata": {"uid": uid(&pod.metadata)}, "status": {"nominatedNodeName": node}});
+                let patch = Patch::Merge(patch);
+                self.tenant.patch_status::<Pod>(namespace(&pod.metadata), name(&pod.metadata), &patch).await.map(drop)
+            }
+            Step::SetPodLimit(node) => {
+                let labels = json!({POD_LIMIT_LABEL: self.settings.pods_per_node.to_string()});
+                self.patch_node(node, json!({"metadata": {"labels": labels}})).await
+            }
+        };
+        match result {
+            Err(error) if !error.is_not_found() => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// The scheduler may have chosen the node since the decision, so the Pods are listed again after the cordon.
+    async fn release(&self, claim: &Claim) -> Result<(), ClientError> {
+        let cluster = name(&self.cluster.metadata);
+        let mut cordoned = false;
+        if self.view.node(&claim.node).is_some_and(|node| !is_cordoned(node)) {
+            match self.set_cordon(&claim.node, Some(self.now)).await {
+                Ok(()) => cordoned = true,
+                // A webhook for Nodes whose Pods are gone must not keep the cluster from reaching zero nodes.
+                Err(error) => tracing::info!(cluster, node = claim.node, %error, "cannot cordon an empty node"),
+            }
+        }
+        let pods: Vec<Pod> = self.tenant.list("", &ListOptions::default()).await?;
+        let is_new = |pod: &Pod| !self.view.pods.iter().any(|known| known.metadata.uid == pod.metadata.uid);
+        let is_needed = pods
+            .iter()
+            .filter(|pod| !is_finished(pod) && !is_daemon(pod))
+            .any(|pod| (node_of(pod) == claim.node && holds_node(pod, self.now)) || (is_pending(pod) && is_new(pod)));
+        if is_needed {
+            return if cordoned { self.set_cordon(&claim.node, None).await } else { Ok(()) };
+        }
+        self.home.delete::<NodeClaim>("", &claim.name, &DeleteOptions::default()).await?;
+        tracing::info!(cluster, node = claim.node, "released an idle node");
+        Ok(())
+    }
+
+    /// Cordons the node as of `since`, or uncordons it.
+    async fn set_cordon(&self, node: &str, since: Option<i64>) -> Result<(), ClientError> {
+        let patch = json!({
+            "metadata": {"annotations": {SCALE_IN_ANNOTATION: since.map(|since| since.to_string())}},
+            "spec": {"unschedulable": since.map(|_| true)},
+        });
+        self.patch_node(node, patch).await
+    }
+
+    async fn patch_node(&self, node: &str, patch: Value) -> Result<(), ClientError> {
+        self.tenant.patch::<Node>("", node, &Patch::Merge(patch)).await.map(drop)
+    }
+}

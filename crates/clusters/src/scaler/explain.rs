@@ -1,0 +1,89 @@
+//! Explains why no node is started for a pending Pod, and what the user can change.
+
+use apimachinery::quantity::{Format, Quantity};
+use k8s_openapi::api::core::v1::{Node, Pod};
+use node_api::size::NodeSize;
+use scheduling::meta::{labels, name};
+use scheduling::volumes::is_on;
+use scheduling::{Resources, Storage};
+use std::collections::BTreeSet;
+
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub(super) enum Obstacle {
+    #[error("{0}")]
+    TooLarge(String),
+    #[error("{0}")]
+    Constraints(String),
+    #[error("the cluster has its maximum of {limit} node(s); raise it with `cluster update --max-nodes`")]
+    MaxNodes { limit: usize, size: NodeSize },
+    #[error("a node failed to start and will be retried: {0}")]
+    BackingOff(String),
+}
+
+impl Obstacle {
+    /// The reason of the Cluster's `Scaling` condition.
+    pub(super) fn reason(&self) -> &'static str {
+        match self {
+            Self::TooLarge(_) => "PodTooLarge",
+            Self::Constraints(_) => "Unschedulable",
+            Self::MaxNodes { .. } => "MaxNodesReached",
+            Self::BackingOff(_) => "BackingOff",
+        }
+    }
+}
+
+/// `free` is what the largest size has left after its DaemonSet Pods.
+pub(super) fn too_large(requested: &Resources, free: &Resources) -> Obstacle {
+    let lacking = requested.0.iter().filter(|(resource, amount)| **amount > free.get(resource));
+    let reasons = lacking.map(|(resource, amount)| {
+        let flag = match resource.as_str() {
+            "cpu" => "cpus",
+            "memory" => "memory",
+            "ephemeral-storage" => "disk",
+            _ => return format!("it requests {resource}, which new nodes do not have"),
+        };
+        let [amount, free] = [*amount, free.get(resource)].map(|amount| match resource.as_str() {
+            "cpu" => Quantity::from_milli(amount, Format::DecimalSi),
+            _ => Quantity::from_units(amount, Format::BinarySi),
+        });
+        format!(
+            "it requests {resource} {amount}, but the largest node has {free} left after the system and DaemonSets \
+             (see `cluster update --{flag}` and `serve --max-node-{flag}`)"
+        )
+    });
+    Obstacle::TooLarge(reasons.collect::<Vec<_>>().join("; "))
+}
+
+/// Adds the labels and volumes concerned to the scheduler's `reasons` for rejecting the new `node`.
+pub(super) fn constraints(pod: &Pod, reasons: &[String], node: &Node, storage: &Storage) -> Obstacle {
+    let mut parts = vec![format!("a new node would not run it: {}", reasons.join(", "))];
+    parts.extend(missing_labels(pod, node).into_iter().map(|label| format!("new nodes do not have the label {label}")));
+    parts.extend(storage.volumes_of(pod).filter(|volume| !is_on(volume, node)).map(|volume| {
+        format!(
+            "PersistentVolume {} is tied to particular nodes, and a node's data is deleted with the node; \
+             use the default StorageClass instead",
+            name(&volume.metadata)
+        )
+    }));
+    Obstacle::Constraints(parts.join("; "))
+}
+
+fn missing_labels(pod: &Pod, node: &Node) -> BTreeSet<String> {
+    let (Some(spec), labels) = (&pod.spec, labels(&node.metadata)) else { return BTreeSet::new() };
+    let selector = spec.node_selector.iter().flatten().filter(|(key, value)| labels.get(*key) != Some(*value));
+    let spread = spec.topology_spread_constraints.iter().flatten();
+    let mut keys: Vec<_> =
+        spread.filter(|c| c.when_unsatisfiable != "ScheduleAnyway").map(|c| &c.topology_key).collect();
+    if let Some(affinity) = &spec.affinity {
+        let required =
+            affinity.node_affinity.iter().flat_map(|a| &a.required_during_scheduling_ignored_during_execution);
+        let terms = required.flat_map(|selector| &selector.node_selector_terms);
+        let expressions = terms.flat_map(|term| term.match_expressions.iter().flatten());
+        keys.extend(expressions.filter(|e| !matches!(&*e.operator, "NotIn" | "DoesNotExist")).map(|e| &e.key));
+        let required =
+            affinity.pod_affinity.iter().flat_map(|a| &a.required_during_scheduling_ignored_during_execution);
+        keys.extend(required.flatten().map(|term| &term.topology_key));
+    }
+    let absent = keys.into_iter().filter(|key| !labels.contains_key(*key)).cloned();
+    selector.map(|(key, value)| format!("{key}={value}")).chain(absent).collect()
+}

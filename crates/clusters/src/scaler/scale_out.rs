@@ -1,0 +1,116 @@
+//! Finds the nodes that pending Pods need, by adding one simulated node at a time.
+
+use super::decide::State;
+use super::explain::{self, Obstacle};
+use super::simulation::{Pending, Simulation, has_scheduler, new_node};
+use crate::observe::View;
+use crate::settings::Settings;
+use k8s_openapi::api::core::v1::Pod;
+use node_api::size::NodeSize;
+use scheduling::pods::{custom_scheduler, is_pending, nominated_node};
+use scheduling::{Snapshot, filter, requests};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The name of a trial node. It is not a valid name, so no selector can refer to it.
+const TRIAL_NODE: &str = "~trial";
+
+#[derive(Debug, Default)]
+pub(super) struct ScaleOut {
+    pub(super) launch: Vec<NodeSize>,
+    /// Pods that will run on a node that is starting or is in `launch`.
+    pub(super) waiting: Vec<Arc<Pod>>,
+    /// Pods that no new node can run, and that fit an existing node above its Pod limit.
+    pub(super) nominations: Vec<(Arc<Pod>, String)>,
+    /// Pods that stay pending.
+    pub(super) blocked: Vec<(Arc<Pod>, Obstacle)>,
+    /// Nodes that are about to receive a Pod.
+    pub(super) receiving: BTreeSet<String>,
+}
+
+pub(super) fn plan(view: &View, state: &State, settings: &Settings, now: i64) -> ScaleOut {
+    let mut plan = ScaleOut::default();
+    let mut simulation = Simulation::new(view, now);
+    let on_existing = simulation.placed.len();
+    for machine in view.starting() {
+        simulation.join(&new_node(&machine.claim.node, machine.size, settings.pods_per_node));
+    }
+    let mut verdicts = BTreeMap::new();
+    while !simulation.pending.is_empty() {
+        let trials = Trials::new(&simulation, settings);
+        let at_limit = view.active().count() + plan.launch.len() >= settings.max_nodes;
+        verdicts.clear();
+        for Pending { pod, class } in &simulation.pending {
+            verdicts.entry(*class).or_insert_with(|| {
+                let size = trials.size_for(pod, view)?;
+                match state.failures.get(&size).filter(|failure| now < failure.backoff.until) {
+                    _ if at_limit => Err(Obstacle::MaxNodes { limit: settings.max_nodes, size }),
+                    Some(failure) => Err(Obstacle::BackingOff(failure.message.clone())),
+                    None => Ok(size),
+                }
+            });
+        }
+        // The largest size comes first, because smaller Pods can use the rest of it.
+        let Some(size) = verdicts.values().flatten().max().copied() else { break };
+        simulation.join(&new_node(&format!("~{:03}", plan.launch.len()), size, settings.pods_per_node));
+        plan.launch.push(size);
+    }
+    plan.waiting = simulation.placed[on_existing..].iter().map(|(pod, _)| pod.clone()).collect();
+
+    // The Pod limit spreads Pods over nodes, but must not keep a Pod from running.
+    let within_limits = simulation.placed.len();
+    simulation.snapshot.ignore_pod_limits();
+    simulation.run();
+    if plan.waiting.is_empty() {
+        let above_limits = simulation.placed[within_limits..].iter();
+        plan.nominations = above_limits.filter(|(pod, node)| nominated_node(pod) != Some(node)).cloned().collect();
+    }
+    plan.receiving = simulation.placed.into_iter().map(|(_, node)| node).collect();
+    for Pending { pod, class } in simulation.pending {
+        if let Some(Err(obstacle)) = verdicts.get(&class) {
+            plan.blocked.push((pod, obstacle.clone()));
+        }
+    }
+    for pod in view.pods.iter().filter(|pod| is_pending(pod) && !has_scheduler(pod)) {
+        let scheduler = custom_scheduler(pod).unwrap_or_default();
+        let why = format!("its scheduler {scheduler:?} has not marked it unschedulable; check that the scheduler runs");
+        plan.blocked.push((pod.clone(), Obstacle::Constraints(why)));
+    }
+    plan
+}
+
+/// The cluster with one more node, for each size. Sizes that run the most DaemonSets come first, then smaller sizes.
+struct Trials(Vec<(NodeSize, Snapshot)>);
+
+impl Trials {
+    fn new(simulation: &Simulation, settings: &Settings) -> Self {
+        let trial = |size: &NodeSize| {
+            let mut snapshot = simulation.snapshot.clone();
+            snapshot.add_node(new_node(TRIAL_NODE, *size, settings.pods_per_node));
+            (simulation.daemons.reserve(&mut snapshot, TRIAL_NODE), *size, snapshot)
+        };
+        let mut trials: Vec<_> = settings.sizes.iter().map(trial).collect();
+        trials.sort_by_key(|(daemons, size, _)| (Reverse(*daemons), *size));
+        Self(trials.into_iter().map(|(_, size, snapshot)| (size, snapshot)).collect())
+    }
+
+    fn size_for(&self, pod: &Pod, view: &View) -> Result<NodeSize, Obstacle> {
+        let requested = pod.spec.as_ref().map(requests).unwrap_or_default();
+        let mut reasons = None;
+        for (size, snapshot) in &self.0 {
+            let free = snapshot.free(TRIAL_NODE);
+            if requested.0.iter().all(|(resource, amount)| *amount <= free.get(resource)) {
+                match filter(snapshot, pod, TRIAL_NODE) {
+                    Ok(()) => return Ok(*size),
+                    Err(found) => reasons = reasons.or(Some(found)),
+                }
+            }
+        }
+        let (size, largest) = self.0.iter().max_by_key(|(size, _)| *size).expect("there is at least one size");
+        Err(match reasons {
+            Some(reasons) => explain::constraints(pod, &reasons, &new_node(TRIAL_NODE, *size, 0), &view.storage),
+            None => explain::too_large(&requested, &largest.free(TRIAL_NODE)),
+        })
+    }
+}

@@ -1,0 +1,132 @@
+//! Runs the scheduler on a copy of a cluster, to which nodes can be added.
+
+use crate::observe::{View, is_ready};
+use crate::scale::ClaimState;
+use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus, Pod};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use node_api::size::{NodeSize, SIZE_LABEL};
+use scheduling::daemons::Daemons;
+use scheduling::meta::{labels, name};
+use scheduling::pods::{custom_scheduler, equivalence_key, is_daemon, is_pending, node_of, queue_key};
+use scheduling::{POD_LIMIT_LABEL, Snapshot};
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+/// Pending Pods in one simulation. The others are considered when these have been bound.
+const MAX_PENDING: usize = 2000;
+/// Equivalent pending Pods in one simulation, so that one large workload cannot hide the others.
+const MAX_PENDING_PER_CLASS: usize = 256;
+/// The resources of a terminating Pod count as free within this time of its deadline. Waiting for them is cheaper than
+/// starting a node that would be unused afterwards.
+pub(super) const TERMINATION_WINDOW_SECONDS: i64 = 30;
+
+#[derive(Clone)]
+pub(super) struct Pending {
+    pub(super) pod: Arc<Pod>,
+    /// Pods of one class fit the same nodes.
+    pub(super) class: usize,
+}
+
+pub(super) struct Simulation {
+    pub(super) snapshot: Snapshot,
+    pub(super) daemons: Daemons,
+    /// Pods that fit no node so far, in the scheduler's order. DaemonSet Pods are omitted: no other node helps them.
+    pub(super) pending: Vec<Pending>,
+    /// Pods that the simulation has placed, with their nodes.
+    pub(super) placed: Vec<(Arc<Pod>, String)>,
+}
+
+impl Simulation {
+    /// Schedules the pending Pods on the nodes that have joined.
+    pub(super) fn new(view: &View, now: i64) -> Self {
+        let releasing = view.machines.iter().filter(|machine| machine.claim.state == ClaimState::Releasing);
+        let absent: HashSet<&str> = releasing.chain(view.starting()).map(|machine| &*machine.claim.node).collect();
+        let mut snapshot =
+            Snapshot::new(view.nodes.iter().filter(|node| !absent.contains(name(&node.metadata))).cloned());
+        snapshot.set_storage(view.storage.clone());
+        for namespace in &view.namespaces {
+            snapshot.add_namespace(name(&namespace.metadata), labels(&namespace.metadata).clone());
+        }
+        let window = -TERMINATION_WINDOW_SECONDS..TERMINATION_WINDOW_SECONDS;
+        for pod in &view.pods {
+            let is_leaving = deadline(pod).is_some_and(|deadline| window.contains(&(now - deadline)))
+                && view.node(node_of(pod)).is_some_and(|node| is_ready(node));
+            if !is_leaving {
+                snapshot.place(pod.clone(), node_of(pod));
+            }
+        }
+        let mut queue: Vec<_> = view.pods.iter().filter(|pod| is_pending(pod) && has_scheduler(pod)).collect();
+        queue.sort_by_cached_key(|pod| queue_key(pod));
+        let (mut pending, mut classes) = (Vec::new(), HashMap::new());
+        for pod in queue {
+            if is_daemon(pod) {
+                let _ = snapshot.schedule(pod);
+            } else if pending.len() < MAX_PENDING {
+                let next = classes.len();
+                let (class, count) = classes.entry(equivalence_key(pod)).or_insert((next, 0));
+                *count += 1;
+                if *count <= MAX_PENDING_PER_CLASS {
+                    pending.push(Pending { pod: pod.clone(), class: *class });
+                }
+            }
+        }
+        let daemons = Daemons::new(&view.daemon_sets, &view.limit_ranges, &view.pods);
+        daemons.reserve_all(&mut snapshot);
+        let mut simulation = Self { snapshot, daemons, pending, placed: Vec::new() };
+        simulation.run();
+        simulation
+    }
+
+    /// Adds a node and schedules its DaemonSet Pods and the pending Pods.
+    pub(super) fn join(&mut self, node: &Arc<Node>) {
+        self.snapshot.add_node(node.clone());
+        self.daemons.reserve(&mut self.snapshot, name(&node.metadata));
+        self.run();
+    }
+
+    /// Repeats the scheduler's pass until it places nothing: one Pod can satisfy the affinity of an earlier one.
+    pub(super) fn run(&mut self) {
+        let mut unschedulable = HashSet::new();
+        loop {
+            let before = self.pending.len();
+            self.pending.retain(|Pending { pod, class }| {
+                if !unschedulable.insert(*class) {
+                    return true;
+                }
+                let Ok((node, _)) = self.snapshot.schedule(pod) else { return true };
+                self.placed.push((pod.clone(), node));
+                unschedulable.clear();
+                false
+            });
+            if self.pending.len() == before {
+                return;
+            }
+        }
+    }
+}
+
+/// A custom scheduler shows that it is running by marking the Pod unschedulable.
+pub(super) fn has_scheduler(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    custom_scheduler(pod).is_none() || conditions.any(|c| c.type_ == "PodScheduled" && c.status == "False")
+}
+
+/// The Unix time at which the grace period of a terminating Pod ends.
+pub(super) fn deadline(pod: &Pod) -> Option<i64> {
+    pod.metadata.deletion_timestamp.as_ref().map(|time| time.0.as_second())
+}
+
+/// The Node that the agent of a new machine registers.
+pub(super) fn new_node(name: &str, size: NodeSize, pod_limit: u32) -> Arc<Node> {
+    let mut labels = node_api::node_labels(name);
+    labels.insert(SIZE_LABEL.to_owned(), size.to_label());
+    labels.insert(POD_LIMIT_LABEL.to_owned(), pod_limit.to_string());
+    let allocatable =
+        size.allocatable().into_iter().map(|(name, amount)| (name.to_owned(), Quantity(amount))).collect();
+    let ready = NodeCondition { type_: "Ready".to_owned(), status: "True".to_owned(), ..NodeCondition::default() };
+    let status = NodeStatus { allocatable: Some(allocatable), conditions: Some(vec![ready]), ..NodeStatus::default() };
+    let mut node = Node { status: Some(status), ..Node::default() };
+    node.metadata.name = Some(name.to_owned());
+    node.metadata.labels = Some(labels);
+    Arc::new(node)
+}

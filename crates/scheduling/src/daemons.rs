@@ -1,0 +1,121 @@
+//! Reserves room on nodes for DaemonSet Pods that do not exist yet.
+//!
+//! The DaemonSet controller creates a Pod after its node has joined. Without a reservation, the Pods that were waiting
+//! for the node would fill it first.
+
+use crate::meta::{annotation, controller_of, labels, uid};
+use crate::pods::is_daemon;
+use crate::{Snapshot, filter};
+use k8s_openapi::api::apps::v1::DaemonSet;
+use k8s_openapi::api::core::v1::{LimitRange, Pod, PodSpec, Toleration};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use std::sync::Arc;
+
+/// DaemonSet annotation that counts the changes of its template.
+pub const GENERATION: &str = "deprecated.daemonset.template.generation";
+/// Pod label with the [`GENERATION`] of the template that the Pod was created from.
+pub const GENERATION_LABEL: &str = "pod-template-generation";
+
+/// One placeholder Pod for each DaemonSet of a cluster.
+#[derive(Clone, Debug, Default)]
+pub struct Daemons(Vec<Arc<Pod>>);
+
+impl Daemons {
+    /// Predicts the Pods of `sets` as they will be after admission.
+    #[must_use]
+    pub fn new(sets: &[Arc<DaemonSet>], limit_ranges: &[Arc<LimitRange>], pods: &[Arc<Pod>]) -> Self {
+        let active = sets.iter().filter(|set| set.metadata.deletion_timestamp.is_none());
+        Self(active.filter_map(|set| placeholder(set, limit_ranges, pods)).map(Arc::new).collect())
+    }
+
+    /// Places the placeholder of each DaemonSet that fits the node and has no Pod on it. Returns how many it placed.
+    pub fn reserve(&self, snapshot: &mut Snapshot, node: &str) -> usize {
+        let mut placed = 0;
+        for daemon in &self.0 {
+            let Some(state) = snapshot.node(node) else { break };
+            if !state.pods.iter().any(|pod| owner(pod) == owner(daemon)) && filter(snapshot, daemon, node).is_ok() {
+                snapshot.place(daemon.clone(), node);
+                placed += 1;
+            }
+        }
+        placed
+    }
+
+    /// Calls [`reserve`](Self::reserve) for every node.
+    pub fn reserve_all(&self, snapshot: &mut Snapshot) {
+        let nodes: Vec<String> = snapshot.nodes.iter().map(|node| node.name().to_owned()).collect();
+        for node in nodes {
+            self.reserve(snapshot, &node);
+        }
+    }
+}
+
+fn owner(pod: &Pod) -> Option<&str> {
+    controller_of(&pod.metadata).filter(|_| is_daemon(pod)).map(|owner| owner.uid.as_str())
+}
+
+fn placeholder(set: &DaemonSet, limit_ranges: &[Arc<LimitRange>], pods: &[Arc<Pod>]) -> Option<Pod> {
+    let template = &set.spec.as_ref()?.template;
+    let mut spec = template.spec.clone()?;
+    let current = pods.iter().find(|pod| {
+        owner(pod) == Some(uid(&set.metadata))
+            && labels(&pod.metadata).get(GENERATION_LABEL).map(String::as_str) == annotation(&set.metadata, GENERATION)
+    });
+    if let Some(admitted) = current.and_then(|pod| pod.spec.clone()) {
+        // An existing Pod also shows what webhooks add, such as sidecars.
+        spec = PodSpec {
+            node_name: spec.node_name,
+            node_selector: spec.node_selector,
+            affinity: spec.affinity,
+            ..admitted
+        };
+    } else {
+        let ranges = limit_ranges.iter().filter(|range| range.metadata.namespace == set.metadata.namespace);
+        let items = ranges.filter_map(|range| range.spec.as_ref()).flat_map(|range| &range.limits);
+        let defaults = items.filter(|item| item.type_ == "Container").filter_map(|item| item.default_request.as_ref());
+        for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
+            let resources = container.resources.get_or_insert_default();
+            let mut requests = resources.requests.take().unwrap_or_default();
+            for (name, amount) in resources.limits.clone().into_iter().chain(defaults.clone().cloned()).flatten() {
+                requests.entry(name).or_insert(amount);
+            }
+            resources.requests = Some(requests);
+        }
+        let added = tolerations(&spec);
+        spec.tolerations.get_or_insert_default().extend(added);
+    }
+    // The claims of ephemeral volumes do not exist before the Pod does.
+    spec.volumes = None;
+    let mut metadata = template.metadata.clone().unwrap_or_default();
+    metadata.namespace.clone_from(&set.metadata.namespace);
+    metadata.owner_references = Some(vec![OwnerReference {
+        kind: "DaemonSet".to_owned(),
+        uid: uid(&set.metadata).to_owned(),
+        controller: Some(true),
+        ..OwnerReference::default()
+    }]);
+    Some(Pod { metadata, spec: Some(spec), status: None })
+}
+
+/// The tolerations that the DaemonSet controller adds to each Pod.
+#[must_use]
+pub fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
+    let on = |key: &str, effect: &str| Toleration {
+        key: Some(key.to_owned()),
+        operator: Some("Exists".to_owned()),
+        effect: Some(effect.to_owned()),
+        ..Toleration::default()
+    };
+    let mut list = vec![
+        on("node.kubernetes.io/not-ready", "NoExecute"),
+        on("node.kubernetes.io/unreachable", "NoExecute"),
+        on("node.kubernetes.io/disk-pressure", "NoSchedule"),
+        on("node.kubernetes.io/memory-pressure", "NoSchedule"),
+        on("node.kubernetes.io/pid-pressure", "NoSchedule"),
+        on("node.kubernetes.io/unschedulable", "NoSchedule"),
+    ];
+    if spec.host_network == Some(true) {
+        list.push(on("node.kubernetes.io/network-unavailable", "NoSchedule"));
+    }
+    list
+}

@@ -1,0 +1,32 @@
+//! Pod placement without I/O: the filters and scores of the scheduler.
+//!
+//! The scheduler applies them to the nodes that exist. The scaler applies them to nodes that it could start or remove.
+
+mod affinity;
+pub mod daemons;
+mod decide;
+mod matching;
+pub mod meta;
+pub mod pods;
+mod resources;
+mod score;
+mod snapshot;
+mod spread;
+mod storage;
+pub mod taints;
+pub mod volumes;
+
+pub use decide::{Unschedulable, decide, filter};
+pub use matching::{selects, tolerates};
+pub use resources::{Resources, presumed, requests};
+pub use snapshot::Snapshot;
+pub use storage::{DISK_DRIVER, Preparation, Progress, Storage};
+
+/// Node label that limits the number of Pods on the node. DaemonSet Pods and terminating Pods do not count, and a Pod
+/// that is nominated for the node may exceed the limit.
+pub const POD_LIMIT_LABEL: &str = "socialweb.computer/pods-per-node";
+/// Annotation of a node that the scaler has cordoned for removal. The value is the Unix time of the cordon.
+pub const SCALE_IN_ANNOTATION: &str = "socialweb.computer/scale-in";
+
+#[cfg(test)]
+mod tests;
