@@ -5,7 +5,7 @@
 use super::consolidation::{self, is_protected, to_move};
 use super::explain::Obstacle;
 use super::scale_out::{self, ScaleOut};
-use super::simulation::{TERMINATION_WINDOW_SECONDS, deadline};
+use super::simulation::{TERMINATION_WINDOW_SECONDS, deadline, has_scheduler};
 use crate::observe::{Machine, View};
 use crate::scale::{Backoff, Claim, ClaimState};
 use crate::settings::Settings;
@@ -25,8 +25,10 @@ const DRAIN_TIMEOUT_SECONDS: i64 = 600;
 const DRAIN_COOLDOWN_SECONDS: i64 = 300;
 /// Maximum delay of a release for archiving the logs of finished Pods.
 const LOG_WAIT_SECONDS: i64 = 60;
-/// A Pod is not reported as blocked before this age: its claims may be about to be bound.
-const REPORT_DELAY_SECONDS: i64 = 3;
+/// A Pod with claims is not reported as blocked before this age: they may be about to be bound.
+const CLAIM_WAIT_SECONDS: i64 = 3;
+/// A custom scheduler has this long to act on a Pod before the Pod is reported as blocked.
+const CUSTOM_SCHEDULER_WAIT_SECONDS: i64 = 60;
 
 /// Timers that carry over to the next decision. They are empty for an idle cluster, and a restart resets them.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -309,8 +311,14 @@ impl Planner<'_> {
             self.report(matches!(obstacle, Obstacle::BackingOff(_)), obstacle.reason(), message);
         }
         blocked.retain(|(pod, _)| {
-            let created = pod.metadata.creation_timestamp.as_ref().filter(|_| claims_of(pod).next().is_some());
-            created.is_none_or(|created| self.is_due(created.0.as_second() + REPORT_DELAY_SECONDS))
+            let delay = if !has_scheduler(pod) {
+                CUSTOM_SCHEDULER_WAIT_SECONDS
+            } else if claims_of(pod).next().is_some() {
+                CLAIM_WAIT_SECONDS
+            } else {
+                return true;
+            };
+            pod.metadata.creation_timestamp.as_ref().is_none_or(|created| self.is_due(created.0.as_second() + delay))
         });
         self.out.scale_out.blocked = blocked;
         let (reason, message) = match self.out.state.empty_since.len() {
