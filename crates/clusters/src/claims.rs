@@ -22,6 +22,13 @@ use std::sync::Arc;
 const WEBHOOK_HINT: &str = ". A webhook that runs in the cluster cannot admit its first node: remove nodes from the \
                             webhook's rules, or set failurePolicy: Ignore";
 
+/// Writes the data that a node has cached for its persistent volumes to their disks.
+#[async_trait]
+pub trait VolumeFlusher: std::fmt::Debug + Send + Sync + 'static {
+    /// Flushes the volumes of a node in a logical cluster. The Node object may be gone.
+    async fn flush(&self, cluster: &str, node: &str) -> Result<(), BoxError>;
+}
+
 pub(crate) struct Claims {
     pub(crate) client: Client,
     pub(crate) claims: Informer<NodeClaim>,
@@ -166,6 +173,7 @@ impl Claims {
         if !claim.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == NODE_CLAIM_FINALIZER) {
             return Ok(Action::Done);
         }
+        self.flush_volumes(claim, id).await;
         self.provider.release(id).await?;
         let tenant = self.client.cluster(claim.spec.logical_cluster.as_str());
         match tenant.delete::<Node>("", &claim.spec.node_name, &DeleteOptions::default()).await {
@@ -186,6 +194,19 @@ impl Claims {
         })
         .await?;
         Ok(Action::Done)
+    }
+
+    /// Containers may still run at release, for example after `kubectl delete node` or the forced deletion of a Pod.
+    async fn flush_volumes(&self, claim: &NodeClaim, id: &MachineId) {
+        let Some(flusher) = &self.options.volume_flusher else { return };
+        if self.provider.observe(id).await != MachineState::Running {
+            return;
+        }
+        let (cluster, node) = (&claim.spec.logical_cluster, &claim.spec.node_name);
+        let flushed = tokio::time::timeout(self.options.flush_timeout, flusher.flush(cluster, node)).await;
+        if let Err(error) = flushed.map_err(BoxError::from).flatten() {
+            tracing::warn!(cluster, node, %error, "releasing a node that has not flushed its volumes");
+        }
     }
 
     fn node(&self, claim: &NodeClaim) -> Option<Arc<Node>> {

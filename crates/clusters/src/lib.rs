@@ -18,6 +18,7 @@ mod scaler;
 mod service;
 mod settings;
 
+pub use claims::VolumeFlusher;
 pub use logs::{ArchivedLog, LogArchive};
 pub use machine_index::MachineIndex;
 pub use options::Options;

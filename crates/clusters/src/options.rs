@@ -48,6 +48,10 @@ pub struct Options {
     pub join_timeout: Duration,
     /// How often a machine that is coming or running is looked at.
     pub observe_interval: Duration,
+    /// Called before the machine of a node is destroyed.
+    pub volume_flusher: Option<std::sync::Arc<dyn crate::VolumeFlusher>>,
+    /// The longest time for which that delays the release.
+    pub flush_timeout: Duration,
     /// How often a refused teardown is tried again.
     pub gate_interval: Duration,
     /// Clusters worked on at a time.
@@ -78,6 +82,8 @@ impl Default for Options {
             join_token_lifetime: Duration::from_secs(600),
             join_timeout: Duration::from_secs(180),
             observe_interval: Duration::from_secs(1),
+            volume_flusher: None,
+            flush_timeout: Duration::from_secs(20),
             gate_interval: Duration::from_secs(10),
             workers: 16,
             logs: None,

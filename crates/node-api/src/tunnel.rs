@@ -7,6 +7,7 @@
 //! | `POST /attach/<ns>/<pod>/<uid>/<container>?` [`ExecOptions`] | frames both ways |
 //! | `POST /portforward/<ns>/<pod>/<uid>?port=N` | raw bytes both ways |
 //! | `CONNECT <address>:<port>` | a TCP connection from the node, to a Pod or to the node itself |
+//! | `POST /flush` | `ok`, after the cached data of all persistent volumes is on their disks |
 //! | `GET /healthz` | `ok` |
 //! | `GET /kubelet/...` | what a kubelet answers there, for the proxy of a Node; so far `healthz` |
 //!

@@ -111,6 +111,15 @@ impl TunnelHub {
         Err(said.unwrap_or_else(|| failed(&format!("{status}: {}", String::from_utf8_lossy(&body)))))
     }
 
+    /// Makes a node write the cached data of its persistent volumes to their disks.
+    ///
+    /// # Errors
+    /// When the node has no tunnel, does not respond, or reports an error.
+    pub async fn flush_volumes(&self, cluster: &str, node: &str) -> Result<(), ApiError> {
+        let request = Request::post("http://node/flush").body(empty()).map_err(ApiError::internal)?;
+        self.send(cluster, node, request).await.map(drop)
+    }
+
     /// Connects to an address that a node reaches.
     ///
     /// # Errors

@@ -65,6 +65,11 @@ pub(super) fn constraints(pod: &Pod, reasons: &[String], node: &Node, storage: &
             name(&volume.metadata)
         )
     }));
+    if reasons.iter().any(|reason| reason.contains("ReadWriteOnce")) {
+        let fix = "Pods that share a claim must fit on one node: give a Deployment `strategy: {type: Recreate}`, or use \
+                   larger nodes";
+        parts.push(fix.to_owned());
+    }
     Obstacle::Constraints(parts.join("; "))
 }
 

@@ -114,7 +114,7 @@ fn a_stateful_pod_is_replaced_soon_after_its_machine_is_killed() -> Result<()> {
     wait_for_loads(&kubectl, &[1])?;
     let before = kubectl.get("pod/db-0")?;
     stage.machine()?.kill()?;
-    until("a replacement Pod", Duration::from_secs(20), || {
+    until("a replacement Pod", Duration::from_secs(30), || {
         Ok(kubectl.list(&["pods"])?.iter().any(|pod| pod["metadata"]["uid"] != before["metadata"]["uid"]))
     })?;
     wait_for_loads(&kubectl, &[1])?;

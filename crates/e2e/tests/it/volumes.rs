@@ -136,6 +136,15 @@ fn a_volume_is_attached_to_one_node_at_a_time() -> Result<()> {
     kubectl.quiet(&["delete", "pod/first"])?;
     start(&kubectl, &elsewhere)?;
     ensure!(shell(&kubectl, "elsewhere", "cat /data/file")? == "one\ntwo");
+
+    let mut surge = pod("surge", "first");
+    surge["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "600m"}});
+    kubectl.apply(&surge.to_string())?;
+    until("a suggested fix", PATIENCE, || Ok(kubectl.output(&["events", "--for=pod/surge"])?.contains("Recreate")))?;
+    shell(&kubectl, "elsewhere", "echo unsynced > /data/last")?;
+    kubectl.quiet(&["delete", "nodes", "--all"])?;
+    start(&kubectl, &surge)?;
+    ensure!(shell(&kubectl, "surge", "cat /data/last")? == "unsynced", "a deleted node flushes its volumes");
     stage.run(&["cluster", "delete", "exclusive"])?;
     stage.strike()
 }

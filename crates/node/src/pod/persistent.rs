@@ -175,6 +175,18 @@ impl PersistentVolumes {
     }
 }
 
+/// Flushes every mounted volume, and returns the first error afterwards.
+pub(crate) async fn flush_all() -> Result<(), BoxError> {
+    blocking(|| {
+        let mut result = Ok(());
+        for mount_point in std::fs::read_dir(MOUNT_ROOT).into_iter().flatten().flatten() {
+            result = result.and(file_system::flush(&mount_point.path()));
+        }
+        result
+    })
+    .await
+}
+
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T, BoxError> {
     Ok(runtime::spawn_blocking(work).await??)
 }

@@ -16,6 +16,7 @@ pub(super) struct Place {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Route {
     Health,
+    Flush,
     Logs(Place),
     Exec(Place),
     Attach(Place),
@@ -35,6 +36,7 @@ pub(super) fn route(path: &str) -> Option<Route> {
     match parts.as_slice() {
         // What a kubelet answers is below a path of its own, open to whoever may use the node's proxy.
         ["healthz"] | ["kubelet", "healthz"] => Some(Route::Health),
+        ["flush"] => Some(Route::Flush),
         ["logs", namespace, pod, uid, container] => Some(Route::Logs(place(namespace, pod, uid, container))),
         ["exec", namespace, pod, uid, container] => Some(Route::Exec(place(namespace, pod, uid, container))),
         ["attach", namespace, pod, uid, container] => Some(Route::Attach(place(namespace, pod, uid, container))),

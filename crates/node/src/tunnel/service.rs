@@ -46,6 +46,10 @@ impl Streams {
         let query = parts.uri.query();
         let answer = match route(parts.uri.path()) {
             Some(Route::Health) => Ok(whole(StatusCode::OK, "text/plain", "ok")),
+            Some(Route::Flush) => match crate::pod::persistent::flush_all().await {
+                Ok(()) => Ok(whole(StatusCode::OK, "text/plain", "ok")),
+                Err(cause) => Err(error(500, "InternalError", cause.to_string())),
+            },
             Some(Route::Logs(place)) => self.logs(&place, query).await,
             Some(Route::Exec(place)) => self.exec(&place, query, body).await,
             Some(Route::Attach(place)) => self.attach(&place, query, body),

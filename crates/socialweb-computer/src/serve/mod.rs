@@ -8,6 +8,7 @@ pub(crate) mod images;
 mod listen;
 mod node_services;
 mod retained_logs;
+mod volume_flush;
 mod wiring;
 
 use crate::arguments::{MachineOptions, ServeOptions};

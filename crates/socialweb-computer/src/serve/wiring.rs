@@ -4,6 +4,7 @@ use super::cluster_files::WithFiles;
 use super::credential::{Admin, Kubeconfig};
 use super::node_services::{Router, Services};
 use super::retained_logs::ArchiveReader;
+use super::volume_flush::TunnelFlusher;
 use crate::arguments::{AuditOptions, ServeOptions};
 use anyhow::{Context, Result};
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};
@@ -51,11 +52,12 @@ pub(super) async fn start(
     let (url, node_url) = urls(address);
     let router = Arc::new(Router::default());
     let logs = LogArchive::new(&machines.state_dir);
-    let server = build_server(store, address, options, router.clone(), logs.clone()).await?;
-    let mut storage = volumes::Options::new(machines.state_dir.clone());
+    let hub = TunnelHub::new(StreamOptions::default());
+    let server = build_server(store, address, options, router.clone(), logs.clone(), hub.clone()).await?;
+    let mut storage = volumes::Options::new(state.clone());
     storage.max_cluster_bytes = u64::from(options.max_cluster_storage) << 20;
     let logical_clusters: Arc<dyn LogicalClusters> =
-        Arc::new(WithFiles { inner: Arc::new(server.administration()), state_dir: machines.state_dir.clone() });
+        Arc::new(WithFiles { inner: Arc::new(server.administration()), state_dir: state.clone() });
 
     let mut tasks = TaskSet::new(shutdown.clone());
     let (serving, stop) = (server.clone(), shutdown.clone());
@@ -121,6 +123,7 @@ pub(super) async fn start(
             url: url.clone(),
             node_url,
             logs: Some(logs),
+            volume_flusher: Some(Arc::new(TunnelFlusher(hub))),
             max_node_cpus: options.node_limits.max_node_cpus,
             max_node_memory_mib: options.node_limits.max_node_memory,
             max_node_disk_mib: options.node_limits.max_node_disk,
@@ -148,6 +151,7 @@ async fn build_server(
     options: &ServeOptions,
     router: Arc<Router>,
     logs: LogArchive,
+    hub: Arc<TunnelHub>,
 ) -> Result<apiserver::Server> {
     let mut server_options = apiserver::Options {
         shutdown_grace: SHUTDOWN_GRACE,
@@ -168,7 +172,6 @@ async fn build_server(
         }
     }
     let clusters = GroupResource { group: api::GROUP.to_owned(), resource: "clusters".to_owned() };
-    let hub = TunnelHub::new(StreamOptions::default());
     let registry_options = apiserver::registry::Options {
         hosts: Some(clusters.clone()),
         nodes: Some(hub.clone()),
