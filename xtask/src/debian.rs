@@ -11,10 +11,6 @@ use std::process::Command;
 /// What the machine has beside Debian's essential packages.
 const PACKAGES: &str = "bubblewrap,curl,dbus,git,nginx,passwd,systemd";
 
-/// A line of apt's sources, for each that this host has of Debian.
-const SOURCE: &str =
-    "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $(REPO_URI) $(RELEASE) $(COMPONENT)";
-
 const ROOT: &str = "root.cpio";
 
 /// Packs the root, which is `$1`, without what nobody reads in the machine.
@@ -58,7 +54,7 @@ fn root(release: Option<&str>) -> Result<PathBuf> {
     let own = own.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
     let name = release.or(own).context("/etc/os-release has no VERSION_CODENAME: say `--debian CODENAME`")?;
     // Of another release, mmdebstrap knows the sources itself.
-    let sources = if Some(name) == own { sources()? } else { String::new() };
+    let sources = if Some(name) == own { e2e::debian_sources()? } else { String::new() };
     let made = [
         "--variant=essential",
         "--format=null",
@@ -85,11 +81,4 @@ fn root(release: Option<&str>) -> Result<PathBuf> {
         Ok(fs::write(partial.join(source), &wanted)?)
     })?;
     Ok(directory.join(ROOT))
-}
-
-/// The sources of Debian's packages that this host has; none if it has no package lists.
-fn sources() -> Result<String> {
-    let mut command = Command::new("apt-get");
-    command.args(["indextargets", "--format", SOURCE, "Created-By: Packages", "Origin: Debian"]);
-    Ok(String::from_utf8(command.output().context("apt-get cannot be started")?.stdout)?)
 }
