@@ -14,6 +14,7 @@ mod ending;
 mod incidents;
 mod keeping;
 mod observed;
+mod odin;
 mod orders;
 mod site;
 mod standing;
@@ -29,7 +30,7 @@ mod tests;
 
 pub use observed::{
     Answer, Build, Fact, Health, Migration, Missing, Observed, Preflight, Presence, Process, Progress, Seen, Tried,
-    Via, WriteLease,
+    Verdict, Via, WriteLease,
 };
 pub use orders::{Refused, Writes};
 pub use standing::projection;

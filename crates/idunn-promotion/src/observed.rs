@@ -31,7 +31,7 @@ pub struct Observed {
     pub link: Fact<Option<Digest>>,
     /// How the build of a transaction stands.
     pub build: Fact<Build>,
-    /// The installed releases, newest first.
+    /// The installed releases, in the order in which they are retained: those for a rollback, then the newest.
     pub releases: Fact<Vec<Digest>>,
     /// How the state stands that the candidate of a deployment will write.
     pub migration: Fact<Migration>,
@@ -54,8 +54,23 @@ pub struct Observed {
     pub lifecycle: Fact<Stop>,
     /// What a sealed release needs of other targets and does not have: nothing for one that needs nothing.
     pub missing: Fact<Vec<Missing>>,
+    /// A managed Odin's verdict on the deployment's candidate. `None` if the deployment does not need one.
+    pub odin: Option<Seen<Verdict>>,
     /// What was done since the state last changed.
     pub tried: Vec<Seen<Tried>>,
+}
+
+/// A managed Odin's view of a candidate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Odin gave no valid report.
+    Unavailable(Missing),
+    /// The candidate is not present or lacks a provider, for this reason.
+    Disputed(String),
+    /// The candidate is present and has its providers, but is not ready, for this reason.
+    Present(String),
+    /// The candidate is ready.
+    Ready,
 }
 
 /// A process, by the name it has for ever.

@@ -4,7 +4,7 @@ use super::standing::{self, free_slot};
 use super::view::{LOOK_AGAIN, Status, View};
 use super::{
     Effect, Failure, Generation, Health, Kind, Migration, Missing, Note, Outcome, Phase, Presence, Product, Progress,
-    Rollout, Sealed, State, Step, Terms, Transaction, Via, Wait, WriteLease, continuity, ending, site,
+    Rollout, Sealed, State, Step, Terms, Transaction, Via, Wait, WriteLease, continuity, ending, odin, site,
 };
 use idunn_runtime::Digest;
 use std::time::Duration;
@@ -143,6 +143,7 @@ fn sealing(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> Answer {
     }
     let stop_first = sealed.terms.rollout == Rollout::StopFirst && sealed.terms.product == Product::Service;
     check_holds(view, tx, |missing| stop_first || missing.before_start)?;
+    odin::check(view, tx)?;
     if stop_first {
         check_handover(view)?;
     }
@@ -195,6 +196,7 @@ fn warming(view: &View<'_>, tx: &Transaction, terms: Terms) -> Answer {
         check_route(view, tx)?;
     }
     ask(view, tx, Via::Private, |said| is_warm(terms, said))?;
+    odin::check(view, tx)?;
     if tx.taken.is_none() {
         check_handover(view)?;
     }
@@ -219,6 +221,7 @@ fn fencing(view: &View<'_>, tx: &Transaction, terms: Terms) -> Answer {
         check_migration(view, tx)?;
     }
     ask(view, tx, Via::Private, |said| is_warm(terms, said))?;
+    odin::check(view, tx)?;
     Ok(view.change(tx, |state, tx| {
         enter(view, tx, Phase::Leasing);
         if terms.leased {
@@ -260,6 +263,7 @@ fn leasing(view: &View<'_>, tx: &Transaction, terms: Terms) -> Answer {
 
 fn ready(view: &View<'_>, tx: &Transaction, terms: Terms) -> Answer {
     ask(view, tx, Via::Private, |said| is_ready(view, terms, said))?;
+    odin::check(view, tx)?;
     Ok(view.change(tx, |_, tx| enter(view, tx, Phase::Routing)))
 }
 
@@ -309,7 +313,7 @@ fn complete(view: &View<'_>, tx: &Transaction) -> Answer {
 }
 
 /// What a driver said, as far as it is recorded.
-fn shortened(text: &str) -> String {
+pub(super) fn shortened(text: &str) -> String {
     text.chars().take(MOST_TEXT).collect()
 }
 
@@ -362,7 +366,7 @@ fn check_capabilities(view: &View<'_>, needed: impl Fn(&Missing) -> bool) -> Res
 }
 
 /// Time in which others hold a transaction does not count against its deadline: it begins anew before half of it is over.
-fn stop_clock(view: &View<'_>, tx: &Transaction, held: Step) -> Step {
+pub(super) fn stop_clock(view: &View<'_>, tx: &Transaction, held: Step) -> Step {
     let half = deadline(tx).unwrap_or(LOOK_AGAIN) / 2;
     match held {
         Step::Wait(_) if view.now.since(&tx.since) >= half => view.change(tx, |_, tx| tx.since = view.now),
@@ -433,7 +437,7 @@ fn ask(view: &View<'_>, tx: &Transaction, via: Via, good: impl Fn(Presence) -> b
 
 /// Whether nobody but an operator could miss anything if the incumbent went on: the candidate has not written, or only where
 /// the incumbent does not look, and no client was led to it yet.
-fn can_go_back(view: &View<'_>, tx: &Transaction) -> bool {
+pub(super) fn can_go_back(view: &View<'_>, tx: &Transaction) -> bool {
     // After a first attempt, clients may have been led to it.
     let unseen = tx.attempt == 1
         && matches!(tx.phase, Phase::Leasing | Phase::AwaitingReady)

@@ -5,6 +5,7 @@
 use crate::binding::{Binding, check_together};
 use crate::document::{self, Document, Problem, Problems};
 use crate::guard::{Doubt, guarded};
+use crate::store::{Control, Releases};
 use idunn_runtime::Name;
 use std::fs;
 use std::io;
@@ -116,7 +117,7 @@ impl Bindings {
 }
 
 impl Found {
-    /// The binding of one target. What is wrong with others does not matter to it.
+    /// The binding of one target. Other bindings matter only if they conflict with it.
     ///
     /// # Errors
     /// When there is none that holds here.
@@ -135,6 +136,10 @@ impl Found {
             return Err(BindingError::Unknown { target, directory, known });
         };
         wrong(&|problem| problem.file == binding.name())?;
+        // `problems` reports a conflict only for the file that sorts last, but either one may be the mistake.
+        for other in self.bindings.iter().filter(|other| other.target != *target) {
+            check_together(&[other, binding])?;
+        }
         match binding.placement.as_ref().and_then(|placement| placement.nodes.first()) {
             Some(node) if node.as_str() != self.from.node => {
                 let (target, node) = (target.clone(), node.to_string());
@@ -143,6 +148,26 @@ impl Found {
             _ => Ok(binding),
         }
     }
+}
+
+/// Refuses a binding that claims a host name, port or directory of a running service. That service uses the binding that
+/// it was built with, whose file may have been edited or removed since.
+pub(crate) fn check_against_running(
+    binding: &Document<Binding>,
+    control: &Control,
+    releases: &Releases,
+) -> Result<(), String> {
+    let states = control.targets().map_err(|error| runtime::error_chain(&error))?.records;
+    for state in states.values().filter(|state| state.target != binding.target) {
+        if let Some(admitted) = state.serving()
+            && let Ok(other) = releases.get(&state.target, &admitted.sealed.release)
+        {
+            check_together(&[other.plan.binding(), binding]).map_err(|problems| {
+                format!("the binding conflicts with the running release of {}: {problems}", state.target)
+            })?;
+        }
+    }
+    Ok(())
 }
 
 /// What this host is called, as far as a name can say it.

@@ -96,6 +96,9 @@ fn dispatch(arguments: Arguments) -> Result<u8> {
         Command::Rollback(back) => orders::change_to(Kind::Rollback, &records, &back),
         Command::Restart(restart) => orders::change_to(Kind::Restart, &records, &restart),
         Command::Init(options) => init::init(&records, &arguments.root, &options),
+        Command::Odin => crate::odin::server::run(&records.paths.topology())
+            .map(|()| 0)
+            .map_err(|error| CommandError::Other(runtime::error_chain(&*error))),
         Command::Cancel(order) => orders::cancel(&records, &order),
         Command::Expire(order) => orders::expire(&records, &order),
         Command::Status { target, incarnations } => status::status(&records, target.as_deref(), incarnations, json),

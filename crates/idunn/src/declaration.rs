@@ -7,7 +7,7 @@ mod tests;
 
 use crate::document::text::{EnvironmentName, HttpsUrl, LeafName, NameText, Program, RelativePath, Sha256, Word};
 use idunn_runtime::Name;
-pub use program::{HealthCheck, SupervisedProgram};
+pub use program::{HealthCheck, ProgramMigration, SupervisedProgram};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -11,10 +11,12 @@ pub mod command;
 pub mod declaration;
 mod disk;
 pub mod document;
+mod exit_log;
 #[cfg(test)]
 mod golden;
 mod guard;
 mod helper;
+mod http;
 pub mod incarnation;
 pub mod input;
 pub mod migration;

@@ -1,5 +1,6 @@
 //! What becomes of a service's state when another release takes over: it is kept, brought forward or left behind.
 
+pub mod launcher;
 mod mark;
 mod place;
 #[cfg(test)]
@@ -54,8 +55,9 @@ pub fn succession(before: Option<&Plan>, next: &Plan) -> Result<Succession, Stri
     match found {
         Some(is) if is != *expected => Err(format!(
             "it expects state of the generation {expected}, and {place} has {is}: deploy a release that expects that, or \
-             name a new `workload.state_root` in the binding. With `previous_state_root = \"{place}\"` beside it the state is \
-             brought forward, and without that the service begins with none"
+             name a new `workload.state_root` in the binding. With `previous_state_root = \"{place}\"` beside it and a \
+             migration in the recipe (`program.migration` or `[state.migration]`) the state is brought forward; without \
+             them the service begins with none"
         )),
         None if Mark::read(place.as_path()).is_ok_and(|mark| mark.is_some()) => Err(format!(
             "{place} has what a migration made for a release that was given up: remove that, or name a `previous_state_root` \

@@ -2,10 +2,15 @@
 //!
 //! It reads what Idunn publishes, asks processes what they are, and tells both apart. It decides nothing: Idunn itself
 //! proves that a candidate is ready, keeps what is admitted alive, and asks here only before it changes who provides what.
+//! The same correlation can also run as a managed service, which then has to confirm every deployment.
 
+pub(crate) mod client;
 mod correlation;
 mod order;
 mod providers;
+pub(crate) mod relay;
+mod report;
+pub(crate) mod server;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -20,20 +25,44 @@ use crate::incarnation;
 use crate::plan::Plan;
 use crate::service::Drivers;
 use crate::store::Releases;
-use cultcache::Snapshot;
+use cultcache::{Record, Snapshot};
 use idunn_promotion::State;
 use idunn_runtime::{
     Activation, Dependency, DependencyKind, Digest, Expected, Lease, Name, PublicKey, TrustAnchor, unix_millis,
 };
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::net::UnixStream;
+use std::path::Path;
+
+/// The capability that a managed Odin provides.
+pub(crate) const CAPABILITY: &str = "odin.verse-rendezvous";
 
 /// All incarnations of a host at one moment.
 pub struct Topology<'a> {
     incarnations: Vec<Incarnation>,
-    releases: &'a Releases,
-    drivers: &'a Drivers,
+    workers: Workers<'a>,
     idunn: PublicKey,
+}
+
+/// The way to services without a route.
+enum Workers<'a> {
+    Direct(&'a Releases, &'a Drivers),
+    /// Through the daemon that publishes this projection file.
+    Relayed(&'a Path),
+}
+
+/// The facts about an incarnation that a reader of the projection cannot get from the daemon's private records.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Context {
+    /// The target's admitted instance, which may belong to another incarnation.
+    pub(crate) admitted: Option<Digest>,
+    pub(crate) external: Vec<(Dependency, Outside)>,
+}
+
+impl Record for Context {
+    const TYPE: &'static str = "idunn.incarnation_context";
+    const SCHEMA: &'static str = "idunn.incarnation_context.v1";
 }
 
 impl<'a> Topology<'a> {
@@ -49,24 +78,16 @@ impl<'a> Topology<'a> {
     ) -> Self {
         let admitted: BTreeSet<Digest> =
             states.filter_map(State::serving).map(|admitted| admitted.member.instance).collect();
-        // A record under another key than its own is of an earlier form, or nobody's.
-        let own = published.list::<Expected>().records.into_iter().filter(|(key, expected)| *key == expected.key());
-        let incarnation = |(key, expected): (String, Expected)| {
-            let activation: Option<Activation> = published.get(&key).ok().flatten();
-            let anchor = TrustAnchor::key(&expected.target);
-            let asks =
-                expected.dependencies.iter().any(|needed| needed.kind == DependencyKind::ExternalOperatorBinding);
-            let built = asks.then(|| releases.get(&expected.target, &expected.release).ok()).flatten();
-            Incarnation {
-                admitted: activation.as_ref().is_some_and(|activation| admitted.contains(&activation.instance)),
-                lease: published.get::<Lease>(&key).ok().flatten(),
-                anchor: published.get(&anchor).ok().flatten(),
-                outside: built.map(|built| outside(&built.plan)).unwrap_or_default(),
-                activation,
-                expected,
-            }
-        };
-        Self { incarnations: own.map(incarnation).collect(), releases, drivers, idunn }
+        let mut incarnations = incarnations(published);
+        // The private records can be ahead of the projection.
+        for one in &mut incarnations {
+            let Expected { target, release, dependencies, .. } = &one.expected;
+            let asks = dependencies.iter().any(|needed| needed.kind == DependencyKind::ExternalOperatorBinding);
+            let built = asks.then(|| releases.get(target, release).ok()).flatten();
+            one.admitted = one.activation.as_ref().is_some_and(|activation| admitted.contains(&activation.instance));
+            one.outside = built.map(|built| outside(&built.plan)).unwrap_or_default();
+        }
+        Self { incarnations, workers: Workers::Direct(releases, drivers), idunn }
     }
 
     /// What is true of the incarnations of a target, or of all. Only processes that this depends on are asked, and none
@@ -109,8 +130,15 @@ impl<'a> Topology<'a> {
     fn reach(&self, one: &Incarnation) -> Result<UnixStream, String> {
         let Expected { target, release, .. } = &one.expected;
         let activation = one.activation.as_ref().ok_or("it was not seen to run")?;
-        let built = self.releases.get(target, release).map_err(|error| runtime::error_chain(&error))?;
-        let connection = self.drivers.reach(built.plan.binding(), &activation.instance);
+        let (releases, drivers) = match self.workers {
+            Workers::Direct(releases, drivers) => (releases, drivers),
+            Workers::Relayed(projection) => {
+                return relay::connect(projection, target, &activation.instance)
+                    .map_err(|error| format!("cannot reach the daemon's relay: {error}"));
+            }
+        };
+        let built = releases.get(target, release).map_err(|error| runtime::error_chain(&error))?;
+        let connection = drivers.reach(built.plan.binding(), &activation.instance);
         connection.map_err(|error| runtime::error_chain(&*error))
     }
 
@@ -130,6 +158,25 @@ impl<'a> Topology<'a> {
     }
 }
 
+/// Reads the incarnations from the projection alone.
+fn incarnations(published: &Snapshot) -> Vec<Incarnation> {
+    // Earlier formats keyed records by target. Those are ignored.
+    let own = published.list::<Expected>().records.into_iter().filter(|(key, expected)| *key == expected.key());
+    let incarnation = |(key, expected): (String, Expected)| {
+        let activation: Option<Activation> = published.get(&key).ok().flatten();
+        let context: Context = published.get(&key).ok().flatten().unwrap_or_default();
+        Incarnation {
+            admitted: activation.as_ref().is_some_and(|activation| context.admitted == Some(activation.instance)),
+            lease: published.get::<Lease>(&key).ok().flatten(),
+            anchor: published.get(&TrustAnchor::key(&expected.target)).ok().flatten(),
+            outside: context.external.into_iter().collect(),
+            activation,
+            expected,
+        }
+    };
+    own.map(incarnation).collect()
+}
+
 /// The catalogue: what is true of each incarnation, in words or as JSON.
 #[must_use]
 pub fn catalogue(found: &[Correlation], json: bool) -> String {
@@ -145,7 +192,7 @@ pub fn catalogue(found: &[Correlation], json: bool) -> String {
 }
 
 /// How the providers are looked at that the operator named for a release.
-fn outside(plan: &Plan) -> BTreeMap<Dependency, Outside> {
+pub(crate) fn outside(plan: &Plan) -> BTreeMap<Dependency, Outside> {
     let external = &plan.binding().external_capabilities;
     let look = |needed: Dependency| {
         let is_it = |one: &&ExternalCapability| {

@@ -73,6 +73,12 @@ impl Paths {
         self.configuration.join("bindings")
     }
 
+    /// The file that names the host's managed Odin, if it has one.
+    #[must_use]
+    pub fn odin(&self) -> PathBuf {
+        self.configuration.join("odin.toml")
+    }
+
     /// The key that Idunn signs activations with.
     #[must_use]
     pub fn identity(&self) -> PathBuf {
@@ -115,7 +121,7 @@ impl Paths {
         self.builds().join("logs")
     }
 
-    /// What the process said that ended last of a target.
+    /// The output of a target's most recently exited processes.
     #[must_use]
     pub fn last_words(&self, target: &Name) -> PathBuf {
         self.state.join("last-words").join(format!("{target}.log"))

@@ -12,6 +12,7 @@ mod live;
 mod metrics;
 mod migrate;
 mod observe;
+mod odin;
 mod pager;
 mod projection;
 mod reuse;
@@ -130,6 +131,8 @@ pub fn serve(options: Options) -> Result<Infallible, ServeError> {
         let host = host.clone();
         std::thread::spawn(move || metrics::run(&host, &listener));
     }
+    let relaying = host.clone();
+    std::thread::spawn(move || relaying.relay_for_odin());
     let telling = host.clone();
     std::thread::spawn(move || pager::run(&telling));
     tracing::info!(state = %state.display(), "serving");

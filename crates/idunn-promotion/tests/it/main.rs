@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod exhaustive;
+mod odin;
 mod random;
 mod schedule;
 mod verification;

@@ -9,28 +9,28 @@ use idunn_promotion::{
 use std::time::Duration;
 
 /// A target whose first release is admitted.
-fn admitted(terms: Terms) -> Run {
+pub(super) fn admitted(terms: Terms) -> Run {
     let mut run = Run::new(1, Broken::Nothing, false);
     deploy(&mut run, Nature::Good, terms);
     run.settle(|_, _| Mishap::Nothing).unwrap();
     run
 }
 
-fn deploy(run: &mut Run, nature: Nature, terms: Terms) {
+pub(super) fn deploy(run: &mut Run, nature: Nature, terms: Terms) {
     run.world.offer(terms, nature);
     run.submit(Kind::Deploy);
 }
 
-fn candidate(run: &Run) -> &Transaction {
+pub(super) fn candidate(run: &Run) -> &Transaction {
     run.world.store.deployment.as_ref().unwrap()
 }
 
-fn until_phase(run: &mut Run, phase: Phase) {
+pub(super) fn until_phase(run: &mut Run, phase: Phase) {
     run.until(|world| world.store.deployment.as_ref().is_some_and(|tx| tx.phase == phase));
 }
 
 /// The capability `entries`, which nobody provides.
-fn entries(before_start: bool) -> Missing {
+pub(super) fn entries(before_start: bool) -> Missing {
     Missing { capability: "entries".parse().unwrap(), before_start, why: String::new(), help: None }
 }
 

@@ -4,7 +4,7 @@ use crate::random::Random;
 use idunn_promotion::{
     Answer, Build, Deadlines, Effect, Grant, Health, Membership, Migration, Missing, Observed, Outcome, Owner,
     Preflight, Presence, Process, Product, Progress, Projected, Reading, Rollout, Sealed, Seen, State, Stop, Terms,
-    Time, Transaction, Tried, Via, WriteLease,
+    Time, Transaction, Tried, Verdict, Via, WriteLease,
 };
 use idunn_runtime::{Digest, Name};
 use std::time::Duration;
@@ -124,6 +124,8 @@ pub(super) struct World {
     pub(super) missing: Vec<Missing>,
     /// Whether Odin answers.
     pub(super) odin: bool,
+    /// The verdict of a managed Odin, if the host has one.
+    pub(super) verdict: Option<Verdict>,
     /// Whether all clients have left whoever does not serve any more.
     pub(super) left: bool,
     /// Until then, in milliseconds since the boot, nobody answers in time.
@@ -167,6 +169,7 @@ impl World {
             brake: stop(Reading::Absent),
             missing: Vec::new(),
             odin: true,
+            verdict: None,
             left: false,
             slow_until: 0,
             processes: Vec::new(),
@@ -434,6 +437,7 @@ impl World {
         }
         let left = self.store.draining().filter(|_| self.left);
         seen.left = left.map(|member| Seen { revision, fact: member.instance });
+        seen.odin = self.verdict.clone().map(|fact| Seen { revision, fact });
         if self.odin {
             refill(&mut seen.missing, revision, self.missing.iter().cloned());
         } else {

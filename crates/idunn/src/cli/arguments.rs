@@ -90,6 +90,8 @@ pub enum Command {
     Restart(Change),
     /// Write a recipe and a binding for a Python, Node, Rust or static repository
     Init(Box<Init>),
+    /// Run Odin as a managed service; the recipe from `idunn init --odin` starts this
+    Odin,
 }
 
 /// `idunn up`

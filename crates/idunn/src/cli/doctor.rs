@@ -4,7 +4,7 @@ use super::arguments::Host;
 use super::{CommandError, FAILED, Records, Result, say, status, trouble};
 use crate::binding::Binding;
 use crate::document::Document;
-use crate::odin::Correlation;
+use crate::odin::{Correlation, client};
 use crate::service::{Drivers, Now, Waiting, now};
 use crate::store::Case;
 use crate::{accounts, provision, stops};
@@ -51,6 +51,9 @@ pub(super) fn doctor(records: &Records, options: &Host, json: bool) -> Result<u8
     let mut findings = Findings::default();
     host(records, &mut findings);
     what_runs(records, &mut findings);
+    if let Err(problem) = check_odin(records) {
+        findings.add(true, "host", problem);
+    }
     match options.drivers(records.paths.clone()) {
         Err(problem) => findings.add(true, "host", problem),
         Ok(drivers) => match records.bindings.all() {
@@ -110,6 +113,14 @@ fn host(records: &Records, findings: &mut Findings) {
             findings.add(true, "host", format!("{program} is missing: `apt-get install {package}`"));
         }
     }
+}
+
+fn check_odin(records: &Records) -> std::result::Result<(), String> {
+    let Some(odin) = client::configured(&records.paths)? else { return Ok(()) };
+    let report = client::Client::default().report(&records.paths, &records.control, &odin, &odin);
+    report.map(drop).map_err(|client::Outage { cause, command }| {
+        format!("{cause}; deployments wait: run `{command}`, or remove {}", records.paths.odin().display())
+    })
 }
 
 /// What is wrong with what was deployed.

@@ -44,7 +44,9 @@ pub(super) fn follow(records: &Records, ids: &[Name], begin: Instant, limit: Dur
             return Ok(lines.iter().map(|line| line.ended).collect());
         }
         if lines.iter().all(|line| line.ended.is_some() || line.crashes >= MAX_CRASHES) {
-            say("not waiting any longer; the daemon keeps retrying, and `idunn status` shows it\n")?;
+            say(
+                "not waiting any longer; the service accepts no writes while the daemon keeps retrying, and `idunn status` shows it\n",
+            )?;
             return Ok(lines.iter().map(|line| line.ended).collect());
         }
         if terminal {
@@ -112,13 +114,24 @@ struct Line {
     told: bool,
     /// How often this deployment, or the one that it waits for, has crashed with the write lease.
     crashes: u32,
+    /// The warning about an unenforced lease. Saved early, because the daemon drops the plan of a failed first release.
+    unenforced: Option<String>,
     /// Whether it reached its goal.
     ended: Option<bool>,
 }
 
 impl Line {
     fn new(id: Name) -> Self {
-        Self { id, phase: "", waiting: Vec::new(), since: Instant::now(), told: true, crashes: 0, ended: None }
+        Self {
+            id,
+            phase: "",
+            waiting: Vec::new(),
+            since: Instant::now(),
+            told: true,
+            crashes: 0,
+            unenforced: None,
+            ended: None,
+        }
     }
 
     fn text(&self) -> String {
@@ -144,14 +157,22 @@ impl Line {
                 }
             },
         };
+        if self.unenforced.is_none()
+            && let Some(sealed) = transaction.or(ended.as_ref()).and_then(|tx| tx.sealed)
+        {
+            self.unenforced = trouble::unenforced_lease(records, &target, &sealed.release);
+        }
         if let Some(tx) = ended {
             self.ended = Some(matches!(tx.outcome, Some(Outcome::Admitted | Outcome::Unchanged)));
-            let started = tx.sealed.filter(|_| self.ended == Some(false) && tx.slot.is_some() && !tx.leased);
-            let caveat = started.and_then(|sealed| trouble::unenforced_lease(records, &target, &sealed.release));
+            let caveat =
+                self.unenforced.take().filter(|_| self.ended == Some(false) && tx.slot.is_some() && !tx.leased);
             let caveat = caveat
                 .map(|text| format!("          the state may have changed, because {text}\n"))
                 .unwrap_or_default();
-            return Ok(format!("{time:7.1}s  {} {}\n{caveat}", self.id, outcome(&tx)));
+            let output = trouble::last_output(records, &target, &tx)
+                .or_else(|| rollback_commit(records, &target, &tx))
+                .unwrap_or_default();
+            return Ok(format!("{time:7.1}s  {} {}\n{caveat}{output}", self.id, outcome(&tx)));
         }
         let phase = transaction.map_or("waits for its turn", |tx| doing(tx.phase));
         let mut news = String::new();
@@ -177,6 +198,15 @@ impl Line {
         }
         Ok(news)
     }
+}
+
+/// Names the commit that a successful rollback restored.
+fn rollback_commit(records: &Records, target: &Name, tx: &Transaction) -> Option<String> {
+    let sealed = tx.sealed.filter(|_| tx.kind == Kind::Rollback && tx.outcome == Some(Outcome::Admitted))?;
+    Some(format!(
+        "          rolled back to commit {}\n",
+        records.built.get(target, &sealed.release).ok()?.facts.revision
+    ))
 }
 
 /// What a deployment does in a phase.

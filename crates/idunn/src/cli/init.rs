@@ -47,6 +47,9 @@ pub struct Init {
     /// The group that owns the state directory [default: idunn-NAME]
     #[arg(long, value_name = "GROUP", conflicts_with = "stateless")]
     state_group: Option<GroupName>,
+    /// Set up Odin as a managed service, and require its confirmation for every deployment on this host
+    #[arg(long, conflicts_with_all = ["command", "state_group"])]
+    odin: bool,
     /// The command that starts the program [default: detected]
     #[arg(last = true)]
     command: Vec<String>,
@@ -66,28 +69,38 @@ pub(super) fn init(records: &Records, root: &Path, options: &Init) -> Result<u8>
     let target = &recipe.target;
     let differs =
         options.target.as_ref().is_some_and(|wanted| wanted != target) || options.stateless && recipe.state.is_some();
-    if has_recipe && (differs || !options.command.is_empty()) {
+    let is_odin = recipe.provides.iter().any(|provided| provided.capability.as_str() == crate::odin::CAPABILITY);
+    if has_recipe && (differs || options.odin && !is_odin || !options.command.is_empty()) {
         return Err(CommandError::Other(format!(
             "{} exists, and the options would change it: edit or remove it",
             recipe.name()
         )));
     }
     let binding_path = records.paths.bindings().join(format!("{target}.toml"));
-    if binding_path.try_exists()? {
-        return Err(CommandError::Other(format!("{} exists: edit or remove it", binding_path.display())));
+    let odin_path = options.odin.then(|| records.paths.odin());
+    for path in odin_path.iter().chain([&binding_path]) {
+        if path.try_exists()? {
+            return Err(CommandError::Other(format!("{} exists: edit or remove it", path.display())));
+        }
     }
     let others = records.bindings.all()?.bindings;
     let text = binding::generate(&tree, &std::path::absolute(root)?, &recipe, &others, options)?;
     let binding: Document<Binding> = Document::read(&binding_path.display().to_string(), text.as_bytes())?;
     others.iter().try_for_each(|other| check_together(&[other, &binding]))?;
 
+    // Printed last, so that a closed stdout cannot leave the files half written.
+    let mut written = String::new();
     if !has_recipe {
         let new: Vec<&Path> = recipe_path.ancestors().take_while(|path| !path.exists()).collect();
-        create(&recipe_path, recipe.text())?;
+        written += &create(&recipe_path, recipe.text())?;
         let owner = tree.metadata()?;
         new.into_iter().try_for_each(|path| give(path, (owner.uid(), owner.gid())))?;
     }
-    create(&binding_path, binding.text())?;
+    written += &create(&binding_path, binding.text())?;
+    if let Some(path) = odin_path {
+        written += &create(&path, &format!("target = {}\n", quote(target)))?;
+    }
+    say(&written)?;
     if let Err(problems) = admit(&recipe, &binding) {
         say(&format!("Complete the binding before you deploy:\n{problems}\n"))?;
     }
@@ -101,10 +114,16 @@ pub(super) fn init(records: &Records, root: &Path, options: &Init) -> Result<u8>
 fn next_steps(recipe: &Recipe, binding: &Binding) -> String {
     let target = &binding.target;
     let push = if binding.repository.origin.is_local() { "" } else { " and push" };
-    let result = match &binding.route {
-        Some(route) => format!("The service will be at {}.\n", route.stable_endpoint),
-        None if recipe.static_release.is_some() => format!("The files will be in {}.\n", binding.current_link()),
-        None => String::new(),
+    let site = recipe.static_release.as_ref().and_then(|site| recipe.artifact(&site.artifact));
+    let result = match (&binding.route, site) {
+        (Some(route), _) => format!("The service will be at {}.\n", route.stable_endpoint),
+        (None, Some(site)) => format!(
+            "Every file in `{}`, including hidden files, will be published in {}/{}.\n",
+            site.source,
+            binding.current_link(),
+            site.destination
+        ),
+        (None, None) => String::new(),
     };
     format!("Commit{push} {RECIPE}, then run:\n  idunn-provision target {target}\n  idunn up {target}\n{result}")
 }
@@ -126,13 +145,14 @@ fn default_target(tree: &Path) -> Result<Name> {
         .map_err(|_| CommandError::Other(format!("cannot derive a name from {directory:?}: pass `--target NAME`")))
 }
 
-fn create(path: &Path, text: &str) -> Result<()> {
+/// Creates a file and returns the message about it.
+fn create(path: &Path, text: &str) -> Result<String> {
     let write = || -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o755).create(path.parent().unwrap_or(path))?;
         File::options().write(true).create_new(true).mode(0o644).open(path)?.write_all(text.as_bytes())
     };
     write().map_err(|error| CommandError::Other(format!("cannot write {}: {error}", path.display())))?;
-    say(&format!("Wrote {}:\n{text}\n", path.display()))
+    Ok(format!("Wrote {}:\n{text}\n", path.display()))
 }
 
 /// Runs a Git query. The error ends with `fix`.

@@ -60,7 +60,7 @@ fn tame(text: &str) -> String {
     text.chars().map(tame).collect()
 }
 
-/// What the process said that ended last, and when it was kept.
+/// The output of the most recently exited processes, and when it was saved.
 fn last_words(records: &Records, target: &Name) -> Result<Option<(SystemTime, Vec<u8>)>> {
     let path = records.paths.last_words(target);
     match fs::read(&path) {

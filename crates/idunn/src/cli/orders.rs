@@ -18,14 +18,25 @@ const PROFILE: &str = "profile:";
 pub(super) fn up(records: &Records, up: &Up) -> Result<u8> {
     let interruption = Interruption::catch()?;
     let targets = select(records, &up.selector)?;
-    if up.selector.starts_with(PROFILE) {
-        if up.again {
-            let why = "a profile only brings what is not there yet: `--again` is for one target";
-            return Err(CommandError::Other(why.to_owned()));
-        }
-        return profile::up(records, &interruption, &targets, up);
+    let is_profile = up.selector.starts_with(PROFILE);
+    if is_profile && up.again {
+        let why = "a profile only brings what is not there yet: `--again` is for one target";
+        return Err(CommandError::Other(why.to_owned()));
     }
     let started = Instant::now();
+    if !up.no_wait
+        && let Some(odin) = profile::missing_odin(records)?.filter(|odin| odin.as_str() != up.selector)
+    {
+        say(&format!("deploying {odin} first, because it confirms this host's deployments\n"))?;
+        let code = profile::up(records, &interruption, &[odin], up)?;
+        if code != 0 {
+            say(&format!("{} was not ordered, because Odin is not admitted\n", up.selector))?;
+            return Ok(code);
+        }
+    }
+    if is_profile {
+        return profile::up(records, &interruption, &targets, up);
+    }
     let providers = if up.no_wait { Vec::new() } else { profile::missing_providers(records, &targets[0])? };
     if !providers.is_empty() {
         let names: Vec<&str> = providers.iter().map(Name::as_str).collect();
@@ -47,14 +58,54 @@ pub(super) fn up(records: &Records, up: &Up) -> Result<u8> {
 pub(super) fn change_to(kind: Kind, records: &Records, change: &Change) -> Result<u8> {
     let interruption = Interruption::catch()?;
     let target = name(&change.target)?;
+    match records.control.target(&target)? {
+        // Reports a misspelt name.
+        None => drop(records.bindings.of(&target)?),
+        Some(state) if kind == Kind::Restart && state.queue.is_empty() => check_secrets(records, &state)?,
+        Some(state) if kind == Kind::Rollback && state.admitted.is_some() => check_idle(&state)?,
+        Some(_) => {}
+    }
     let id = submit(records, &target, kind, &asked_by(change.requested_by.as_deref()))?;
     wait(records, &interruption, &[id], change.no_wait, change.timeout_seconds)
+}
+
+/// Refuses to queue a rollback. If the deployment ahead of it failed, it would go back one release too far.
+fn check_idle(state: &State) -> Result<()> {
+    let command = match (state.deployment.as_ref().filter(|tx| tx.phase.is_forward()), state.queue.first()) {
+        (Some(tx), _) if tx.leased => format!("expire {} --accept-writes", tx.id),
+        (Some(tx), _) if tx.taken.is_some() => format!("expire {}", tx.id),
+        (Some(tx), _) => format!("cancel {}", tx.id),
+        (None, Some(request)) => format!("cancel {}", request.id),
+        (None, None) => return Ok(()),
+    };
+    Err(CommandError::Other(format!(
+        "{} has an unfinished deployment: `idunn {command}` abandons it and keeps the release before it",
+        state.target
+    )))
+}
+
+/// Refuses a restart whose process could not start. It would block the target's queue until its deadline.
+fn check_secrets(records: &Records, state: &State) -> Result<()> {
+    let Some(admitted) = state.serving() else { return Ok(()) };
+    for (name, path) in records.built.get(&state.target, &admitted.sealed.release)?.plan.secret_files() {
+        std::fs::File::open(path.as_path()).map_err(|error| {
+            CommandError::Other(format!("cannot read the secret {name} in {path}: {error}; restore it, or edit the binding and run `idunn up {}`", state.target))
+        })?;
+    }
+    Ok(())
 }
 
 pub(super) fn cancel(records: &Records, order: &Order) -> Result<u8> {
     let (id, by) = (deployment(records, &order.deployment)?, asked_by(order.requested_by.as_deref()));
     change(records, &id, |state| Ok(state.cancel(&id, &by, now()?)?))?;
     say(&format!("{id} is called off\n"))?;
+    let state = target_of(&id).and_then(|target| records.control.target(&target).ok()?);
+    for state in state.iter().filter(|state| state.target.as_str() == order.deployment) {
+        let running = state.deployment.iter().filter(|tx| tx.phase.is_forward()).map(|tx| &tx.id);
+        for other in running.chain(state.queue.iter().map(|request| &request.id)) {
+            say(&format!("{other} is still pending: `idunn cancel {other}` cancels it\n"))?;
+        }
+    }
     Ok(0)
 }
 

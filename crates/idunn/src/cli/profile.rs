@@ -3,11 +3,11 @@
 use super::arguments::Up;
 use super::follow::{self, Interruption};
 use super::orders::{asked_by, submit};
-use super::{Records, Result, say};
+use super::{CommandError, Records, Result, say};
 use crate::admission::admit_commit;
 use crate::command::{Bounds, Cancel};
 use crate::incarnation;
-use crate::odin::{Member, Start, order};
+use crate::odin::{Member, Start, client, order};
 use crate::plan::Plan;
 use crate::source::Sources;
 use crate::together::each;
@@ -71,6 +71,16 @@ fn admitted_members(records: &Records, states: &BTreeMap<String, State>) -> Vec<
         there.extend(built.map(|built| member(&built.plan)));
     }
     there
+}
+
+/// The host's managed Odin, if it was never admitted. One that an operator took down stays down.
+pub(super) fn missing_odin(records: &Records) -> Result<Option<Name>> {
+    let Some(odin) = client::configured(&records.paths).map_err(CommandError::Other)? else { return Ok(None) };
+    Ok(records
+        .control
+        .target(&odin)?
+        .is_none_or(|state| state.admitted.is_none() && state.down.is_none())
+        .then_some(odin))
 }
 
 /// The bound services that `target` needs and that were never admitted. One that an operator took down stays down.

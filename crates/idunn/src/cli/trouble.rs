@@ -4,9 +4,13 @@
 use super::Records;
 use crate::bindings::BindingError;
 use crate::workload::Observed;
-use idunn_promotion::State;
+use idunn_promotion::{Failure, Outcome, State, Transaction};
 use idunn_runtime::{Digest, Name};
 use std::fs;
+
+/// Limits on the output of a failed candidate that `idunn up` prints.
+const OUTPUT_BYTES: usize = 16 << 10;
+const OUTPUT_LINES: usize = 20;
 
 /// Why what the record calls admitted does not serve, as far as this host shows it. A transaction under way may have ended
 /// it, and says so itself.
@@ -63,4 +67,24 @@ pub(super) fn unenforced_lease(records: &Records, target: &Name, release: &Diges
     (plan.recipe().needs_write_lease() && !plan.enforces_lease()).then(|| {
         format!("{target} can write without the lease: set `workload.enforce_lease = true` in its binding and deploy")
     })
+}
+
+/// Formats the last output of a candidate that exited or reported itself failed.
+pub(super) fn last_output(records: &Records, target: &Name, tx: &Transaction) -> Option<String> {
+    let Some(Outcome::FailedBeforeFencing(failure) | Outcome::FailedAfterFencing(failure)) = &tx.outcome else {
+        return None;
+    };
+    let sealed = tx.sealed.filter(|_| matches!(failure, Failure::Exited(_) | Failure::Unhealthy))?;
+    let from_driver =
+        records.built.get(target, &sealed.release).ok().and_then(|built| {
+            records.drivers.workload(built.plan.binding()).ok()?.logs(&tx.instance, OUTPUT_BYTES).ok()
+        });
+    // The daemon saves the output before it removes the instance.
+    let output = from_driver.filter(|output| !output.is_empty()).or_else(|| {
+        let saved = fs::read(records.paths.last_words(target)).ok()?;
+        Some(crate::exit_log::find(&String::from_utf8_lossy(&saved), &tx.instance)?.into())
+    })?;
+    let output = String::from_utf8_lossy(&output);
+    let lines = output.lines().skip(output.lines().count().saturating_sub(OUTPUT_LINES));
+    Some(lines.map(|line| format!("          | {}\n", crate::stops::plain(line))).collect())
 }

@@ -1,11 +1,11 @@
 //! The `[program]` table of a recipe, and its expansion into steps, artifacts, state and a service.
 
 use super::{
-    Argument, Artifact, Health, Recipe, Recovery, STATE_ROOT, Service, SlotKind, SlotStartup, SourceKind, State,
-    StateSlot, Step, StepPhase, Transport, Writer, here,
+    Argument, Artifact, Health, Migration, PREVIOUS_STATE_ROOT, Recipe, Recovery, STATE_ROOT, Service, SlotKind,
+    SlotStartup, SourceKind, State, StateSlot, Step, StepPhase, Transport, Writer, here,
 };
 use crate::document::Findings;
-use crate::document::text::{EnvironmentName, NameText, UrlPath, Word};
+use crate::document::text::{EnvironmentName, NameText, RelativePath, UrlPath, Word};
 use idunn_runtime::Name;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -36,6 +36,9 @@ pub struct SupervisedProgram {
     /// The generation of the program's state. Setting it gives the program a state directory and a write lease.
     #[schemars(with = "Option<NameText>")]
     pub state: Option<Name>,
+    /// Converts the state of an earlier generation to the one in `state`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub migration: Option<ProgramMigration>,
     /// The protocol on `PORT`: `http`, `tcp`, or `private` for a worker without a route.
     #[serde(default = "http")]
     pub transport: Transport,
@@ -45,6 +48,18 @@ pub struct SupervisedProgram {
     /// Whether a new release with state must first become healthy on an empty, temporary state directory while the old
     /// release still serves. Defaults to true, except for workers.
     pub trial: Option<bool>,
+}
+
+/// The state migration of a supervised program.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ProgramMigration {
+    /// The generations that the script accepts.
+    #[schemars(with = "Vec<NameText>")]
+    pub from: Vec<Name>,
+    /// A script in the repository. Its arguments are the old state directory, read-only, and an empty one to fill.
+    pub script: RelativePath,
 }
 
 /// The health check of a supervised program.
@@ -118,7 +133,8 @@ impl Recipe {
                 recovery: Recovery::Preserve,
                 startup: SlotStartup::CreateOrOpenAfterWriteLease,
             };
-            self.state = Some(State { schema_generation: generation, slots: vec![slot], migration: None });
+            let migration = program.migration.map(|migration| self.expand_migration(migration, &generation));
+            self.state = Some(State { schema_generation: generation, slots: vec![slot], migration });
         }
         self.service = Some(Service {
             executable_artifact: self.artifacts[0].id.clone(),
@@ -132,6 +148,25 @@ impl Recipe {
         });
     }
 
+    fn expand_migration(&mut self, migration: ProgramMigration, generation: &Name) -> Migration {
+        const ARTIFACT: &str = "state-migration";
+        self.artifacts.push(Artifact {
+            id: literal(ARTIFACT),
+            source_kind: SourceKind::WorktreeTree,
+            runner: None,
+            source: migration.script,
+            destination: literal(ARTIFACT),
+            expected_sha256: None,
+            executable: true,
+        });
+        Migration {
+            executable_artifact: literal(ARTIFACT),
+            from_generations: migration.from,
+            to_generation: generation.clone(),
+            arguments: [PREVIOUS_STATE_ROOT, STATE_ROOT].map(|name| Argument::Binding { name: literal(name) }).into(),
+        }
+    }
+
     fn check_program(&self, program: &SupervisedProgram, findings: &mut Findings) {
         let other = self.service.is_some() || self.static_release.is_some();
         findings.add_if(other, &["program"], "cannot be combined with `[service]` or `[static_release]`");
@@ -139,6 +174,10 @@ impl Recipe {
         refuse(program.command.is_empty(), "command", "name the program to run");
         refuse(program.state.is_some() && self.state.is_some(), "state", "cannot be combined with `[state]`");
         refuse(program.transport == Transport::Udp, "transport", "the supervisor does not proxy UDP: use `[service]`");
+        if let Some(ProgramMigration { from, .. }) = &program.migration {
+            let valid = program.state.as_ref().is_some_and(|new| !from.is_empty() && !from.contains(new));
+            refuse(!valid, "migration", "set `state` to the new generation and `migration.from` to the earlier ones");
+        }
         let health = &program.health;
         refuse(health.http.is_some() && !health.command.is_empty(), "health", "set `http` or `command`, not both");
     }

@@ -8,7 +8,7 @@ use idunn_runtime::{
     Activation, Capability, Challenge, Dependency, DependencyKind, Digest, Disagreement, Evidence, Expected, Health,
     Lease, Limits, Name, Presence, PublicKey, Startup, TrustAnchor,
 };
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -30,7 +30,7 @@ pub struct Incarnation {
 }
 
 /// A provider outside of Idunn, as the operator bound it.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Outside {
     /// Where it is: `http://` or `tcp://`, an address and a port.
     pub endpoint: String,

@@ -326,6 +326,7 @@ fn remove(paths: &Paths, binding: &Document<Binding>, state_too: bool, dry_run: 
     if let Some(known) = control.target(target)? {
         known.check_removal()?;
     }
+    crate::bindings::check_against_running(binding, &control, &crate::store::Releases::new(&paths.state))?;
     let (mut remains, state) = (removal::remains(binding, paths)?, removal::state(binding)?);
     for state in state {
         match state_too {

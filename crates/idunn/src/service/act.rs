@@ -5,6 +5,7 @@ use super::host::{Cause, Host, lease, passage};
 use super::observe::flip;
 use super::projection::anchor;
 use crate::binding::Binding;
+use crate::bindings::check_against_running;
 use crate::build::Built;
 use crate::incarnation::{self, Own};
 use crate::migration::{Mark, Place};
@@ -92,7 +93,13 @@ impl Host {
             let words = driver.logs(instance, LAST_WORDS)?;
             if !words.is_empty() {
                 path.parent().map_or(Ok(()), passage)?;
-                replace_file(&path, 0o600, &[format!("--- process {instance}, ended\n").as_bytes(), &words].concat())?;
+                let earlier = fs::read(&path).unwrap_or_default();
+                let text = crate::exit_log::append(
+                    &String::from_utf8_lossy(&earlier),
+                    instance,
+                    &String::from_utf8_lossy(&words),
+                );
+                replace_file(&path, 0o600, text.as_bytes())?;
             }
             Ok(())
         };
@@ -117,6 +124,9 @@ impl Host {
             }?);
         }
         let binding = self.bindings.of(&state.target)?;
+        if let Err(conflict) = check_against_running(&binding, &self.control, &self.built) {
+            return Ok(self.builds.refuse(id, conflict)?);
+        }
         let lacks = provision::lacks(&binding, &self.drivers);
         let fatal: Vec<String> = lacks.into_iter().filter(|lack| lack.fatal).map(|lack| lack.text).collect();
         if !fatal.is_empty() {

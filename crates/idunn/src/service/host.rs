@@ -39,6 +39,7 @@ pub(super) struct Host {
     pub(super) topology: store::Kept,
     /// Asks providers, for decisions alone.
     watch: Watch,
+    pub(super) odin: odin::client::Client,
     pub(super) incidents: Incidents,
     /// Wakes whoever tells people of incidents.
     pub(super) pager: Signal,
@@ -79,6 +80,7 @@ impl Host {
             counts: Counts::default(),
             topology: super::projection::open(&topology, Issuer { public_key: identity.public_key() })?,
             watch: Watch::default(),
+            odin: odin::client::Client::default(),
             control,
             history: History::new(&paths.state, options.retain_history),
             built: store::Releases::new(&paths.state),

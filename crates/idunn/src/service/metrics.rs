@@ -1,26 +1,12 @@
 //! Health, metrics and the catalogue of incarnations, over HTTP on an address of this host.
 
 use super::host::{Cause, Host};
+use crate::http::{self, Response};
 use crate::odin::{self, Watch};
 use crate::store::Control;
-use crate::together::each;
 use std::fmt::Write as _;
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
-
-/// Bytes of a request.
-const MOST_REQUEST: u64 = 8 << 10;
-
-/// How long a client may take to ask, and then to hear the answer.
-const PATIENCE: Duration = Duration::from_secs(2);
-
-/// After a client could not be taken, as with too many files open: it is offered again at once.
-const PAUSE: Duration = Duration::from_millis(50);
-
-/// Clients that are answered at once, so that who wants the health does not wait for somebody else's catalogue.
-const AT_ONCE: usize = 4;
 
 /// What the daemon did since it started.
 #[derive(Debug, Default)]
@@ -34,82 +20,17 @@ pub(super) struct Counts {
 pub(super) fn run(host: &Host, listener: &TcpListener) {
     // Of its own, so that strangers who ask hold up no decision.
     let watch = Watch::default();
-    each(&[(); AT_ONCE], AT_ONCE, |()| {
-        for client in listener.incoming() {
-            if client.is_err() {
-                std::thread::sleep(PAUSE);
+    http::serve(listener, |path| {
+        let json = path == "/catalogue.json";
+        Ok(match path {
+            "/metrics" => Response::ok(text(&host.control, &host.counts), false),
+            "/healthz" => health(host).map(|()| Response::ok("ok\n", false))?,
+            "/catalogue" | "/catalogue.json" => {
+                Response::ok(odin::catalogue(&host.incarnations()?.correlate(&watch, None), json), json)
             }
-            if let Err(error) = client.and_then(|client| answer(host, &watch, &client)) {
-                tracing::debug!("a request for metrics failed: {error}");
-            }
-        }
+            _ => Response::not_found("there is /metrics, /healthz, /catalogue and /catalogue.json\n"),
+        })
     });
-}
-
-/// A client that has until `end` for everything together, however little it says or hears at a time.
-struct Bounded<'a> {
-    client: &'a TcpStream,
-    end: Instant,
-}
-
-impl<'a> Bounded<'a> {
-    fn new(client: &'a TcpStream, limit: Duration) -> Self {
-        Self { client, end: Instant::now() + limit }
-    }
-
-    fn left(&self) -> io::Result<Option<Duration>> {
-        let left = self.end.saturating_duration_since(Instant::now());
-        if left.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(Some(left)) }
-    }
-}
-
-impl Read for Bounded<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.client.set_read_timeout(self.left()?)?;
-        self.client.read(buffer)
-    }
-}
-
-impl Write for Bounded<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.client.set_write_timeout(self.left()?)?;
-        self.client.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.client.flush()
-    }
-}
-
-fn answer(host: &Host, watch: &Watch, client: &TcpStream) -> io::Result<()> {
-    let mut head = BufReader::new(Bounded::new(client, PATIENCE).take(MOST_REQUEST));
-    let mut request = String::new();
-    head.read_line(&mut request)?;
-    let mut line = String::new();
-    while head.read_line(&mut line)? > 2 {
-        line.clear();
-    }
-    let path = request.split(' ').nth(1).unwrap_or_default();
-    let json = path == "/catalogue.json";
-    let (status, body) = match path {
-        "/metrics" => ("200 OK", text(&host.control, &host.counts)),
-        "/healthz" => match health(host) {
-            Ok(()) => ("200 OK", "ok\n".to_owned()),
-            Err(error) => ("503 Service Unavailable", format!("{}\n", runtime::error_chain(&*error))),
-        },
-        "/catalogue" | "/catalogue.json" => match host.incarnations() {
-            Ok(topology) => ("200 OK", odin::catalogue(&topology.correlate(watch, None), json)),
-            Err(error) => ("503 Service Unavailable", format!("{}\n", runtime::error_chain(&*error))),
-        },
-        _ => ("404 Not Found", "there is /metrics, /healthz, /catalogue and /catalogue.json\n".to_owned()),
-    };
-    let length = body.len();
-    let kind = if json { "application/json" } else { "text/plain; version=0.0.4" };
-    write!(
-        Bounded::new(client, PATIENCE),
-        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\n\
-         Connection: close\r\n\r\n{body}"
-    )
 }
 
 /// Whether decisions can be made and written down.
@@ -148,24 +69,4 @@ fn text(control: &Control, counts: &Counts) -> String {
         family(name, "counter", help, &[(String::new(), count.load(Ordering::Relaxed))]);
     }
     text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn who_says_one_byte_at_a_time_is_not_heard_for_longer() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let mut slow = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let (client, _) = listener.accept().unwrap();
-        let talks = std::thread::spawn(move || {
-            while slow.write_all(b"a").is_ok() {
-                std::thread::sleep(Duration::from_millis(5));
-            }
-        });
-        assert!(Bounded::new(&client, Duration::from_millis(100)).read_to_end(&mut Vec::new()).is_err());
-        drop(client);
-        talks.join().unwrap();
-    }
 }

@@ -5,7 +5,7 @@ use super::host::{Cause, Host};
 use crate::build::Built;
 use crate::disk::{LOW, is_low};
 use crate::incarnation;
-use crate::migration::{Mark, Place, Succession, succession};
+use crate::migration::{Mark, Place, Succession, launcher, succession};
 use crate::replace::replace_file;
 use crate::workload::{Ending, Error, Observed, Workload};
 use idunn_promotion::{Migration, Phase, State, Transaction};
@@ -108,7 +108,10 @@ impl Host {
                         .previous_state_root
                         .iter()
                         .for_each(super::handover::allow_reading);
-                    let launch = incarnation::migration(run.built, run.instance, release, run.place.path())?;
+                    let mut launch = incarnation::migration(run.built, run.instance, release, run.place.path())?;
+                    if run.built.plan.recipe().program.is_some() {
+                        launcher::wrap(&mut launch, &self.options.keeper, &run.place.path())?;
+                    }
                     match run.driver.start(&launch) {
                         Err(Error::Refused(why)) => return Ok(Some(why)),
                         result => result?,

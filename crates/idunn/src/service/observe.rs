@@ -62,7 +62,8 @@ impl Host {
             link: look.fact(revision, "the link", self.link(&named)),
             releases: look.fact(revision, "releases", self.releases(state, &named)),
             workspaces: look.fact(revision, "workspaces", self.workspaces(&state.target)),
-            projection: look.fact(revision, "the projection", self.projected(&state.target, &named)),
+            projection: look.fact(revision, "the projection", self.projected(state, &named)),
+            odin: self.odin_verdict(state).map(|fact| Seen { revision, fact }),
             ..Observed::default()
         };
         let old = state.draining().filter(|old| self.is_left(state, *old).unwrap_or_default());
@@ -177,6 +178,13 @@ impl Host {
                 // To go back to something else than was left would be worse than not to go back.
                 releases.retain(|release| *release != sealed.release || root.verify(release).is_ok());
             }
+        }
+        if let Some(current) = state.admitted.map(|admitted| admitted.sealed)
+            && releases.len() > current.terms.retain.into()
+        {
+            // Pruning keeps the head of the list. Failed releases must not displace the one that a rollback needs.
+            let previous = self.previous_release(state, &current.release).ok().flatten();
+            releases.sort_by_key(|release| *release != current.release && Some(*release) != previous);
         }
         Ok(releases)
     }

@@ -3,10 +3,11 @@
 use super::host::{Cause, Host, lease};
 use crate::build::Built;
 use crate::incarnation;
+use crate::odin::{self, Context};
 use crate::store::{Kept, StoreError};
 use cultcache::{CommitError, File, Options, Record};
 use idunn_promotion::{Projected, State};
-use idunn_runtime::{Activation, Bundle, Digest, Expected, Issuer, Lease, Name, TrustAnchor};
+use idunn_runtime::{Activation, Bundle, Digest, Expected, Issuer, Lease, TrustAnchor};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::sync::Arc;
@@ -53,9 +54,9 @@ pub(super) fn open(path: &Path, issuer: Issuer) -> Result<Kept, StoreError> {
 
 impl Host {
     /// What is published of a target.
-    pub(super) fn projected(&self, target: &Name, named: &[Arc<Built>]) -> Result<Vec<Projected>, Cause> {
+    pub(super) fn projected(&self, state: &State, named: &[Arc<Built>]) -> Result<Vec<Projected>, Cause> {
         let all = self.topology.read()?;
-        let published: Option<Published> = all.get(target.as_str())?;
+        let published: Option<Published> = all.get(state.target.as_str())?;
         let mut projected = Vec::new();
         for Shown { key, release, instance, activated, epoch } in published.into_iter().flat_map(|one| one.shown) {
             let built = named.iter().find(|built| built.release == release).filter(|_| epoch.is_some());
@@ -64,6 +65,8 @@ impl Host {
             let is_old = current.is_some_and(|lease| {
                 Some(lease.epoch) == epoch && all.get::<Lease>(&key).ok().flatten().as_ref() != Some(&lease)
             });
+            let context = all.get::<Context>(&key).ok().flatten();
+            let is_old = is_old || context.is_none_or(|context| context.admitted != admitted(state));
             // No lease has the number 0, so this is published anew.
             projected.push(Projected { release, instance, activated, epoch: if is_old { Some(0) } else { epoch } });
         }
@@ -85,12 +88,14 @@ impl Host {
                 change.remove::<Expected>(key)?;
                 change.remove::<Activation>(key)?;
                 change.remove::<Lease>(key)?;
+                change.remove::<Context>(key)?;
             }
             // Under its bare name a target had one incarnation, in an earlier form of this file. What cannot be read stays.
             let bare = target.as_str();
             let _ = (change.remove::<Expected>(bare), change.remove::<Activation>(bare), change.remove::<Lease>(bare));
-            for Entry { shown, expected, activation, lease, anchor } in &entries {
+            for Entry { shown, expected, activation, lease, anchor, context } in &entries {
                 change.put(&shown.key, expected)?;
+                change.put(&shown.key, context)?;
                 if let Some(activation) = activation {
                     change.put(&shown.key, activation)?;
                 }
@@ -131,11 +136,17 @@ impl Host {
             None => None,
         };
         let shown = Shown { key: expected.key(), release, instance, activated, epoch };
-        Ok(Entry { shown, expected, activation: activation.filter(|_| activated), lease, anchor })
+        let context = Context { admitted: admitted(state), external: odin::outside(&built.plan).into_iter().collect() };
+        Ok(Entry { context, shown, expected, activation: activation.filter(|_| activated), lease, anchor })
     }
 }
 
+fn admitted(state: &State) -> Option<Digest> {
+    state.serving().map(|admitted| admitted.member.instance)
+}
+
 struct Entry {
+    context: Context,
     shown: Shown,
     expected: Expected,
     activation: Option<Activation>,
@@ -158,6 +169,11 @@ mod tests {
     //! What others read of all incarnations.
 
     use super::{Digest, Published, Shown};
+
+    #[test]
+    fn contexts_have_the_committed_form() {
+        crate::golden::check(&[super::Context { admitted: Some(Digest::of("instance")), external: Vec::new() }]);
+    }
 
     #[test]
     fn projections_have_the_committed_form() {

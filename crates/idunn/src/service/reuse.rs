@@ -1,12 +1,13 @@
 //! Decides whether an existing release or process can be reused: for a rollback, or because its secrets are unchanged.
 
 use super::host::{Cause, Host};
+use crate::bindings::check_against_running;
 use crate::build::Built;
 use crate::document::text::EnvironmentName;
 use crate::plan::Plan;
 use crate::release::Releases;
 use crate::replace::replace_file;
-use idunn_promotion::{Outcome, Product, State};
+use idunn_promotion::{Kind, Outcome, Product, State};
 use idunn_runtime::Digest;
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,19 +19,33 @@ const FINGERPRINT_FILE: &str = "secrets";
 type Secrets = BTreeMap<EnvironmentName, Vec<u8>>;
 
 impl Host {
+    /// Returns the last admitted service release other than `current`. Skips builds of the same commit and plan, which a
+    /// changed secret causes, unless an operator asked for the rebuild with `--again`.
+    pub(super) fn previous_release(&self, state: &State, current: &Digest) -> Result<Option<Digest>, Cause> {
+        let history = self.history.list()?.into_iter().filter(|past| past.target == state.target);
+        let admitted: Vec<(Kind, Digest)> = history
+            .map(|past| past.transaction)
+            .chain(state.deployment.clone())
+            .filter(|tx| tx.outcome == Some(Outcome::Admitted))
+            .filter_map(|tx| {
+                Some((tx.kind, tx.sealed.filter(|sealed| sealed.terms.product == Product::Service)?.release))
+            })
+            .collect();
+        let forced = matches!(admitted.iter().find(|(_, release)| release == current), Some((Kind::Redeploy, _)));
+        let now = self.built.get(&state.target, current)?;
+        let differs =
+            |then: Arc<Built>| forced || then.plan.id() != now.plan.id() || then.facts.revision != now.facts.revision;
+        let mut releases = admitted.into_iter().rev().map(|(_, release)| release);
+        Ok(releases.find(|release| release != current && self.built.get(&state.target, release).is_ok_and(differs)))
+    }
+
     /// Returns the release that served before the admitted one, if it is intact and uses the same state.
     pub(super) fn rollback_release(&self, state: &State) -> Result<Arc<Built>, Cause> {
         let refuse =
             |cause: &str| format!("cannot roll back: {cause}; revert the commit and run `idunn up {}`", state.target);
         let current = self.built.get(&state.target, &state.admitted.ok_or("no service is admitted")?.sealed.release)?;
         let previous = self
-            .history
-            .list()?
-            .into_iter()
-            .rev()
-            .filter(|past| past.target == state.target && past.transaction.outcome == Some(Outcome::Admitted))
-            .filter_map(|past| past.transaction.sealed)
-            .find(|sealed| sealed.release != current.release && sealed.terms.product == Product::Service)
+            .previous_release(state, &current.release)?
             .ok_or_else(|| refuse("the history has no earlier release"))?;
         let intact = |built: &Arc<Built>| {
             Releases::open(built.plan.binding().release_root().as_path())
@@ -38,10 +53,10 @@ impl Host {
         };
         let previous = self
             .built
-            .get(&state.target, &previous.release)
+            .get(&state.target, &previous)
             .ok()
             .filter(intact)
-            .ok_or_else(|| refuse("the previous release was modified or pruned (`rollout.retain_releases`)"))?;
+            .ok_or_else(|| refuse("the previous release was modified or removed"))?;
         let describe = |plan: &Plan| match &plan.recipe().state {
             Some(state) => format!("state generation {} in {}", state.schema_generation, plan.binding().state_root()),
             None => "no state".to_owned(),
@@ -50,6 +65,8 @@ impl Host {
         if then != now {
             return Err(refuse(&format!("the previous release uses {then}, and the current one {now}")).into());
         }
+        read_secrets(&previous.plan)?;
+        check_against_running(previous.plan.binding(), &self.control, &self.built)?;
         Ok(previous)
     }
 

@@ -11,6 +11,10 @@ fn init_detects_the_kind_of_repository() {
         (&[("main.py", ""), ("requirements.txt", "")][..], r#"["python3", "${APP_DIRECTORY}/main.py"]"#),
         (&[("package.json", package), ("package-lock.json", "")], r#"[["npm", "ci"], ["npm", "run", "build"]]"#),
         (&[("package.json", r#"{"scripts": {"start": "next start"}}"#)], r#"["npm", "start", "--prefix""#),
+        (
+            &[("package.json", r#"{"scripts": {"start": "A=b node s.js"}}"#)],
+            r#"["env", "A=b", "node", "${APP_DIRECTORY}/s.js"]"#,
+        ),
         (&[("Cargo.toml", "[package]\nname = 'tool'")], "target/release/tool"),
         (&[("index.html", ""), ("app.js", "")], "static_release"),
     ] {
@@ -61,4 +65,14 @@ fn validation_names_the_cause() {
         stage.expect(&["validate", &paths[0], &paths[1]], 1, cause);
         fs::write(stage.path(file), original).unwrap();
     }
+}
+
+#[test]
+fn init_says_what_a_site_publishes_and_survives_a_closed_stdout() {
+    let stage = Stage::with_files(&[("index.html", "")]);
+    let (_, closed) = std::io::pipe().unwrap();
+    stage.command(&["init", "--target=app"]).arg(stage.path("origin")).stdout(closed).status().unwrap();
+    fs::remove_file(stage.path(BINDING)).unwrap();
+    let output = stage.init(&[]);
+    assert!(output.contains("including hidden files") && output.contains("current/www"), "{output}");
 }

@@ -44,6 +44,14 @@ fn an_unenforced_lease_is_reported() {
 }
 
 #[test]
+fn an_unenforced_lease_is_reported_when_the_first_deployment_fails() {
+    let stage = Stage::with_ledger();
+    stage.serve();
+    commit_early_writer(&stage);
+    stage.expect(&["up", "ledger"], 1, "the state may have changed");
+}
+
+#[test]
 fn the_lease_moves_as_soon_as_the_last_write_ends() {
     let stage = Stage::with_ledger();
     stage.edit(BINDING, "[workload]", "[workload]\nenforce_lease = true");

@@ -13,6 +13,7 @@ mod firewall;
 mod fronts;
 mod init;
 mod lease;
+mod managed_odin;
 mod migrations;
 mod nginx;
 mod odin;

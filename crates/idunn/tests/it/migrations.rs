@@ -1,5 +1,6 @@
 //! A release that expects another generation of state: it is refused, or gets what its own program makes of the last.
 
+use crate::app::{BINDING, PYTHON, RECIPE};
 use crate::bad_input::{Disk, said};
 use crate::daemon::{use_without_end, verify};
 use crate::stage::Stage;
@@ -153,4 +154,64 @@ fn a_migration_outlives_the_daemon_and_not_its_deployment() {
     stage.settled("ledger");
     assert_eq!(stage.http("GET", "/entries/1", "").unwrap().1, "kept\n");
     assert_eq!(fs::read_to_string(new.join("begun")).unwrap(), "x\n", "it ran once");
+}
+
+const SQLITE_MIGRATION: &str = r#"#!/usr/bin/env python3
+import shutil, sqlite3, subprocess, sys
+old, new = sys.argv[1:]
+shutil.copytree(old, new, dirs_exist_ok=True)
+sqlite3.connect(new + "/data/db").execute("alter table hits rename to visits")
+sys.exit("unfinished")
+"#;
+
+#[test]
+fn a_supervised_program_is_migrated_without_a_failed_request_or_a_lost_write() {
+    check_program_migration("process");
+}
+
+pub(crate) fn check_program_migration(driver: &str) {
+    let stage = Stage::with_app(&[("app.py", PYTHON), ("migrate.py", SQLITE_MIGRATION)], &["--driver", driver]);
+    stage.edit("origin/app.py", "# startup", "sql('pragma journal_mode=wal')\n# startup");
+    stage.commit();
+    stage.up();
+    stage.edit("origin/app.py", "hits", "visits");
+    stage.append(RECIPE, "migration = { from = ['v1'], script = 'migrate.py' }");
+    stage.expect(&["validate", stage.path(RECIPE).to_str().unwrap()], 1, "set `state` to the new generation");
+    stage.edit(RECIPE, "\"v1\"", "\"v2\"");
+    stage.commit();
+    stage.expect(&["up", "app"], 1, "`program.migration`");
+    stage.edit(BINDING, "app/state", "app/state-2");
+    stage.append(BINDING, &format!("workload.previous_state_root = {:?}", stage.path("srv/app/state")));
+    stage.succeeded(&[], stage.provision(&["target", "app", "--yes"]));
+    let writes = stage.under_load("keep-alive", || {
+        if driver == "systemd-transient" {
+            // `RestrictSUIDSGID` forbids copying the directory's setgid bit.
+            stage.expect(&["up", "app"], 1, "Operation not permitted");
+            stage.edit(
+                "origin/migrate.py",
+                "shutil.copytree(old, new, dirs_exist_ok=True)",
+                "subprocess.check_call(['cp', '-r', old + '/.', new])",
+            );
+            stage.commit();
+        }
+        stage.expect(&["up", "app"], 1, "exited with code 1: unfinished");
+
+        // The migration succeeds, but the new release crashes on its result.
+        let crash = "assert 'trial' in os.getcwd(), 'unreadable'";
+        stage.edit("origin/migrate.py", "\"unfinished\"", "0");
+        stage.edit("origin/app.py", "# startup", crash);
+        stage.commit();
+        stage.expect(&["up", "app"], 1, "AssertionError: unreadable");
+
+        stage.edit("origin/app.py", crash, "");
+        stage.commit();
+        stage.expect(&["up", "app"], 1, "there is state already");
+        fs::rename(stage.path("srv/app/state-2"), stage.path("srv/app/failed")).unwrap();
+        stage.succeeded(&[], stage.provision(&["target", "app", "--yes"]));
+        stage.up();
+        stage.must(&["restart", "app"]);
+    });
+    assert!(!writes.is_empty() && writes.iter().map(|write| write.0).eq(1..=writes.len() as u64), "{writes:?}");
+    assert_eq!(stage.http("POST", "/", "").unwrap().1, (writes.len() + 1).to_string());
+    assert!(stage.get("/STATE_DIRECTORY").ends_with("state-2"));
 }

@@ -11,16 +11,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use test_support::eventually_blocking;
 
-fn provides(capability: &str) -> String {
+pub(crate) fn provides(capability: &str) -> String {
     format!("[[provides]]\ncapability = {capability:?}\nschema = \"s\"\ncompatibility = \"1\"\ncapacity = 9\n")
 }
 
-fn needs(kind: &str, capability: &str) -> String {
+pub(crate) fn needs(kind: &str, capability: &str) -> String {
     format!("[[dependencies]]\nkind = {kind:?}\ncapability = {capability:?}\nschema = \"s\"\ncompatibility = \"1\"\n")
 }
 
 /// A host whose recipes say this beside what all say.
-fn stage(recipes: &[(&str, &str)]) -> Stage {
+pub(crate) fn stage(recipes: &[(&str, &str)]) -> Stage {
     let targets: Vec<String> = recipes.iter().map(|(target, _)| (*target).to_owned()).collect();
     let stage = Stage::with_services(&targets);
     for (target, more) in recipes {
@@ -52,7 +52,7 @@ pub(crate) fn get(listen: SocketAddr, path: &str) -> String {
     answer.split_once("\r\n\r\n").unwrap().1.to_owned()
 }
 
-fn waits(stage: &Stage, target: &str, for_what: &str) {
+pub(crate) fn waits(stage: &Stage, target: &str, for_what: &str) {
     eventually_blocking("the wait", || {
         let told = stage.state(target);
         let on = told["waiting"].as_array().into_iter().chain(told["unseen"].as_array()).flatten();

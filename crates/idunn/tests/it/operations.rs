@@ -29,7 +29,7 @@ fn a_service_rolls_back_within_its_state_generation() {
 }
 
 #[test]
-fn a_changed_secret_is_deployed() {
+fn a_changed_secret_is_deployed_and_a_missing_one_is_refused() {
     let stage = Stage::with_app(&[("app.py", PYTHON)], &[]);
     stage.append(RECIPE, "secret_values = ['TOKEN']");
     stage.commit();
@@ -40,6 +40,25 @@ fn a_changed_secret_is_deployed() {
         assert_eq!(stage.get("/TOKEN"), secret);
     }
     assert!(stage.up().contains("brings nothing new"));
+    let commit = git(&stage.path("origin"), &["rev-parse", "HEAD"]);
+    stage.commit_notes("next");
+    for secret in ["second", "third", "fourth", "fifth"] {
+        fs::write(stage.path("token"), secret).unwrap();
+        stage.up();
+    }
+    stage.expect(&["rollback", "app"], 0, &format!("rolled back to commit {commit}"));
+    fs::remove_file(stage.path("token")).unwrap();
+    for command in ["restart", "rollback"] {
+        stage.expect(&[command, "app"], 1, "the secret TOKEN in");
+    }
+}
+
+#[test]
+fn orders_name_unknown_targets_and_remaining_deployments() {
+    let stage = Stage::with_pages();
+    assert_eq!(stage.run(&["rollback", "page"]), stage.run(&["up", "page"]));
+    let [_, second] = [(); 2].map(|()| stage.must(&["up", "pages", "--no-wait"]));
+    stage.expect(&["cancel", "pages"], 0, &format!("{} is still pending", second.trim()));
 }
 
 #[test]
@@ -85,4 +104,51 @@ fn git_uses_the_daemons_proxy() {
     let (client, _) = eventually_blocking("Git", || proxy.accept());
     client.set_read_timeout(Some(test_support::PATIENCE)).unwrap();
     assert_eq!(BufReader::new(client).lines().next().unwrap().unwrap(), format!("CONNECT {} HTTP/1.1", stage.stable));
+}
+
+#[test]
+fn failed_deployments_show_their_cause_and_keep_the_rollback_release() {
+    let stage = Stage::with_app(&[("app.py", PYTHON)], &[]);
+    stage.append(BINDING, "rollout.retain_releases = 2");
+    stage.up();
+    stage.edit("origin/app.py", "\"one\"", "\"two\"");
+    stage.commit();
+    stage.up();
+    stage.edit("origin/app.py", "# startup", "raise ValueError('broken')");
+    stage.commit();
+    for _ in 0..3 {
+        stage.expect(&["up", "app"], 1, "| ValueError: broken");
+    }
+    stage.must(&["rollback", "app"]);
+    assert_eq!(stage.get("/version"), "one");
+    stage.settled("app");
+    stage.expect(&["logs", "app"], 0, "ValueError: broken");
+}
+
+#[test]
+fn a_rollback_is_not_queued_behind_a_crashing_deployment() {
+    let stage = Stage::with_app(&[("app.py", PYTHON)], &[]);
+    stage.up();
+    stage.edit("origin/app.py", "# startup", "assert 'trial' in os.getcwd()");
+    stage.commit();
+    stage.must(&["up", "app", "--no-wait"]);
+    stage.wait_for(&["doctor"], "exited after taking the write lease");
+    stage.expect(&["rollback", "app"], 1, "--accept-writes` abandons it");
+    assert_eq!(stage.state("app")["state"]["queue"], serde_json::json!([]));
+}
+
+#[test]
+fn a_binding_that_sorts_first_cannot_take_a_running_services_resources() {
+    let stage = Stage::with_services(&["zoo".to_owned(), "app".to_owned()]);
+    stage.serve();
+    stage.must(&["up", "zoo"]);
+    stage.edit(BINDING, "app/state", "zoo/state");
+    let refused = |cause| {
+        stage.expect(&["up", "app"], 1, cause);
+        assert!(crate::bad_input::said(&stage.provision(&["remove", "app", "--state", "--yes"])).contains(cause));
+        assert!(stage.path("srv/zoo/state").exists());
+    };
+    refused("overlaps that of the target `zoo`");
+    fs::remove_file(stage.binding("zoo")).unwrap();
+    refused("conflicts with the running release of zoo");
 }

@@ -48,6 +48,15 @@ fn units_enforce_the_lease_and_run_unmodified_programs() {
     crate::programs::check_private_state("systemd-transient");
 }
 
+#[test]
+fn units_run_odin_and_migrate_programs() {
+    if std::env::var_os(INSIDE).is_none() {
+        return run_under_systemd("systemd::units_run_odin_and_migrate_programs", "/srv");
+    }
+    crate::managed_odin::check_relay("systemd-transient");
+    crate::migrations::check_program_migration("systemd-transient");
+}
+
 fn run_under_systemd(test: &str, temporary: &str) {
     if !rustix::process::geteuid().is_root() {
         println!("not root, so no systemd can be booted: this shows nothing");

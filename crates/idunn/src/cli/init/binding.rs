@@ -30,6 +30,9 @@ pub(super) fn generate(
     lines.repository(tree, options)?;
     lines.runners(recipe);
     lines.workload(recipe, options);
+    if options.odin {
+        lines.odin(root)?;
+    }
     if let Some(service) = recipe.service.as_ref().filter(|service| service.route_required) {
         lines.route(service.transport, others, options)?;
         if !recipe.needs_write_lease() {
@@ -104,6 +107,16 @@ impl Lines {
         if recipe.needs_write_lease() {
             self.set("workload.enforce_lease", true);
         }
+    }
+
+    /// Lets Odin run this executable and read the projection, even from directories that services do not see.
+    fn odin(&mut self, root: &Path) -> Result<()> {
+        let (program, mut projection) = (std::env::current_exe()?, crate::paths::Paths::below(root).topology());
+        projection.pop();
+        self.set("workload.read_only_paths", array([program.display(), projection.display()]));
+        self.text("workload.environment.PATH", program.parent().unwrap_or(&program).display());
+        self.text("workload.environment.IDUNN_ROOT", root.display());
+        Ok(())
     }
 
     fn route(&mut self, transport: Transport, others: &[Document<Binding>], options: &Init) -> Result<()> {

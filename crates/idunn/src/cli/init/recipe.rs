@@ -12,6 +12,15 @@ const SITE_ROOTS: [&str; 6] = ["public", "dist", "site", "www", "docs", "."];
 /// The release is read-only, so Python caches bytecode in `/tmp`, where the trial run prepares it for the real start.
 const PYTHON_ENVIRONMENT: &str = r#"PYTHONPATH = "${APP_DIRECTORY}:${APP_DIRECTORY}/vendor", PYTHONUNBUFFERED = "1", PYTHONPYCACHEPREFIX = "/tmp/pyc""#;
 
+const ODIN: &str = r#"[program]
+command = ["idunn", "odin"]
+health.http = "/healthz"
+
+[[provides]]
+schema = "odin.report.v1"
+compatibility = "1"
+"#;
+
 #[derive(Default)]
 struct Detected {
     /// Command lines whose words contain no spaces.
@@ -25,6 +34,10 @@ struct Detected {
 pub(super) fn generate(tree: &Path, target: &Name, options: &Init) -> Result<String> {
     let mut lines =
         vec![r#"schema = "gamecult.idunn.target_declaration.v1""#.to_owned(), format!("target = {}", quote(target))];
+    if options.odin {
+        let (head, capability) = (lines.join("\n"), quote(crate::odin::CAPABILITY));
+        return Ok(format!("{head}\n{ODIN}capability = {capability}\n"));
+    }
     let site = SITE_ROOTS.into_iter().find(|root| tree.join(root).join("index.html").is_file());
     match (detect(tree)?, site) {
         (None, Some(root)) if options.command.is_empty() => lines.extend([
@@ -48,6 +61,11 @@ fn program(tree: &Path, detected: Detected, options: &Init) -> Result<Vec<String
     if !detected.build.is_empty() {
         let steps: Vec<String> = detected.build.iter().map(|step| array(step.split(' '))).collect();
         lines.push(format!("build = [{}]", steps.join(", ")));
+    }
+    if command[0] == "npm" && !options.stateless {
+        eprintln!(
+            "warning: npm runs scripts in the read-only source tree, so the program must write to $STATE_DIRECTORY"
+        );
     }
     lines.push(format!("command = {}", array(command)));
     lines.extend(detected.environment.map(|variables| format!("environment = {{ {variables} }}")));
@@ -93,18 +111,23 @@ fn node(tree: &Path) -> Result<Detected> {
     if package["scripts"]["build"].is_string() {
         build.push("npm run build");
     }
-    let is_path = |text: &&str| text.chars().all(|one| one.is_ascii_alphanumeric() || "-_./".contains(one));
     let run = |entry| vec!["node".to_owned(), in_app(entry)];
     let command = match package["scripts"]["start"].as_str() {
-        Some(script) => Some(
-            script
-                .strip_prefix("node ")
-                .filter(is_path)
-                .map_or_else(|| ["npm", "start", "--prefix", "${APP_DIRECTORY}"].map(str::to_owned).to_vec(), run),
-        ),
+        Some(script) => node_command(script)
+            .or_else(|| Some(["npm", "start", "--prefix", "${APP_DIRECTORY}"].map(str::to_owned).to_vec())),
         None => first(tree, &NODE_ENTRIES).or(package["main"].as_str()).map(run),
     };
     Ok(Detected { build, command, environment: Some(r#"NODE_ENV = "production""#), binary: None })
+}
+
+/// Converts a script of the form `[NAME=value...] node FILE`, so that it can run in the state directory.
+fn node_command(script: &str) -> Option<Vec<String>> {
+    let words: Vec<&str> = script.split_whitespace().collect();
+    let [variables @ .., "node", entry] = &words[..] else { return None };
+    let needs_no_shell = script.chars().all(|one| one.is_ascii_alphanumeric() || "-_./= ".contains(one));
+    let env = (!variables.is_empty()).then_some(&"env");
+    let command = env.into_iter().chain(variables).chain(&["node"]).map(ToString::to_string).chain([in_app(entry)]);
+    (needs_no_shell && variables.iter().all(|word| word.contains('='))).then(|| command.collect())
 }
 
 fn rust(tree: &Path) -> Result<Detected> {

@@ -1,0 +1,102 @@
+//! Finds the host's managed Odin and fetches its reports.
+
+use super::report::Report;
+use crate::http::{self, Bounded};
+use crate::paths::Paths;
+use crate::stops::plain;
+use crate::store::Control;
+use idunn_runtime::{Bundle, Digest, Name, new_seed};
+use serde::Deserialize;
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a failure is cached. Otherwise a hung Odin would delay every step of a concurrent crash recovery.
+const FAILURE_TTL: Duration = Duration::from_secs(5);
+const MAX_RESPONSE_BYTES: u64 = 1 << 20;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Config {
+    target: Name,
+}
+
+/// Returns the target that `odin.toml` names, or `None` if there is no such file.
+pub(crate) fn configured(paths: &Paths) -> Result<Option<Name>, String> {
+    let path = paths.odin();
+    let config = match crate::document::contents(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => Err(error.to_string()),
+        Ok(bytes) => toml::from_str::<Config>(&String::from_utf8_lossy(&bytes)).map_err(|error| plain(error.message())),
+    };
+    config.map(|config| Some(config.target)).map_err(|cause| {
+        format!(
+            "cannot read {}: {cause}; write `target = \"NAME\"`, or remove it to use built-in correlation",
+            path.display()
+        )
+    })
+}
+
+/// The reason that there is no report, and a command that helps.
+#[derive(Clone)]
+pub(crate) struct Outage {
+    pub(crate) cause: String,
+    pub(crate) command: String,
+}
+
+#[derive(Default)]
+pub(crate) struct Client {
+    /// The last failure, with Odin's instance and the time.
+    failure: Mutex<Option<(Digest, Instant, Outage)>>,
+}
+
+impl Client {
+    /// Fetches a report on `target` from the admitted instance of `odin`.
+    pub(crate) fn report(
+        &self,
+        paths: &Paths,
+        control: &Control,
+        odin: &Name,
+        target: &Name,
+    ) -> Result<Report, Outage> {
+        let outage = |cause: &str, verb| Outage {
+            cause: format!("Odin is unavailable: {cause}"),
+            command: format!("idunn {verb} {odin}"),
+        };
+        let state = control.target(odin).map_err(|error| outage(&runtime::error_chain(&error), "status"))?;
+        let instance = state.and_then(|state| Some(state.serving()?.member.instance));
+        let instance = instance.ok_or_else(|| outage(&format!("the target {odin} is not up"), "up"))?;
+        let failure = || self.failure.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((failed, at, outage)) = &*failure()
+            && *failed == instance
+            && at.elapsed() < FAILURE_TTL
+        {
+            return Err(outage.clone());
+        }
+        fetch(&paths.instance(odin, &instance), target)
+            .map_err(|error| outage(&runtime::error_chain(&*error), "restart"))
+            .inspect_err(|outage| *failure() = Some((instance, Instant::now(), outage.clone())))
+    }
+}
+
+fn fetch(bundle: &Path, target: &Name) -> http::Result<Report> {
+    let Bundle { expected, activation } = Bundle::read(bundle)?;
+    let address = expected.route.as_ref().and_then(|route| route.candidate_endpoint.strip_prefix("http://"));
+    let address = address.ok_or("its target has no HTTP route")?;
+    let path = format!("/report/{target}/{}", Digest::of(new_seed()?).hex());
+    let stream = TcpStream::connect_timeout(&address.parse()?, TIMEOUT)?;
+    let mut stream = Bounded::new(&stream, TIMEOUT);
+    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())?;
+    let response = io::read_to_string(stream.take(MAX_RESPONSE_BYTES)).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => format!("no response within {TIMEOUT:?}"),
+        _ => error.to_string(),
+    })?;
+    let (head, body) = response.split_once("\r\n\r\n").ok_or("it closed the connection")?;
+    match head.split(' ').nth(1).unwrap_or_default() {
+        "200" => Report::verify(body, &path, &activation.public_key),
+        status => Err(plain(&format!("GET /report returned {status:.3}: {:.300}", body.trim())).into()),
+    }
+}

@@ -1,0 +1,74 @@
+//! Odin's report on one target: a line with a signature, then JSON.
+
+use super::Correlation;
+use crate::http::Result;
+use crate::stops::plain;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use idunn_promotion::Verdict;
+use idunn_runtime::{Digest, Disagreement, PublicKey, Role, SigningKey};
+use serde::Deserialize;
+
+const PURPOSE: &str = "odin.report.v1";
+
+/// The fields of the catalogue that the daemon uses.
+#[derive(Deserialize)]
+pub(crate) struct Report {
+    incarnations: Vec<Entry>,
+}
+
+#[derive(Deserialize)]
+struct Entry {
+    instance: Option<Digest>,
+    present: bool,
+    ready: bool,
+    disagreements: Vec<Disagreement>,
+}
+
+/// Signs the response to the request for `path`, which contains the daemon's nonce.
+pub(super) fn sign(found: &[Correlation], path: &str, key: &SigningKey) -> String {
+    let json = super::catalogue(found, true);
+    let signature = key.sign(PURPOSE, format!("{path}\n{json}").as_bytes());
+    format!("{}\n{json}", BASE64_STANDARD.encode(signature))
+}
+
+impl Report {
+    pub(super) fn verify(body: &str, path: &str, key: &PublicKey) -> Result<Self> {
+        let (signature, json) = body.split_once('\n').unwrap_or_default();
+        let signature = BASE64_STANDARD.decode(signature).unwrap_or_default();
+        if !key.verifies(Role::Activation, PURPOSE, format!("{path}\n{json}").as_bytes(), &signature) {
+            return Err("the response lacks the admitted instance's signature; the target must run `idunn odin`".into());
+        }
+        Ok(serde_json::from_str(json)?)
+    }
+
+    pub(crate) fn verdict(&self, instance: &Digest) -> Verdict {
+        let Some(entry) = self.incarnations.iter().find(|entry| entry.instance.as_ref() == Some(instance)) else {
+            return Verdict::Disputed("Odin does not see the candidate in the projection".to_owned());
+        };
+        let reasons: Vec<String> = entry.disagreements.iter().map(|one| plain(&one.to_string())).collect();
+        let why = format!("Odin reports {}", reasons.join("; "));
+        if !entry.present || entry.disagreements.iter().any(|one| one.code.starts_with("dependency-")) {
+            Verdict::Disputed(why)
+        } else if entry.ready {
+            Verdict::Ready
+        } else {
+            Verdict::Present(why)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_is_bound_to_its_request_content_and_key() {
+        let [key, other] = [1, 2].map(|seed| SigningKey::from_seed(Role::Activation, &[seed; 32]));
+        let body = sign(&[], "/report/app/1", &key);
+        let report = Report::verify(&body, "/report/app/1", &key.public_key()).unwrap();
+        assert!(matches!(report.verdict(&Digest::of("unknown")), Verdict::Disputed(_)));
+        assert!(Report::verify(&body, "/report/app/2", &key.public_key()).is_err());
+        assert!(Report::verify(&body, "/report/app/1", &other.public_key()).is_err());
+        assert!(Report::verify(&(body + " "), "/report/app/1", &key.public_key()).is_err());
+    }
+}
