@@ -248,6 +248,10 @@ pub(crate) async fn keep_alive(
     let mut doubted = 0;
     loop {
         tick.tick().await;
+        // The monotonic clock does not show that the host has paused the VM.
+        if crate::boot::clock::catch_up().unwrap_or_default() {
+            doubted = CORRECTIONS;
+        }
         match renew(&client, &config, &uid, &options).await {
             Ok(()) => {
                 if renewed.elapsed() >= options.lease_duration / 2 {

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 pub(crate) fn claim(name: &str, size: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name},
@@ -210,7 +211,13 @@ fn a_full_host_disk_pauses_writers_and_loses_nothing() -> Result<()> {
     until("the writer to use up the disk", PATIENCE, || {
         Ok(Command::new("stat").args(["-fc", "%a"]).arg(&disk.0).output()?.stdout == b"0\n")
     })?;
+    let paused = Instant::now();
+    until("a noticeable pause", PATIENCE, || Ok(paused.elapsed() > Duration::from_secs(10)))?;
     fs::remove_file(filler)?;
+    until("the guest's clock to catch up", PATIENCE, || {
+        let host = UNIX_EPOCH.elapsed()?.as_secs();
+        Ok(shell(&kubectl, "writer", "date +%s")?.parse::<u64>()? + 2 >= host)
+    })?;
     let (status, output) = writer.end(PATIENCE)?;
     ensure!(status.success(), "{output}");
     await_capacity(&kubectl, "pvc/more", "1Gi")?;

@@ -1,5 +1,6 @@
 //! From the kernel's first process to a machine that an agent can run on.
 
+pub(crate) mod clock;
 pub(crate) mod console;
 pub(crate) mod drives;
 pub(crate) mod init;

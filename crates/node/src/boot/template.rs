@@ -2,10 +2,8 @@
 //! its own on the drive.
 
 use super::modules::Modules;
-use super::{console, drives};
+use super::{clock, console, drives};
 use node_api::{JoinSecret, join_drive};
-use rustix::time::{ClockId, Timespec, clock_settime};
-use std::fs;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -13,14 +11,11 @@ use std::time::Duration;
 /// How often the drive is read.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// The clock that goes on while a machine is only a file.
-const HARDWARE_CLOCK: &str = "/sys/class/rtc/rtc0/since_epoch";
-
 /// Says that the machine can be copied, and waits in the copy for its secret. The time and the random numbers are the
 /// copy's own from then on.
 pub(crate) async fn become_a_copy(drive: &Path) -> io::Result<JoinSecret> {
     // What a copy needs is tried here, since a machine that cannot be a template boots instead.
-    set_clock()?;
+    clock::set_from_hardware()?;
     os_linux::randomness::reseed(&[0; join_drive::ENTROPY])?;
     Modules::system().load("disk")?;
     rustix::fs::sync();
@@ -31,15 +26,7 @@ pub(crate) async fn become_a_copy(drive: &Path) -> io::Result<JoinSecret> {
             break found;
         }
     };
-    set_clock()?;
+    clock::set_from_hardware()?;
     os_linux::randomness::reseed(&entropy)?;
     Ok(secret)
-}
-
-fn set_clock() -> io::Result<()> {
-    let seconds = fs::read_to_string(HARDWARE_CLOCK)?;
-    let tv_sec = seconds.trim().parse().map_err(|_| io::Error::from(io::ErrorKind::InvalidData))?;
-    // It counts whole seconds, so on average half of one has gone by.
-    clock_settime(ClockId::Realtime, Timespec { tv_sec, tv_nsec: 500_000_000 })?;
-    Ok(())
 }

@@ -1,0 +1,26 @@
+//! Sets the system clock from the hardware clock, which keeps running while the VM is paused or saved.
+
+use rustix::time::{ClockId, Timespec, clock_gettime, clock_settime};
+use std::{fs, io};
+
+const HARDWARE_CLOCK: &str = "/sys/class/rtc/rtc0/since_epoch";
+/// A smaller difference can result from the hardware clock's resolution.
+const MAX_LAG_SECONDS: i64 = 2;
+
+pub(super) fn set_from_hardware() -> io::Result<()> {
+    // The hardware clock counts whole seconds, so on average half of one has passed.
+    Ok(clock_settime(ClockId::Realtime, Timespec { tv_sec: hardware_seconds()?, tv_nsec: 500_000_000 })?)
+}
+
+/// Advances the system clock if the VM has been paused, and returns whether it was.
+pub(crate) fn catch_up() -> io::Result<bool> {
+    let is_behind = hardware_seconds()? - clock_gettime(ClockId::Realtime).tv_sec > MAX_LAG_SECONDS;
+    if is_behind {
+        set_from_hardware()?;
+    }
+    Ok(is_behind)
+}
+
+fn hardware_seconds() -> io::Result<i64> {
+    fs::read_to_string(HARDWARE_CLOCK)?.trim().parse().map_err(|_| io::ErrorKind::InvalidData.into())
+}
