@@ -160,7 +160,7 @@ impl Planner<'_> {
                 _ => continue,
             };
             self.report(true, reason, format!("removing node {}: {cause}", claim.node));
-            self.out.steps.push(Step::Abandon(claim.clone()));
+            self.out.steps.push(Step::Abandon(Claim { message: cause.to_owned(), ..claim.clone() }));
         }
     }
 

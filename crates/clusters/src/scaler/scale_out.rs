@@ -8,7 +8,7 @@ use crate::settings::Settings;
 use k8s_openapi::api::core::v1::Pod;
 use node_api::size::NodeSize;
 use scheduling::pods::{custom_scheduler, is_pending, nominated_node};
-use scheduling::{Snapshot, filter, requests};
+use scheduling::{DISK_DRIVER, Resources, Snapshot, filter, requests};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,7 +43,12 @@ pub(super) fn plan(view: &View, state: &State, settings: &Settings, now: i64) ->
         verdicts.clear();
         for Pending { pod, class } in &simulation.pending {
             verdicts.entry(*class).or_insert_with(|| {
-                let size = trials.size_for(pod, view)?;
+                let requested = pod.spec.as_ref().map(requests).unwrap_or_default();
+                let smallest = trials.size_for(pod, &requested, view)?;
+                let size = colocated_requests(pod, &simulation.pending, view)
+                    .and_then(|together| trials.size_for(pod, &together, view).ok())
+                    .filter(|size| !state.failures.contains_key(size))
+                    .unwrap_or(smallest);
                 match state.failures.get(&size).filter(|failure| now < failure.backoff.until) {
                     _ if at_limit => Err(Obstacle::MaxNodes { limit: settings.max_nodes, size }),
                     Some(failure) => Err(Obstacle::BackingOff(failure.message.clone())),
@@ -80,6 +85,27 @@ pub(super) fn plan(view: &View, state: &State, settings: &Settings, now: i64) ->
     plan
 }
 
+/// The requests of all Pods that a disk ties to the node of `pod`: the pending Pods that share its claims, and the extra
+/// Pod of a rolling update. `None` if it has no such claim.
+fn colocated_requests(pod: &Pod, pending: &[Pending], view: &View) -> Option<Resources> {
+    fn claims(pod: &Pod) -> impl Iterator<Item = (&Option<String>, &String)> {
+        let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        volumes
+            .filter_map(|volume| Some((&pod.metadata.namespace, &volume.persistent_volume_claim.as_ref()?.claim_name)))
+    }
+    let mut drivers = view.storage.volumes_of(pod).filter_map(|volume| volume.spec.as_ref()?.csi.as_ref());
+    drivers.find(|csi| csi.driver == DISK_DRIVER)?;
+    let own: BTreeSet<_> = claims(pod).collect();
+    let sharing =
+        pending.iter().map(|other| &*other.pod).filter(|other| claims(other).any(|claim| own.contains(&claim)));
+    let may_surge = pod.metadata.owner_references.iter().flatten().any(|owner| owner.kind == "ReplicaSet");
+    let mut together = Resources::default();
+    for spec in sharing.chain(may_surge.then_some(pod)).filter_map(|pod| pod.spec.as_ref()) {
+        together.add(&requests(spec));
+    }
+    (!own.is_empty()).then_some(together)
+}
+
 /// The cluster with one more node, for each size. Sizes that run the most DaemonSets come first, then smaller sizes.
 struct Trials(Vec<(NodeSize, Snapshot)>);
 
@@ -95,8 +121,7 @@ impl Trials {
         Self(trials.into_iter().map(|(_, size, snapshot)| (size, snapshot)).collect())
     }
 
-    fn size_for(&self, pod: &Pod, view: &View) -> Result<NodeSize, Obstacle> {
-        let requested = pod.spec.as_ref().map(requests).unwrap_or_default();
+    fn size_for(&self, pod: &Pod, requested: &Resources, view: &View) -> Result<NodeSize, Obstacle> {
         let mut reasons = None;
         for (size, snapshot) in &self.0 {
             let free = snapshot.free(TRIAL_NODE);
@@ -110,7 +135,7 @@ impl Trials {
         let (size, largest) = self.0.iter().max_by_key(|(size, _)| *size).expect("there is at least one size");
         Err(match reasons {
             Some(reasons) => explain::constraints(pod, &reasons, &new_node(TRIAL_NODE, *size, 0), &view.storage),
-            None => explain::too_large(&requested, &largest.free(TRIAL_NODE)),
+            None => explain::too_large(requested, &largest.free(TRIAL_NODE)),
         })
     }
 }

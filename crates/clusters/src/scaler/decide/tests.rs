@@ -36,6 +36,19 @@ fn exactly_the_needed_nodes_start() {
 }
 
 #[test]
+fn a_node_has_room_for_the_pods_that_share_a_claim_and_for_a_rolling_update() {
+    for (nodes, replicas, size) in [
+        (json!({}), 1, "1cpu-1024Mi-20480Mi"),
+        (json!({}), 4, "2cpu-2048Mi-20480Mi"),
+        (json!({"memoryMiB": 512}), 1, "1cpu-512Mi-20480Mi"),
+    ] {
+        let world = settled(nodes, replicas, &spec(0, 256, claim("disk")));
+        assert_eq!(world.loads(), [replicas]);
+        assert_eq!(world.launched, [NodeSize::from_label(size).unwrap()]);
+    }
+}
+
+#[test]
 fn a_node_is_sized_for_its_pod() {
     let scratch = json!({"containers": [{"resources": {"requests": {"ephemeral-storage": "30Gi"}}}]});
     for (nodes, spec, size) in [
@@ -102,7 +115,7 @@ fn a_declined_size_backs_off_without_blocking_other_sizes() {
 
 #[test]
 fn a_terminating_pod_keeps_its_node_and_its_replacement_waits() {
-    let mut world = settled(json!({"holdSeconds": 0}), 1, &spec(600, 0, claim("disk")));
+    let mut world = settled(json!({"holdSeconds": 0, "cpus": 1}), 1, &spec(600, 0, claim("disk")));
     let deadline = world.now + 30;
     world.pod_mut("web-0").metadata.deletion_timestamp = time(deadline);
     let mut replaced = world.clone();
