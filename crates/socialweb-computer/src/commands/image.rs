@@ -19,7 +19,11 @@ pub(crate) fn run(paths: &Paths, output: Format, command: ImageCommand) -> Resul
         ImageCommand::Import { file, name } => {
             ensure_owner(&state)?;
             let file = if file == Path::new("-") { Path::new("/dev/stdin") } else { &file };
-            print(output, &import(&store, file, name.as_deref())?)?;
+            let images = import(&store, file, name.as_deref())?;
+            print(output, &images)?;
+            if images.iter().any(|image| image.name.ends_with(":latest")) {
+                eprintln!("note: a Pod uses an imported :latest image only with `imagePullPolicy: IfNotPresent`");
+            }
         }
         ImageCommand::List => print(output, &store.list()?)?,
         ImageCommand::Remove { images } => {

@@ -15,6 +15,9 @@ const RETRY: Duration = Duration::from_millis(50);
 pub(super) async fn bind(remembered: &Path, listen: Option<SocketAddr>) -> Result<TcpListener> {
     let last = std::fs::read_to_string(remembered).ok().and_then(|text| parse(&text));
     let address = listen.or(last).unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+    if let Some(last) = last.filter(|last| *last != address) {
+        tracing::warn!(%last, "the address has changed; running nodes that cannot reach it are killed and replaced");
+    }
     let begin = Instant::now();
     loop {
         match TcpListener::bind(address).await {
