@@ -210,7 +210,7 @@ fn find(directory: &Path) -> Option<PathBuf> {
 
 /// Prints the artifacts as JSON, for the end-to-end tests.
 pub(crate) fn print() -> Result<()> {
-    crate::host::packages()?;
+    crate::host::packages_for_clusters()?;
     let artifacts = make(For::Tests)?;
     println!("{}", serde_json::to_string(&artifacts)?);
     Ok(())

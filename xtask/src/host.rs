@@ -44,6 +44,9 @@ const PACKAGES: &[Package] = &[
     Package { name: "uidmap", proof: &["/usr/bin/newuidmap"] },
 ];
 
+/// The packages that the cluster demo needs.
+const CLUSTERS: [&str; 6] = ["qemu-system-x86", "e2fsprogs", "make", "python3-pip", "busybox-static", "xz-utils"];
+
 /// Those that the story of Idunn needs.
 const IDUNN: [&str; 3] = ["bubblewrap", "git", "nginx"];
 
@@ -56,6 +59,14 @@ const DEBIAN: [&str; 3] = ["mmdebstrap", "cpio", "uidmap"];
 /// When packages are missing and cannot be installed.
 pub(crate) fn packages() -> Result<()> {
     install(|package| package.name != "cpio" && (package.name != "uidmap" || !is_root()))
+}
+
+/// Installs only the packages that the cluster demo needs. Some of the others start services.
+///
+/// # Errors
+/// As [`packages`].
+pub(crate) fn packages_for_clusters() -> Result<()> {
+    install(|package| CLUSTERS.contains(&package.name))
 }
 
 /// The same, of what the story of Idunn needs.

@@ -52,7 +52,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     if options.story == Story::Idunn {
         return idunn::run(options);
     }
-    host::packages()?;
+    host::packages_for_clusters()?;
     let artifacts = artifacts::make(options.purpose())?;
     let mut prepare = Command::new(&artifacts.program);
     prepare.arg("prepare-host").env("SOCIALWEB_AGENT", &artifacts.agent);
