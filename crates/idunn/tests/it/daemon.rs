@@ -165,7 +165,7 @@ fn a_worker_without_a_network_proves_itself_and_never_runs_beside_itself() {
             now => Err(now),
         });
         writers.insert(stage.processes()[0].0);
-        let told = &crate::odin::incarnations(&stage, "ticker")[0];
+        let told = &crate::odin::published(&stage, "ticker")[0];
         assert_eq!((&told["present"], &told["ready"]), (&true.into(), &true.into()), "{told:#}");
     }
     assert_eq!(writers.len(), 2, "{}", ticks());

@@ -43,6 +43,17 @@ pub(crate) fn incarnations(stage: &Stage, target: &str) -> Vec<Value> {
     all.filter(|one| one["target"] == target).cloned().collect()
 }
 
+/// Like [`incarnations`], after the admitted process is published. The daemon publishes after a deployment's last step.
+pub(crate) fn published(stage: &Stage, target: &str) -> Vec<Value> {
+    eventually_blocking("the projection", || {
+        let all = incarnations(stage, target);
+        let lags = |one: &Value| {
+            one["instance"].is_null() || one["disagreements"].to_string().contains("projected-write-lease")
+        };
+        if all.first().is_none_or(lags) { Err(format!("{all:#?}")) } else { Ok(all) }
+    })
+}
+
 /// What a daemon tells over HTTP.
 pub(crate) fn get(listen: SocketAddr, path: &str) -> String {
     let mut client = TcpStream::connect(listen).unwrap();
@@ -88,7 +99,7 @@ fn a_profile_brings_providers_first_and_reuses_what_is_admitted() {
     let said = stage.must(&["up", "profile:all"]);
     let since = |target| stage.settled(target)["state"]["admitted"]["since"]["unix_millis"].as_u64().unwrap();
     assert!(since("db") < since("books") && since("books") < since("app"), "{said}");
-    let books = incarnations(&stage, "books");
+    let books = published(&stage, "books");
     assert_eq!((&books[0]["present"], &books[0]["ready"]), (&Value::Bool(true), &Value::Bool(true)), "{books:#?}");
     assert_eq!(books[0]["dependencies"][0]["providers"], serde_json::json!(["db"]));
 
@@ -161,7 +172,7 @@ fn expected_present_and_ready_disagreement_blocks_promotion_and_remains_observab
     stage.settled("app");
     // Who only looks needs no private key.
     fs::remove_file(stage.path("var/lib/idunn/identity.cc")).unwrap();
-    let app = &incarnations(&stage, "app")[0];
+    let app = &published(&stage, "app")[0];
     assert_eq!(
         (&app["admitted"], &app["ready"], codes(app)),
         (&Value::Bool(true), &Value::Bool(true), vec![]),

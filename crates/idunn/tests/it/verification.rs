@@ -21,7 +21,7 @@ fn exact_source_recipe_artifact_process_provenance() {
     assert_eq!(expected.recipe, Digest::of(fs::read(stage.path("origin/ledger.toml")).unwrap()));
     assert_eq!(expected.artifact, Digest::of(fs::read(stage.path("origin/ledger")).unwrap()));
     assert_eq!(expected.artifact, Digest::of(fs::read(format!("/proc/{pid}/exe")).unwrap()));
-    let told = &incarnations(&stage, "ledger")[0];
+    let told = &crate::odin::published(&stage, "ledger")[0];
     assert_eq!(
         (&told["expected"], &told["instance"]),
         (&expected.digest().to_string().into(), &instance.to_string().into())
