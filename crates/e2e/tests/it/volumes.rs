@@ -143,7 +143,7 @@ fn a_volume_is_attached_to_one_node_at_a_time() -> Result<()> {
     kubectl.apply(&surge.to_string())?;
     until("a suggested fix", PATIENCE, || Ok(kubectl.output(&["events", "--for=pod/surge"])?.contains("Recreate")))?;
     shell(&kubectl, "elsewhere", "echo unsynced > /data/last")?;
-    kubectl.quiet(&["delete", "nodes", "--all"])?;
+    kubectl.quiet(&["delete", "node", elsewhere["spec"]["nodeName"].as_str().context("no node name")?])?;
     start(&kubectl, &surge)?;
     ensure!(shell(&kubectl, "surge", "cat /data/last")? == "unsynced", "a deleted node flushes its volumes");
     stage.run(&["cluster", "delete", "exclusive"])?;
