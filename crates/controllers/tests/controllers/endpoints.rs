@@ -58,8 +58,11 @@ async fn endpoints_that_were_written_by_hand_are_endpoints() {
     let by_selector = vec![("endpointslice-controller.k8s.io".to_owned(), Vec::new())];
     eventually!("it selects Pods, of which there are none", stack.slices().await == by_selector);
     client.patch::<Service>("default", "db", &selector(Value::Null)).await.unwrap();
-    client.patch::<Endpoints>("default", "db", &moved).await.unwrap();
-    eventually!("by hand again", stack.slices().await == mirrored("192.0.2.2"));
+    // The controller overwrites the Endpoints until its cache has the Service without a selector.
+    eventually!("by hand again", {
+        client.patch::<Endpoints>("default", "db", &moved).await.unwrap();
+        stack.slices().await == mirrored("192.0.2.2")
+    });
 
     client.delete::<Endpoints>("default", "db", &DeleteOptions::default()).await.unwrap();
     eventually!("nothing is left", stack.slices().await.is_empty());
