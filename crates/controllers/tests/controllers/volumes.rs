@@ -27,9 +27,14 @@ async fn a_stateful_set_makes_claims_and_they_go_with_whom_it_says() {
         stack.play("Running").await;
         names(&claims().await) == ["data-web-0"] && stack.pods().await.len() == 1
     });
+    let deleted = claims().await[0].metadata.uid.clone();
     client.delete::<PersistentVolumeClaim>("default", "data-web-0", &DeleteOptions::default()).await.unwrap();
     client.delete::<Pod>("default", "web-0", &DeleteOptions::default()).await.unwrap();
-    eventually!("both are made anew", names(&claims().await) == ["data-web-0"] && stack.pods().await.len() == 1);
+    eventually!("both are made anew", {
+        // The deleted claim is listed until its finalizer is removed.
+        let claims = claims().await;
+        names(&claims) == ["data-web-0"] && claims[0].metadata.uid != deleted && stack.pods().await.len() == 1
+    });
     client.delete::<StatefulSet>("default", "web", &DeleteOptions::default()).await.unwrap();
     eventually!("its Pods go", stack.pods().await.is_empty());
     assert_eq!(names(&claims().await), ["data-web-0"], "the data stays");
