@@ -136,12 +136,12 @@ impl Garbage {
                 self.set_owners(client, node, metadata, &without(metadata, &uids)).await
             }
             Verdict::Delete(propagation) => {
-                let options = DeleteOptions::of_uid(uid(metadata)).with_propagation(propagation);
+                // The cached object may have been orphaned or adopted since. After a conflict it is judged again.
+                let options = DeleteOptions::of_uid(uid(metadata))
+                    .with_resource_version(metadata.resource_version.clone().unwrap_or_default())
+                    .with_propagation(propagation);
                 let Some((kind, name)) = self.graph.address(node) else { return Ok(()) };
-                match client.dynamic(kind).delete(namespace(metadata), &name, &options).await {
-                    Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
-                    answer => answer,
-                }
+                client.dynamic(kind).delete(namespace(metadata), &name, &options).await
             }
         }
     }
