@@ -22,8 +22,8 @@ pub(super) fn run(options: &Options) -> Result<()> {
     println!("\nThe story took {:.0} s. Next:", begin.elapsed().as_secs_f32());
     for (what, why) in [
         (format!("{BIN}/idunn --help"), "the README shows how to deploy a service of your own"),
-        ("crates/idunn/examples".to_owned(), "recipes and bindings to begin with"),
-        ("crates/idunn-runtime/examples".to_owned(), "services to begin with"),
+        ("crates/idunn/idunn/examples".to_owned(), "recipes and bindings to begin with"),
+        ("crates/idunn/idunn-runtime/examples".to_owned(), "services to begin with"),
     ] {
         println!("  {what:<32}{why}");
     }

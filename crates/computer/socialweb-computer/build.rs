@@ -1,0 +1,83 @@
+//! Embeds the node agent, because `cargo install` installs the programs of only one package, built with one set of flags.
+//!
+//! `SOCIALWEB_EMBED_AGENT` is `build`, `off`, or the absolute path of a prebuilt agent. The default is `build` for the
+//! release profile and for `cargo install --git`, and `off` otherwise.
+
+use std::hash::{DefaultHasher, Hasher as _};
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+use std::{env, fs, io};
+
+const VARIABLE: &str = "SOCIALWEB_EMBED_AGENT";
+const AGENT: &str = "socialweb-node";
+const GUEST_TARGET: &str = "x86_64-unknown-linux-gnu";
+/// Relative to this package, in which cargo runs the script.
+const WORKSPACE: &str = "../../..";
+
+fn main() -> ExitCode {
+    match embed() {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("cannot embed the node agent: {error}");
+            eprintln!("Set {VARIABLE} to `build`, to `off`, or to the absolute path of a prebuilt static agent.");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn embed() -> Result<(), String> {
+    println!("cargo::rerun-if-env-changed={VARIABLE}");
+    let out = PathBuf::from(env::var_os("OUT_DIR").ok_or("OUT_DIR is not set")?);
+    let read = |path: &Path| fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()));
+    let setting = env::var_os(VARIABLE).unwrap_or_default();
+    let agent = match setting.to_str().ok_or("the path is not UTF-8")? {
+        "off" => Vec::new(),
+        "" if !embeds_by_default() => Vec::new(),
+        "" | "build" => read(&build(&out.join("target"))?)?,
+        path if Path::new(path).is_absolute() => {
+            println!("cargo::rerun-if-changed={path}");
+            let agent = read(Path::new(path))?;
+            agent.starts_with(b"\x7fELF").then_some(agent).ok_or(format!("{path} is not an executable"))?
+        }
+        other => return Err(format!("{other:?} is not an absolute path")),
+    };
+    let mut hasher = DefaultHasher::new();
+    hasher.write(&agent);
+    println!("cargo::rustc-env=EMBEDDED_AGENT_ID={:016x}", hasher.finish());
+    fs::write(out.join(AGENT), agent).map_err(|error| format!("cannot write to {}: {error}", out.display()))
+}
+
+fn embeds_by_default() -> bool {
+    // Cargo creates `.cargo-ok` in its own git checkouts, which identifies `cargo install --debug --git`.
+    env::var("PROFILE").is_ok_and(|profile| profile == "release") || Path::new(WORKSPACE).join(".cargo-ok").exists()
+}
+
+/// Builds the static agent in a nested cargo. It needs its own target directory: the outer cargo has locked the other.
+fn build(target_dir: &Path) -> Result<PathBuf, String> {
+    for input in ["Cargo.toml", "Cargo.lock", "crates"] {
+        println!("cargo::rerun-if-changed={WORKSPACE}/{input}");
+    }
+    let mut cargo = Command::new(env::var_os("CARGO").ok_or("CARGO is not set")?);
+    // An explicit target keeps `crt-static` away from build scripts and procedural macros.
+    cargo.args(["build", "--locked", "--profile", "node", "--target", GUEST_TARGET, "--package", AGENT]);
+    cargo.arg("--target-dir").arg(target_dir).env("CARGO_BUILD_BUILD_DIR", target_dir).current_dir(WORKSPACE);
+    // These describe this package and would leak into the agent's build scripts. Registry settings and the jobserver
+    // are inherited.
+    let prefixes = ["CARGO_CFG_", "CARGO_FEATURE_", "CARGO_MANIFEST_", "CARGO_PKG_", "DEP_", "OUT_DIR"];
+    for (name, _) in env::vars_os() {
+        if prefixes.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            cargo.env_remove(name);
+        }
+    }
+    // Overrides RUSTFLAGS and all configuration files: flags such as `target-cpu=native` are wrong for a guest.
+    cargo.env("CARGO_ENCODED_RUSTFLAGS", "-Ctarget-feature=+crt-static").env_remove("RUSTC_WORKSPACE_WRAPPER");
+    // The outer cargo reads this script's standard output as instructions.
+    let status = cargo.stdout(io::stderr()).status().map_err(|error| format!("cannot run cargo: {error}"))?;
+    if !status.success() {
+        return Err(format!(
+            "cargo failed ({status}). The agent needs the Rust target {GUEST_TARGET} and a static glibc (libc6-dev on \
+             Debian, glibc-static on Fedora)"
+        ));
+    }
+    Ok(target_dir.join(GUEST_TARGET).join("node").join(AGENT))
+}

@@ -1,0 +1,286 @@
+//! Git repositories with something to deploy, and the compiler that builds it without a network.
+
+use crate::program;
+use anyhow::{Context, Result};
+use std::fs::{self, hard_link};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+const PATIENCE: Duration = Duration::from_secs(300);
+
+/// The crates that the service is made of, beside those that others publish.
+const CRATES: [&str; 3] = ["idunn/cultcache", "idunn/idunn-runtime", "common/os-linux"];
+
+const LEDGER: &str = r#"[package]
+name = "ledger"
+version = "0.1.0"
+edition.workspace = true
+
+[[bin]]
+name = "ledger"
+path = "ledger/main.rs"
+
+[dependencies]
+idunn-runtime.workspace = true
+"#;
+
+const LEDGER_RECIPE: &str = r#"schema = "gamecult.idunn.target_declaration.v1"
+target = "ledger"
+
+# Cargo builds again what is newer than its last build, and a vendored crate never changes.
+[[steps]]
+id = "settle"
+phase = "prepare"
+runner = "rust"
+argv = ["find", "vendor", "-exec", "touch", "--date=@1", "{}", "+"]
+
+[[steps]]
+id = "compile"
+runner = "rust"
+argv = ["cargo", "build", "--offline", "--locked"]
+required_environment = ["PATH", "CARGO_HOME", "CARGO_TARGET_DIR"]
+
+[[steps]]
+id = "collect"
+runner = "rust"
+argv = ["cp", "/cache/target/debug/ledger", "program"]
+
+[[artifacts]]
+id = "ledger"
+source_kind = "runner-output"
+runner = "rust"
+source = "program"
+destination = "ledger"
+executable = true
+"#;
+
+/// The recipe for the same program when it was built elsewhere: its one step writes the edition into it.
+const PREBUILT_RECIPE: &str = r#"schema = "gamecult.idunn.target_declaration.v1"
+target = "ledger"
+
+[[steps]]
+id = "edition"
+runner = "host"
+argv = ["sed", "--in-place", "--file=edition", "ledger"]
+
+[[artifacts]]
+id = "ledger"
+source_kind = "runner-output"
+runner = "host"
+source = "ledger"
+destination = "ledger"
+executable = true
+"#;
+
+const LEDGER_SERVICE: &str = r#"
+[service]
+executable_artifact = "ledger"
+arguments = [{ kind = "binding", name = "state_root" }]
+transport = "http"
+route_required = true
+health.contract = "ledger.health.v1"
+
+[state]
+schema_generation = "ledger-v1"
+
+[[state.slots]]
+id = "journal"
+relative_path = "journal"
+kind = "external-file"
+schema = "ledger.journal.v1"
+writer = "process-bound-single-writer"
+recovery = "preserve"
+startup = "create-or-open-after-write-lease"
+"#;
+
+const PAGES_RECIPE: &str = r#"schema = "gamecult.idunn.target_declaration.v1"
+target = "pages"
+
+[[artifacts]]
+id = "pages"
+source_kind = "worktree-tree"
+source = "public"
+destination = "www"
+
+[static_release]
+artifact = "pages"
+"#;
+
+/// Has cargo take crates from the repository itself.
+const VENDORED: &str = r#"[source.crates-io]
+replace-with = "vendored-sources"
+
+[source.vendored-sources]
+directory = "vendor"
+"#;
+
+/// Where a repository has its recipe, unless a binding says else.
+const RECIPE: &str = "deployment/idunn/recipe.toml";
+
+/// A repository on this host.
+#[derive(Debug)]
+pub(super) struct Repository(PathBuf);
+
+impl Repository {
+    /// The example service with state, from the sources of this workspace and with those of everything it needs.
+    pub(super) fn ledger(path: PathBuf) -> Result<Self> {
+        let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
+        for name in CRATES {
+            let (from, to) = (workspace.join("crates").join(name), path.join("crates").join(name));
+            copy(&from.join("src"), &to.join("src"))?;
+            fs::write(to.join("Cargo.toml"), without_tests(&fs::read_to_string(from.join("Cargo.toml"))?))?;
+        }
+        let examples = workspace.join("crates/idunn/idunn-runtime/examples");
+        for name in ["ledger", "http"] {
+            copy(&examples.join(name), &path.join("crates/app/ledger").join(name))?;
+        }
+        fs::write(path.join("crates/app/ledger/Cargo.toml"), LEDGER)?;
+        let manifest = fs::read_to_string(workspace.join("Cargo.toml"))?;
+        let shared = manifest.find("[workspace.package]").zip(manifest.find("[profile."));
+        let (begin, end) = shared.context("the workspace's Cargo.toml has another order than expected")?;
+        let members = "[workspace]\nresolver = \"3\"\nmembers = [\"crates/*/*\"]\n\n";
+        fs::write(
+            path.join("Cargo.toml"),
+            format!("{members}{}[profile.dev]\ndebug = false\n", &manifest[begin..end]),
+        )?;
+        fs::copy(workspace.join("Cargo.lock"), path.join("Cargo.lock"))?;
+        vendor(&path)?;
+        Self::new(path, &[LEDGER_RECIPE, LEDGER_SERVICE].concat())
+    }
+
+    /// The same service as a program that was built elsewhere. `edition` is a command for `sed` that changes it.
+    pub(super) fn prebuilt_ledger(path: PathBuf, program: &Path, edition: &str) -> Result<Self> {
+        fs::create_dir_all(&path)?;
+        fs::copy(program, path.join("ledger"))?;
+        fs::write(path.join("edition"), edition)?;
+        Self::new(path, &[PREBUILT_RECIPE, LEDGER_SERVICE].concat())
+    }
+
+    /// A site of one page.
+    pub(super) fn pages(path: PathBuf, text: &str) -> Result<Self> {
+        fs::create_dir_all(path.join("public"))?;
+        fs::write(path.join("public/index.html"), text)?;
+        Self::new(path, PAGES_RECIPE)
+    }
+
+    fn new(path: PathBuf, recipe: &str) -> Result<Self> {
+        let file = path.join(RECIPE);
+        fs::create_dir_all(file.parent().context("a file is in a directory")?)?;
+        fs::write(file, recipe)?;
+        let repository = Self(path);
+        repository.git(&["init", "--quiet", "--initial-branch=main"])?;
+        // It is read once, so to compress it saves nothing.
+        repository.git(&["config", "core.compression", "0"])?;
+        repository.commit("Begin")?;
+        Ok(repository)
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Replaces a text in a file, which must be there, and commits that.
+    pub(super) fn change(&self, file: &str, from: &str, to: &str, message: &str) -> Result<()> {
+        let path = self.0.join(file);
+        let text = fs::read_to_string(&path)?;
+        anyhow::ensure!(text.contains(from), "{file} has no {from:?}");
+        fs::write(path, text.replace(from, to))?;
+        self.commit(message)
+    }
+
+    /// The newest commit.
+    pub(super) fn head(&self) -> Result<String> {
+        Ok(self.git(&["rev-parse", "HEAD"])?.trim().to_owned())
+    }
+
+    fn commit(&self, message: &str) -> Result<()> {
+        self.git(&["add", "--all", "--force"])?;
+        self.git(&["commit", "--quiet", "--message", message]).map(drop)
+    }
+
+    fn git(&self, arguments: &[&str]) -> Result<String> {
+        let mut command = Command::new("git");
+        command.args(["-c", "user.name=Ada", "-c", "user.email=ada@example.org", "-c", "commit.gpgsign=false"]);
+        command.args(arguments).current_dir(&self.0).env("GIT_CONFIG_GLOBAL", "/dev/null");
+        program::run(&mut command, b"", PATIENCE)?.ok()
+    }
+}
+
+/// Brings the sources of every crate that the repository needs into it.
+fn vendor(path: &Path) -> Result<()> {
+    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    command.args(["vendor", "--quiet", "--versioned-dirs", "vendor"]).current_dir(path);
+    program::run(&mut command, b"", PATIENCE)?.ok()?;
+    // Cargo wants to know crates for other systems, but never builds them here.
+    for entry in fs::read_dir(path.join("vendor"))? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with("windows") {
+            for bulk in ["lib", "src/Windows"] {
+                let _ = fs::remove_dir_all(entry.path().join(bulk));
+            }
+        }
+    }
+    fs::create_dir_all(path.join(".cargo"))?;
+    Ok(fs::write(path.join(".cargo/config.toml"), VENDORED)?)
+}
+
+/// A manifest without what only tests need.
+fn without_tests(manifest: &str) -> String {
+    let mut keep = true;
+    let lines = manifest.lines().filter(|line| {
+        if line.starts_with('[') {
+            keep = *line != "[dev-dependencies]";
+        }
+        keep
+    });
+    lines.flat_map(|line| [line, "\n"]).collect()
+}
+
+fn copy(from: &Path, to: &Path) -> Result<()> {
+    fs::create_dir_all(to)?;
+    for entry in fs::read_dir(from).with_context(|| format!("cannot list {}", from.display()))? {
+        let entry = entry?;
+        let to = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            copy(&entry.path(), &to)?;
+        } else {
+            fs::copy(entry.path(), to)?;
+        }
+    }
+    Ok(())
+}
+
+/// The directory of a Rust compiler that everybody on this host can run. The one in use is often in somebody's home, so
+/// the same files get second names in `place`.
+pub(super) fn toolchain(place: PathBuf) -> Result<PathBuf> {
+    let mut command = Command::new("rustc");
+    let root = program::run(command.args(["--print", "sysroot"]), b"", PATIENCE)?.ok()?;
+    let root = PathBuf::from(root.trim());
+    if root.starts_with("/usr") {
+        return Ok(root);
+    }
+    for name in ["cargo", "rustc"] {
+        share(&root.join("bin").join(name), &place.join("bin").join(name))?;
+    }
+    share(&root.join("lib"), &place.join("lib"))?;
+    Ok(place)
+}
+
+fn share(from: &Path, to: &Path) -> Result<()> {
+    if from.is_dir() {
+        fs::create_dir_all(to)?;
+        for entry in fs::read_dir(from)? {
+            let entry = entry?;
+            // The library's own source is long and not needed.
+            if entry.file_name() != "src" {
+                share(&entry.path(), &to.join(entry.file_name()))?;
+            }
+        }
+        return Ok(());
+    }
+    to.parent().map_or(Ok(()), fs::create_dir_all)?;
+    hard_link(from, to)
+        .or_else(|_| fs::copy(from, to).map(drop))
+        .with_context(|| format!("cannot share {}", from.display()))
+}

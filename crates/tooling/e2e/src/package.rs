@@ -1,0 +1,134 @@
+//! Builds the release tarball and Debian package. `cargo xtask dist` and the installation tests share this code.
+
+use crate::program;
+use anyhow::{Context, Result};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+const NAME: &str = "socialweb-computer";
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const NODE_DEPENDENCIES: &str = "qemu-system-x86, e2fsprogs";
+const KERNEL_FETCH_DEPENDENCIES: &str = "ca-certificates, curl, debian-archive-keyring, gpgv, xz-utils";
+const DOCUMENTS: [(&str, &str); 2] =
+    [("copyright", include_str!("../../../../LICENSE")), ("install.md", include_str!("../../../../docs/install.md"))];
+const TOOL_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The format of a package.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PackageFormat {
+    /// A `.tar.gz` with one top-level directory that contains `bin` and `share`.
+    Tarball,
+    /// A `.deb` that installs below `/usr`.
+    Deb,
+}
+
+impl PackageFormat {
+    /// The file name of this release's package.
+    #[must_use]
+    pub fn file_name(self) -> String {
+        match self {
+            Self::Tarball => format!("{NAME}-{VERSION}-x86_64-linux.tar.gz"),
+            Self::Deb => format!("{NAME}_{VERSION}_amd64.deb"),
+        }
+    }
+
+    /// Packs `programs`, without their debug information, into a package in `directory`, and returns its path.
+    ///
+    /// # Errors
+    /// When a file cannot be read or written, or a tool fails.
+    pub fn pack(self, programs: &[PathBuf], gzip_level: u8, directory: &Path) -> Result<PathBuf> {
+        let work = tempfile::tempdir_in(directory)?;
+        let (root, partial) = (work.path().join("root"), work.path().join("package"));
+        let installed_bytes = populate(&root.join(self.prefix()), programs)?;
+        if self == Self::Deb {
+            fs::create_dir(root.join("DEBIAN"))?;
+            fs::write(root.join("DEBIAN/control"), control(installed_bytes)?)?;
+        }
+        // Makes the modes independent of the umask.
+        run(Command::new("chmod").args(["-R", "u=rwX,go=rX,a-s"]).arg(&root))?;
+        match self {
+            Self::Tarball => run(Command::new("tar")
+                .args(["--sort=name", "--owner=0", "--group=0", "--numeric-owner"])
+                .args(["-I", &format!("gzip -{gzip_level}"), "-cf"])
+                .args([&partial, Path::new("-C"), &root, &self.prefix()]))?,
+            Self::Deb => run(Command::new("dpkg-deb")
+                .args(["--root-owner-group", "-Zgzip", &format!("-z{gzip_level}"), "--build"])
+                .args([&root, &partial]))?,
+        };
+        let package = directory.join(self.file_name());
+        fs::rename(partial, &package)?;
+        Ok(package)
+    }
+
+    /// Unpacks a package into `directory`, and returns the path of `socialweb-computer`.
+    ///
+    /// # Errors
+    /// When the package cannot be unpacked.
+    pub fn unpack(self, package: &Path, directory: &Path) -> Result<PathBuf> {
+        fs::create_dir_all(directory)?;
+        match self {
+            Self::Tarball => run(Command::new("tar").arg("-xf").arg(package).arg("-C").arg(directory))?,
+            Self::Deb => run(Command::new("dpkg-deb").arg("--extract").args([package, directory]))?,
+        };
+        Ok(directory.join(self.prefix()).join("bin").join(NAME))
+    }
+
+    fn prefix(self) -> PathBuf {
+        match self {
+            Self::Tarball => format!("{NAME}-{VERSION}").into(),
+            Self::Deb => "usr".into(),
+        }
+    }
+}
+
+/// Copies the programs and documents below `prefix`, and returns the size of the programs.
+fn populate(prefix: &Path, programs: &[PathBuf]) -> Result<u64> {
+    let (bin, doc) = (prefix.join("bin"), prefix.join("share/doc").join(NAME));
+    fs::create_dir_all(&bin)?;
+    fs::create_dir_all(&doc)?;
+    for (name, text) in DOCUMENTS {
+        fs::write(doc.join(name), text)?;
+    }
+    let mut bytes = 0;
+    for program in programs {
+        let copy = bin.join(program.file_name().context("a program has no file name")?);
+        if program.ends_with("socialweb-node") {
+            // Already stripped, and guest images are cached by its hash.
+            fs::copy(program, &copy)?;
+        } else {
+            run(Command::new("strip").args(["--strip-debug", "-o"]).args([&copy, program]))?;
+        }
+        fs::set_permissions(&copy, Permissions::from_mode(0o755))?;
+        bytes += fs::metadata(&copy)?.len();
+    }
+    Ok(bytes)
+}
+
+fn control(installed_bytes: u64) -> Result<String> {
+    // The programs link against the glibc of the build host.
+    let glibc = run(Command::new("getconf").arg("GNU_LIBC_VERSION"))?;
+    let glibc = glibc.split_whitespace().nth(1).context("getconf printed no glibc version")?;
+    let installed_kib = installed_bytes.div_ceil(1024);
+    Ok(format!(
+        "Package: {NAME}
+Version: {VERSION}
+Architecture: amd64
+Maintainer: The {NAME} project
+Section: admin
+Priority: optional
+Installed-Size: {installed_kib}
+Depends: libc6 (>= {glibc}), libgcc-s1, {NODE_DEPENDENCIES}, {KERNEL_FETCH_DEPENDENCIES}
+Suggests: bubblewrap, git, nginx
+Description: virtual Kubernetes clusters whose nodes scale to zero
+ Serves many Kubernetes clusters from one process and runs their Pods in
+ microVMs that start on demand. Includes the deployment tool Idunn.
+"
+    ))
+}
+
+fn run(command: &mut Command) -> Result<String> {
+    program::run(command, b"", TOOL_TIMEOUT)?.ok()
+}
