@@ -1,0 +1,1 @@
+//! An embedded AT Protocol network: PLC directory, PDS and relay.

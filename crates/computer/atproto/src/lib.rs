@@ -1,0 +1,1 @@
+//! AT Protocol client: identity resolution, XRPC, service auth and OAuth.

@@ -1,0 +1,1 @@
+//! The XRPC cluster API and the web console.

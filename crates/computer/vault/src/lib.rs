@@ -1,0 +1,1 @@
+//! Secret storage for components, and encryption at rest.
