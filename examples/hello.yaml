@@ -1,4 +1,4 @@
-# A web server that says what its ConfigMap holds, behind a Service.
+# A web server that serves a page from a ConfigMap, behind a Service.
 apiVersion: v1
 kind: ConfigMap
 metadata:

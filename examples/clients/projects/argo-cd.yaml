@@ -1,4 +1,4 @@
-# In the shape of Argo CD: an operation beside spec and status, free-form values, settings in ConfigMaps.
+# Modelled on Argo CD: a top-level `operation` field, free-form values, settings in ConfigMaps.
 apiVersion: v1
 kind: Namespace
 metadata: {name: argocd, labels: {app.kubernetes.io/part-of: argocd}}

@@ -1,4 +1,4 @@
-# In the shape of cert-manager: kinds with conditions and durations, a controller's permissions, webhooks.
+# Modelled on cert-manager: CRDs with conditions and durations, RBAC for a controller, webhooks.
 apiVersion: v1
 kind: Namespace
 metadata: {name: cert-manager, labels: {pod-security.kubernetes.io/warn: restricted}}
@@ -27,11 +27,11 @@ spec:
         - {name: Ready, type: string, jsonPath: '.status.conditions[?(@.type == "Ready")].status'}
         - {name: Secret, type: string, jsonPath: .spec.secretName}
         - {name: Issuer, type: string, jsonPath: .spec.issuerRef.name, priority: 1}
-        - {name: Age, type: date, jsonPath: .metadata.creationTimestamp, description: Since when it is there.}
+        - {name: Age, type: date, jsonPath: .metadata.creationTimestamp, description: The creation time.}
       schema:
         openAPIV3Schema:
           type: object
-          description: A key pair that is kept fresh.
+          description: An automatically renewed key pair.
           properties:
             apiVersion: {type: string}
             kind: {type: string}

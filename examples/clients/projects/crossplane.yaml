@@ -1,4 +1,4 @@
-# In the shape of Crossplane: cluster-scoped kinds whose values are schemas themselves, rules that compare with before.
+# Modelled on Crossplane: cluster-scoped CRDs with embedded schemas, and CEL transition rules.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata: {name: compositeresourcedefinitions.apiextensions.crossplane.io}

@@ -1,4 +1,4 @@
-# In the shape of Flux: several versions of a kind, patterns for durations, rules in CEL.
+# Modelled on Flux: a CRD with several versions, patterns for durations, CEL rules.
 apiVersion: v1
 kind: Namespace
 metadata: {name: flux-system, labels: {app.kubernetes.io/part-of: flux-system}}

@@ -1,4 +1,4 @@
-# In the shape of the Gateway API: a protected group, lists with several keys, defaults deep inside, many rules.
+# Modelled on the Gateway API: a protected API group, lists with several map keys, nested defaults, many CEL rules.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:

@@ -1,4 +1,4 @@
-# In the shape of the Prometheus operator: kinds that hold pieces of Pods, quantities, scale, several lists.
+# Modelled on the Prometheus operator: CRDs with parts of a Pod spec, quantities, a scale subresource, several lists.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:

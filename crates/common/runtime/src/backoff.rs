@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-/// How delays grow.
+/// Parameters of an exponential backoff.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct BackoffOptions {
     /// Delay before the first retry.
     pub initial: Duration,
-    /// No delay is longer than this.
+    /// Maximum delay.
     pub max: Duration,
-    /// Each delay is this many times the one before; values below 1 count as 1.
+    /// Multiplier between consecutive delays. Values below 1 are treated as 1.
     pub factor: f64,
-    /// Up to this fraction of a delay is taken off at random, 0 to 1, so that clients spread.
+    /// Maximum fraction (0 to 1) that is randomly subtracted from a delay, so that clients do not retry in lockstep.
     pub jitter: f64,
 }
 
@@ -22,9 +22,9 @@ impl Default for BackoffOptions {
 }
 
 impl BackoffOptions {
-    /// The delay before retry `attempt` (0 is the first), for a random number in 0..1.
+    /// Returns the delay before retry `attempt` (zero-based). `random` is a number in 0..1.
     ///
-    /// Never longer than `max`, and never longer for a smaller attempt and the same `random`.
+    /// The result is at most `max`. For a fixed `random`, it never decreases as `attempt` grows.
     #[must_use]
     pub fn delay(&self, attempt: u32, random: f64) -> Duration {
         let factor = if self.factor >= 1.0 { self.factor } else { 1.0 };
@@ -39,7 +39,7 @@ impl BackoffOptions {
     }
 }
 
-/// Counts attempts and draws the jitter.
+/// Tracks consecutive failures and computes the next retry delay.
 #[derive(Clone, Debug)]
 pub struct Backoff {
     options: BackoffOptions,
@@ -47,13 +47,13 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// A backoff that has not failed yet.
+    /// Creates a backoff with no recorded failures.
     #[must_use]
     pub fn new(options: BackoffOptions) -> Self {
         Self { options, attempt: 0 }
     }
 
-    /// The next delay; each is longer than the last until `max`.
+    /// Records a failure and returns the delay before the next attempt.
     pub fn next_delay(&mut self) -> Duration {
         let delay = self.options.delay(self.attempt, rand::random::<f64>());
         self.attempt = self.attempt.saturating_add(1);

@@ -5,9 +5,9 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-/// Says what time it is.
+/// A source of wall-clock time.
 pub trait Clock: Send + Sync + 'static {
-    /// Now.
+    /// Returns the current time.
     fn now(&self) -> SystemTime;
 }
 
@@ -21,12 +21,12 @@ impl Clock for SystemClock {
     }
 }
 
-/// A clock that stands still until it is told to move, for simulations.
+/// A clock for tests and simulations that moves only through [`ManualClock::advance`].
 #[derive(Debug)]
 pub struct ManualClock(Mutex<SystemTime>);
 
 impl ManualClock {
-    /// A clock that shows `start`.
+    /// Creates a clock that is set to `start`.
     #[must_use]
     pub fn new(start: SystemTime) -> Self {
         Self(Mutex::new(start))

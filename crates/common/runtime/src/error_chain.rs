@@ -1,11 +1,11 @@
-//! One line for an error and everything that caused it.
+//! Formats an error and its sources on one line.
 
 use std::error::Error;
 use std::fmt;
 
 /// Displays an error followed by its sources, separated by `: `.
 ///
-/// A source whose text the line already ends with is left out, since some libraries repeat it.
+/// A source is skipped if the previous message already ends with its text, because some libraries repeat it.
 pub struct ErrorChain<'a>(pub &'a (dyn Error + 'a));
 
 impl fmt::Display for ErrorChain<'_> {

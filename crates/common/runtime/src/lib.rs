@@ -1,5 +1,5 @@
-//! What every long-running part of the product stands on: time, supervised tasks, shutdown,
-//! backoff, logging, readable error chains and collections that shrink.
+//! Utilities for long-running components: clocks, supervised tasks, shutdown, backoff, logging, error formatting and
+//! shrinking of collections.
 
 mod backoff;
 mod clock;

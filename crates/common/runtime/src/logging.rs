@@ -1,4 +1,4 @@
-//! Log lines on standard error, for people or as JSON.
+//! Sets up logging to stderr, as text or JSON.
 
 use std::str::FromStr;
 use tracing_subscriber::filter::Targets;
@@ -8,14 +8,14 @@ use tracing_subscriber::util::SubscriberInitExt;
 /// Environment variable that [`filter_from_env`] reads.
 pub const FILTER_VARIABLE: &str = "SOCIALWEB_LOG";
 
-/// How a log line looks.
+/// The log format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Format {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Human,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -31,18 +31,18 @@ impl FromStr for Format {
     }
 }
 
-/// Why logging was not set up.
+/// An error in the logging setup.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Unknown format.
     #[error("unknown log format {0:?}: use \"human\" or \"json\"")]
     Format(String),
-    /// Unreadable filter.
+    /// Invalid filter.
     #[error(
-        "cannot read the log filter {0:?}: use a level (error, warn, info, debug, trace) or pairs such as \"info,store=debug\""
+        "invalid log filter {0:?}: use a level (error, warn, info, debug, trace) or pairs such as \"info,store=debug\""
     )]
     Filter(String),
-    /// Someone set up logging before.
+    /// A global subscriber is already installed.
     #[error("logging is already set up in this process")]
     AlreadySet,
 }
@@ -55,13 +55,13 @@ pub fn filter_from_env(flag: Option<&str>) -> String {
         .unwrap_or_else(|| "info".to_owned())
 }
 
-/// Reads a filter: a level, or comma-separated `target=level` pairs.
+/// Parses a filter: a level, or comma-separated `target=level` pairs.
 ///
 /// # Errors
-/// When it is neither.
+/// If the filter is invalid.
 pub fn parse_filter(filter: &str) -> Result<Targets, Error> {
     let bad = || Error::Filter(filter.to_owned());
-    // `Targets` takes a word it does not know as a target's name; a misspelt level is a mistake.
+    // `Targets` would accept a misspelt level as the name of a target.
     for part in filter.split(',').filter(|part| !part.contains('=')) {
         part.trim().parse::<tracing_subscriber::filter::LevelFilter>().map_err(|_| bad())?;
     }
@@ -71,7 +71,7 @@ pub fn parse_filter(filter: &str) -> Result<Targets, Error> {
 /// Sets up logging for the process, on standard error, in color if that is a terminal.
 ///
 /// # Errors
-/// When the filter cannot be read or logging is already set up.
+/// When the filter is invalid or logging is already set up.
 pub fn init(format: Format, filter: &str) -> Result<(), Error> {
     use std::io::IsTerminal;
     let targets = parse_filter(filter)?;

@@ -1,60 +1,58 @@
-//! Collections that give memory back once most of what they held is gone.
+//! Releases the unused capacity of mostly empty collections.
 //!
-//! The standard collections keep the room of their fullest moment for ever. What holds one entry per
-//! cluster or object would so remember ten thousand clusters long after they were deleted.
+//! The standard collections never shrink. A map with one entry per cluster would otherwise stay at its peak size after
+//! the clusters are deleted.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasher, Hash};
 
-/// Room for this many entries is never given back: it is not worth the work.
-const SMALL: usize = 64;
-/// A collection is sparse when less than one in this many of its places is taken.
-const SPARSE: usize = 8;
+/// Collections up to this capacity are not worth shrinking.
+const SMALL_CAPACITY: usize = 64;
+/// A collection is sparse if its capacity exceeds its length by this factor.
+const SPARSE_FACTOR: usize = 8;
 
-/// A collection that can give back most of its unused room.
+/// A collection that can release unused capacity.
 pub trait Shrink {
-    /// Gives unused room back if less than an eighth is used, and keeps twice what is. To be called
-    /// after removals; the cost is that of the removals, amortised.
+    /// Shrinks the capacity to twice the length if less than an eighth is used. Call it after removals; the amortised
+    /// cost per removal is constant.
     fn shrink_if_sparse(&mut self);
 }
 
-/// The room to keep; `None` when it is right as it is.
-fn room(len: usize, capacity: usize) -> Option<usize> {
-    (capacity > SMALL && len < capacity / SPARSE).then_some((2 * len).max(SMALL / 2))
+/// Returns the capacity to shrink to, or `None` if the collection should not shrink.
+fn target_capacity(len: usize, capacity: usize) -> Option<usize> {
+    (capacity > SMALL_CAPACITY && len < capacity / SPARSE_FACTOR).then_some((2 * len).max(SMALL_CAPACITY / 2))
 }
 
 impl<K: Eq + Hash, V, S: BuildHasher> Shrink for HashMap<K, V, S> {
     fn shrink_if_sparse(&mut self) {
-        if let Some(room) = room(self.len(), self.capacity()) {
-            self.shrink_to(room);
+        if let Some(capacity) = target_capacity(self.len(), self.capacity()) {
+            self.shrink_to(capacity);
         }
     }
 }
 
 impl<T: Eq + Hash, S: BuildHasher> Shrink for HashSet<T, S> {
     fn shrink_if_sparse(&mut self) {
-        if let Some(room) = room(self.len(), self.capacity()) {
-            self.shrink_to(room);
+        if let Some(capacity) = target_capacity(self.len(), self.capacity()) {
+            self.shrink_to(capacity);
         }
     }
 }
 
 impl<T> Shrink for VecDeque<T> {
     fn shrink_if_sparse(&mut self) {
-        if let Some(room) = room(self.len(), self.capacity()) {
-            self.shrink_to(room);
+        if let Some(capacity) = target_capacity(self.len(), self.capacity()) {
+            self.shrink_to(capacity);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    //! What is given back and how often.
-
     use super::*;
 
     #[test]
-    fn room_follows_what_is_left() {
+    fn capacity_shrinks_in_few_steps() {
         let mut map: HashMap<usize, usize> = (0..10_000).map(|n| (n, n)).collect();
         let full = map.capacity();
         let mut shrunk = 0;
@@ -65,8 +63,8 @@ mod tests {
             assert!(map.capacity() >= map.len());
             shrunk += usize::from(map.capacity() < before);
         }
-        assert!(full >= 10_000 && map.capacity() <= SMALL, "{full} {}", map.capacity());
-        assert!(shrunk <= 8, "shrunk {shrunk} times, so that each removal stays cheap");
+        assert!(full >= 10_000 && map.capacity() <= SMALL_CAPACITY, "{full} {}", map.capacity());
+        assert!(shrunk <= 8, "shrunk {shrunk} times");
     }
 
     #[test]
@@ -77,15 +75,15 @@ mod tests {
         deque.truncate(3);
         set.shrink_if_sparse();
         deque.shrink_if_sparse();
-        assert!(set.capacity() <= SMALL && set.len() == 3);
-        assert!(deque.capacity() <= SMALL && deque == [0, 1, 2]);
+        assert!(set.capacity() <= SMALL_CAPACITY && set.len() == 3);
+        assert!(deque.capacity() <= SMALL_CAPACITY && deque == [0, 1, 2]);
     }
 
     #[test]
-    fn small_and_well_used_ones_are_left_alone() {
-        for (len, capacity) in [(0, SMALL), (1000, 2000), (100, 800)] {
-            assert_eq!(room(len, capacity), None, "{len} of {capacity}");
+    fn small_or_dense_collections_do_not_shrink() {
+        for (len, capacity) in [(0, SMALL_CAPACITY), (1000, 2000), (100, 800)] {
+            assert_eq!(target_capacity(len, capacity), None, "{len} of {capacity}");
         }
-        assert_eq!(room(99, 800), Some(198));
+        assert_eq!(target_capacity(99, 800), Some(198));
     }
 }

@@ -1,24 +1,24 @@
-//! The one signal that everything stops on.
+//! The signal for graceful shutdown.
 
 use tokio_util::sync::CancellationToken;
 
-/// A shutdown signal. Clones share it; children can be stopped alone.
+/// A shutdown signal. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Shutdown(CancellationToken);
 
 impl Shutdown {
-    /// A signal that has not been given.
+    /// Creates a signal that is not yet triggered.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Gives the signal. Idempotent.
+    /// Triggers the signal. Idempotent.
     pub fn trigger(&self) {
         self.0.cancel();
     }
 
-    /// Whether the signal was given.
+    /// Whether the signal has been triggered.
     #[must_use]
     pub fn is_triggered(&self) -> bool {
         self.0.is_cancelled()
@@ -29,18 +29,18 @@ impl Shutdown {
         self.0.cancelled().await;
     }
 
-    /// A signal that this one also gives, and that can be given alone.
+    /// Creates a child signal. Triggering the parent triggers the child, but not the reverse.
     #[must_use]
     pub fn child(&self) -> Self {
         Self(self.0.child_token())
     }
 
-    /// Runs `work` until it ends or the signal is given; `None` when the signal was first.
+    /// Runs `work` to completion, or returns `None` if the signal is triggered first.
     pub async fn unless_triggered<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         self.0.run_until_cancelled(work).await
     }
 
-    /// Gives the signal when the process gets SIGINT or SIGTERM, from a task of its own.
+    /// Spawns a task that triggers the signal on SIGINT or SIGTERM.
     ///
     /// # Errors
     /// When the handlers cannot be installed.

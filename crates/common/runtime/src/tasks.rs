@@ -1,4 +1,4 @@
-//! A set of named tasks that live and fail together.
+//! Supervision of named tasks.
 
 use crate::{Backoff, BackoffOptions, Shutdown, error_chain};
 use std::pin::Pin;
@@ -6,35 +6,34 @@ use std::time::Duration;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Any error that a task ends with.
+/// A type-erased error.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// What happens when a task fails or panics. A task that returns `Ok` is done.
+/// The action to take when a task fails or panics. A task that returns `Ok` is never restarted.
 #[derive(Clone, Copy, Debug)]
 pub enum TaskPolicy {
     /// The whole set shuts down and reports the failure.
     Fail,
-    /// The task is started again after a delay; the delay starts over once a run has lasted longer
-    /// than the longest delay.
+    /// The task restarts with backoff. The backoff resets after a run that outlasts the maximum delay.
     Restart(BackoffOptions),
 }
 
-/// Why a set of tasks ended.
+/// The failure of a [`TaskSet`].
 #[derive(Debug, thiserror::Error)]
 pub enum TaskError {
     /// A task returned an error.
     #[error("task {name:?} failed")]
     Failed {
-        /// Which.
+        /// The task's name.
         name: String,
-        /// Why.
+        /// The error that the task returned.
         #[source]
         source: BoxError,
     },
     /// A task panicked.
     #[error("task {name:?} panicked: {message}")]
     Panicked {
-        /// Which.
+        /// The task's name.
         name: String,
         /// The panic's message.
         message: String,
@@ -44,17 +43,18 @@ pub enum TaskError {
     Stuck(usize, Duration),
 }
 
-type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
-type Make = Box<dyn FnMut() -> Boxed<Result<(), BoxError>> + Send>;
+type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+type TaskFactory = Box<dyn FnMut() -> BoxFuture<Result<(), BoxError>> + Send>;
 
-/// `tokio::spawn` for a future that lives long enough to be worth a box. Tokio's part of a task is built for every type of
-/// future, and twice: once for each of its schedulers. This way it is built once for every type of result.
+/// Like `tokio::spawn`, but boxes the future to reduce compile time. Use it for long-lived tasks.
+///
+/// Tokio's task code is monomorphized per future type and scheduler. Boxing leaves one copy per output type.
 pub fn spawn<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-    let future: Boxed<T> = Box::pin(future);
+    let future: BoxFuture<T> = Box::pin(future);
     tokio::spawn(future)
 }
 
-/// `tokio::task::spawn_blocking`, built once for every type of result, as [`spawn`] is.
+/// Like `tokio::task::spawn_blocking`, but boxes the closure to reduce compile time. See [`spawn`].
 pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
     tokio::task::spawn_blocking(work)
@@ -80,17 +80,17 @@ impl TaskSet {
         &self.shutdown
     }
 
-    /// Starts a task. `make` is called for the first run and for every restart.
-    pub fn spawn<M, F>(&mut self, name: impl Into<String>, policy: TaskPolicy, mut make: M)
+    /// Starts a task. `factory` is called for the first run and for every restart.
+    pub fn spawn<M, F>(&mut self, name: impl Into<String>, policy: TaskPolicy, mut factory: M)
     where
         M: FnMut() -> F + Send + 'static,
         F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
-        self.spawn_boxed(name.into(), policy, Box::new(move || Box::pin(make())));
+        self.spawn_boxed(name.into(), policy, Box::new(move || Box::pin(factory())));
     }
 
-    /// Of one type for all tasks, so that what is behind a task is built once.
-    fn spawn_boxed(&mut self, name: String, policy: TaskPolicy, mut make: Make) {
+    /// Not generic, so that the supervision loop is compiled once.
+    fn spawn_boxed(&mut self, name: String, policy: TaskPolicy, mut factory: TaskFactory) {
         let shutdown = self.shutdown.clone();
         self.tasks.spawn(async move {
             let mut backoff = match policy {
@@ -99,8 +99,8 @@ impl TaskSet {
             };
             loop {
                 let started = tokio::time::Instant::now();
-                // A task of its own, so that a panic ends this run only.
-                let run = AbortOnDropHandle::new(tokio::spawn(make()));
+                // A separate task, so that a panic does not unwind the supervision loop.
+                let run = AbortOnDropHandle::new(tokio::spawn(factory()));
                 let error = match run.await {
                     Ok(Ok(())) => return Ok(()),
                     Ok(Err(source)) => TaskError::Failed { name: name.clone(), source },
@@ -122,47 +122,47 @@ impl TaskSet {
         });
     }
 
-    /// Waits until every task has ended. The first failure gives the shutdown signal and is
-    /// returned; after the signal, tasks have `grace` to stop before they are aborted.
+    /// Waits for all tasks. The first failure triggers shutdown. Tasks then have `grace` to stop before they are
+    /// aborted.
     ///
     /// # Errors
     /// The first failure, or [`TaskError::Stuck`].
     pub async fn join(mut self, grace: Duration) -> Result<(), TaskError> {
-        let mut first = Ok(());
+        let mut outcome = Ok(());
         loop {
-            let ended = tokio::select! {
-                ended = self.tasks.join_next() => ended,
+            let joined = tokio::select! {
+                joined = self.tasks.join_next() => joined,
                 () = self.shutdown.triggered() => break,
             };
-            match ended {
-                None => return first,
-                Some(result) => note(&self.shutdown, &mut first, result),
+            match joined {
+                None => return outcome,
+                Some(result) => record_failure(&self.shutdown, &mut outcome, result),
             }
         }
         let deadline = tokio::time::Instant::now() + grace;
         loop {
             match tokio::time::timeout_at(deadline, self.tasks.join_next()).await {
-                Ok(None) => return first,
-                Ok(Some(result)) => note(&self.shutdown, &mut first, result),
+                Ok(None) => return outcome,
+                Ok(Some(result)) => record_failure(&self.shutdown, &mut outcome, result),
                 Err(_) => {
                     let stuck = TaskError::Stuck(self.tasks.len(), grace);
                     self.tasks.shutdown().await;
-                    return first.and(Err(stuck));
+                    return outcome.and(Err(stuck));
                 }
             }
         }
     }
 }
 
-fn note(
+fn record_failure(
     shutdown: &Shutdown,
-    first: &mut Result<(), TaskError>,
-    ended: Result<Result<(), TaskError>, tokio::task::JoinError>,
+    outcome: &mut Result<(), TaskError>,
+    joined: Result<Result<(), TaskError>, tokio::task::JoinError>,
 ) {
-    if let Ok(Err(error)) = ended {
+    if let Ok(Err(error)) = joined {
         tracing::error!(error = error_chain(&error), "a task failed");
-        if first.is_ok() {
-            *first = Err(error);
+        if outcome.is_ok() {
+            *outcome = Err(error);
         }
         shutdown.trigger();
     }

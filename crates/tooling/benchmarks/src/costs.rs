@@ -1,5 +1,6 @@
-//! What requests cost in counts, which are the same on every machine: allocations of the thread that
-//! answers, and reads of the store. The whole API in this process, over the store on disk.
+//! Counts the allocations and store reads per request, which do not depend on the hardware.
+//!
+//! The API server runs in process, on the embedded store. Only allocations on the request's thread are counted.
 
 mod counting;
 #[cfg(test)]
@@ -12,7 +13,7 @@ use apimachinery::builtin::{self, base};
 use apiserver::{LocalTransport, ServerBuilder};
 use bytes::Bytes;
 use controller_runtime::Transport;
-use counting::{Counting, Reads};
+use counting::{CountingStore, Reads};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 use std::fmt;
@@ -20,13 +21,13 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use tokio::runtime::Runtime;
 
-/// Objects in the list, few enough for the store to read them on the thread that asks.
-const LISTED: u64 = 200;
-const WITHIN: &str = "/clusters/root/api/v1/namespaces/default/configmaps";
+/// Small enough that the store reads the list on the calling thread, where allocations are counted.
+const LIST_LENGTH: u64 = 200;
+const COLLECTION_PATH: &str = "/clusters/root/api/v1/namespaces/default/configmaps";
 
-/// What one request, or one object of a list, cost.
+/// The cost of one request, or of one item in a list.
 pub(crate) struct Cost {
-    pub(crate) what: &'static str,
+    pub(crate) operation: &'static str,
     pub(crate) allocations: u64,
     /// Bytes allocated, most of them copies.
     pub(crate) bytes: u64,
@@ -35,8 +36,8 @@ pub(crate) struct Cost {
 
 impl fmt::Display for Cost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { what, allocations, bytes, reads } = self;
-        write!(f, "{what:<36} {allocations:>5} allocations of {bytes:>6} bytes, {reads}")
+        let Self { operation, allocations, bytes, reads } = self;
+        write!(f, "{operation:<36} {allocations:>5} allocations of {bytes:>6} bytes, {reads}")
     }
 }
 
@@ -44,39 +45,39 @@ impl fmt::Display for Cost {
 struct Api {
     runtime: Runtime,
     transport: LocalTransport,
-    store: Arc<Counting>,
+    store: Arc<CountingStore>,
 }
 
-/// Measures each kind of request once everything is warm.
+/// Measures each operation after a warm-up request.
 ///
 /// # Errors
 /// When a request fails.
 pub(crate) fn measure() -> Result<Vec<Cost>> {
     let directory = tempfile::tempdir()?;
     let api = Api::open(directory.path())?;
-    for number in 0..LISTED {
-        api.send("POST", WITHIN, &config_map(number))?;
+    for number in 0..LIST_LENGTH {
+        api.send("POST", COLLECTION_PATH, &config_map(number))?;
     }
-    let one = format!("{WITHIN}/object-1");
+    let one = format!("{COLLECTION_PATH}/object-1");
     let apply = format!("{one}?fieldManager=benchmark&force=true");
     let mut costs = Vec::new();
-    let mut measure = |what, method, path: &str, body: &dyn Fn(u64) -> Value| {
-        api.send(method, path, &body(LISTED))?;
-        let cost = api.cost(what, method, path, &body(LISTED + 1))?;
+    let mut measure = |operation, method, path: &str, body: &dyn Fn(u64) -> Value| {
+        api.send(method, path, &body(LIST_LENGTH))?;
+        let cost = api.cost(operation, method, path, &body(LIST_LENGTH + 1))?;
         costs.push(cost);
         anyhow::Ok(())
     };
-    measure("create", "POST", WITHIN, &config_map)?;
+    measure("create", "POST", COLLECTION_PATH, &config_map)?;
     measure("get", "GET", &one, &|_| Value::Null)?;
     measure("update", "PUT", &one, &|number| changed(number, 1))?;
     measure("apply", "PATCH", &apply, &|number| changed(number, 1))?;
-    // By the difference, so that what a list costs as a whole does not count.
-    let few = api.cost("list", "GET", &format!("{WITHIN}?limit=1"), &Value::Null)?;
-    let all = api.cost("list", "GET", WITHIN, &Value::Null)?;
+    // Subtracting a one-item list removes the fixed cost of a list request.
+    let few = api.cost("list", "GET", &format!("{COLLECTION_PATH}?limit=1"), &Value::Null)?;
+    let all = api.cost("list", "GET", COLLECTION_PATH, &Value::Null)?;
     costs.push(Cost {
-        what: "list, each object",
-        allocations: all.allocations.saturating_sub(few.allocations).div_ceil(LISTED),
-        bytes: all.bytes.saturating_sub(few.bytes).div_ceil(LISTED),
+        operation: "list, each object",
+        allocations: all.allocations.saturating_sub(few.allocations).div_ceil(LIST_LENGTH),
+        bytes: all.bytes.saturating_sub(few.bytes).div_ceil(LIST_LENGTH),
         reads: all.reads,
     });
     Ok(costs)
@@ -99,7 +100,8 @@ fn changed(number: u64, object: u64) -> Value {
 impl Api {
     fn open(directory: &std::path::Path) -> Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let store = Arc::new(Counting::new(store::Embedded::open(directory, store::embedded::Options::default())?));
+        let store =
+            Arc::new(CountingStore::new(store::Embedded::open(directory, store::embedded::Options::default())?));
         let base = |root_ca_pem: &str| {
             base::objects(&base::BaseParams {
                 root_ca_pem: root_ca_pem.to_owned(),
@@ -125,20 +127,20 @@ impl Api {
         self.cost("", method, path, body).map(|_| ())
     }
 
-    fn cost(&self, what: &'static str, method: &str, path: &str, body: &Value) -> Result<Cost> {
+    fn cost(&self, operation: &'static str, method: &str, path: &str, body: &Value) -> Result<Cost> {
         let body = if body.is_null() { Bytes::new() } else { Bytes::from(body.to_string()) };
         let kind = if method == "PATCH" { "application/apply-patch+yaml" } else { "application/json" };
         let request = http::Request::builder().method(method).uri(path).header("content-type", kind).body(body)?;
         self.store.take();
-        let mut answer = None;
+        let mut response = None;
         let AllocationInfo { count_total, bytes_total, .. } = allocation_counter::measure(|| {
-            answer = Some(self.runtime.block_on(async {
+            response = Some(self.runtime.block_on(async {
                 let (head, body) = self.transport.send(request).await?.into_parts();
                 body.collect().await.map(|body| (head.status, body.to_bytes()))
             }));
         });
-        let (status, body) = answer.context("no answer")?.map_err(anyhow::Error::from_boxed)?;
+        let (status, body) = response.context("no response")?.map_err(anyhow::Error::from_boxed)?;
         ensure!(status.is_success(), "{method} {path}: {}", String::from_utf8_lossy(&body));
-        Ok(Cost { what, allocations: count_total, bytes: bytes_total, reads: self.store.take() })
+        Ok(Cost { operation, allocations: count_total, bytes: bytes_total, reads: self.store.take() })
     }
 }

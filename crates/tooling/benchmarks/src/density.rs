@@ -1,4 +1,4 @@
-//! `density`: what an idle cluster costs.
+//! `density`: measures the resource usage of idle clusters.
 
 use crate::server::{Server, Usage};
 use anyhow::{Context, Result, ensure};
@@ -9,73 +9,73 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Memory and controllers settle for this long before memory is read.
-const SETTLE: Duration = Duration::from_secs(8);
-const PATIENCE: Duration = Duration::from_secs(300);
-const POLL: Duration = Duration::from_millis(200);
+/// How long controllers and the allocator get to settle before memory is sampled.
+const SETTLE_TIME: Duration = Duration::from_secs(8);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs the benchmark and prints its figures.
 pub(crate) async fn run(program: &Path, counts: &[usize], concurrency: usize) -> Result<()> {
     let state = tempfile::tempdir()?;
     let server = Server::start(program, state.path()).await?;
     println!("empty server: ready after {:.1} ms", millis(server.ready_after));
-    println!("empty server: {}", settled(&server).await?);
-    // What is made once, at first use, is no cluster's.
+    println!("empty server: {}", settled_usage(&server).await?);
+    // Warm up, so that one-time initialisation is part of the baseline.
     create(&server.client, 0..1, 1).await?;
-    all_ready(&server.client, 1).await?;
+    wait_until_ready(&server.client, 1).await?;
     delete(&server.client, 1, 1).await?;
-    let empty = settled(&server).await?;
+    let empty = settled_usage(&server).await?;
     println!("empty again after its first cluster: {empty}");
 
-    let (mut have, mut last) = (0, empty);
+    let (mut existing, mut last) = (0, empty);
     for &count in counts {
-        ensure!(count > have, "the numbers of clusters must ascend");
-        let (took, mut latencies) = create(&server.client, have..count, concurrency).await?;
+        ensure!(count > existing, "the numbers of clusters must ascend");
+        let (elapsed, mut latencies) = create(&server.client, existing..count, concurrency).await?;
         latencies.sort();
-        all_ready(&server.client, count).await?;
-        let now = settled(&server).await?;
+        wait_until_ready(&server.client, count).await?;
+        let now = settled_usage(&server).await?;
         println!(
             "{count} clusters: {:.0} creates/s, create p50 {:.2} ms, p99 {:.2} ms",
-            (count - have) as f64 / took.as_secs_f64(),
+            (count - existing) as f64 / elapsed.as_secs_f64(),
             millis(latencies[latencies.len() / 2]),
             millis(latencies[latencies.len() * 99 / 100])
         );
-        let slope = (now.rss_kib as f64 - last.rss_kib as f64) / (count - have) as f64;
-        println!("{count} clusters: {now}; {slope:.1} KiB per cluster since {have}");
-        (have, last) = (count, now);
+        let slope = (now.rss_kib as f64 - last.rss_kib as f64) / (count - existing) as f64;
+        println!("{count} clusters: {now}; {slope:.1} KiB per cluster since {existing}");
+        (existing, last) = (count, now);
     }
 
-    let took = delete(&server.client, have, concurrency).await?;
-    // What served the last requests goes in steps.
-    tokio::time::sleep(SETTLE * 5).await;
-    let after = settled(&server).await?;
+    let elapsed = delete(&server.client, existing, concurrency).await?;
+    // Idle threads and caches are released on several timers.
+    tokio::time::sleep(SETTLE_TIME * 5).await;
+    let after = settled_usage(&server).await?;
     let grown = last.rss_kib.saturating_sub(empty.rss_kib).max(1);
-    let back = last.rss_kib.saturating_sub(after.rss_kib);
-    println!("delete of {have} clusters: {:.1} s", took.as_secs_f64());
-    println!("empty again: {after}; {:.0} % of the growth is back", 100.0 * back as f64 / grown as f64);
+    let released = last.rss_kib.saturating_sub(after.rss_kib);
+    println!("delete of {existing} clusters: {:.1} s", elapsed.as_secs_f64());
+    println!("empty again: {after}; {:.0} % of the growth was released", 100.0 * released as f64 / grown as f64);
 
-    create(&server.client, 0..have, concurrency).await?;
+    create(&server.client, 0..existing, concurrency).await?;
     server.kill()?;
     let server = Server::start(program, state.path()).await?;
-    println!("restart with {have} clusters after a crash: ready after {:.1} ms", millis(server.ready_after));
-    all_ready(&server.client, have).await?;
-    println!("restarted with {have} clusters: {}", settled(&server).await?);
+    println!("restart with {existing} clusters after a crash: ready after {:.1} ms", millis(server.ready_after));
+    wait_until_ready(&server.client, existing).await?;
+    println!("restarted with {existing} clusters: {}", settled_usage(&server).await?);
     Ok(())
 }
 
-async fn settled(server: &Server) -> Result<Usage> {
-    tokio::time::sleep(SETTLE).await;
+async fn settled_usage(server: &Server) -> Result<Usage> {
+    tokio::time::sleep(SETTLE_TIME).await;
     server.usage().await
 }
 
-/// Creates clusters and returns the time of all and of each.
+/// Creates clusters, and returns the total time and each request's latency.
 async fn create(
     client: &Client,
-    which: std::ops::Range<usize>,
+    numbers: std::ops::Range<usize>,
     concurrency: usize,
 ) -> Result<(Duration, Vec<Duration>)> {
-    let begin = Instant::now();
-    let latencies = stream::iter(which)
+    let started = Instant::now();
+    let latencies = stream::iter(numbers)
         .map(|number| async move {
             let cluster = Cluster {
                 api_version: API_VERSION.to_owned(),
@@ -83,32 +83,32 @@ async fn create(
                 metadata: ObjectMeta { name: Some(name(number)), ..ObjectMeta::default() },
                 ..Cluster::default()
             };
-            let begin = Instant::now();
+            let started = Instant::now();
             client.create(&cluster).await.with_context(|| format!("cluster {number}"))?;
-            anyhow::Ok(begin.elapsed())
+            anyhow::Ok(started.elapsed())
         })
         .buffer_unordered(concurrency)
         .try_collect()
         .await?;
-    Ok((begin.elapsed(), latencies))
+    Ok((started.elapsed(), latencies))
 }
 
-async fn all_ready(client: &Client, count: usize) -> Result<()> {
-    let begin = Instant::now();
+async fn wait_until_ready(client: &Client, count: usize) -> Result<()> {
+    let started = Instant::now();
     loop {
         let clusters: Vec<Cluster> = client.list("", &ListOptions::default()).await?;
         let ready = clusters.iter().filter(|cluster| cluster.status.phase == ClusterPhase::Ready).count();
         if ready == count {
             return Ok(());
         }
-        ensure!(begin.elapsed() < PATIENCE, "{ready} of {count} clusters are Ready after {PATIENCE:?}");
-        tokio::time::sleep(POLL).await;
+        ensure!(started.elapsed() < WAIT_TIMEOUT, "{ready} of {count} clusters are Ready after {WAIT_TIMEOUT:?}");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Deletes clusters and returns how long it took until all were gone.
 async fn delete(client: &Client, count: usize, concurrency: usize) -> Result<Duration> {
-    let begin = Instant::now();
+    let started = Instant::now();
     stream::iter(0..count)
         .map(|number| async move { client.delete::<Cluster>("", &name(number), &DeleteOptions::default()).await })
         .buffer_unordered(concurrency)
@@ -117,10 +117,10 @@ async fn delete(client: &Client, count: usize, concurrency: usize) -> Result<Dur
     loop {
         let left: Vec<Cluster> = client.list("", &ListOptions::default()).await?;
         if left.is_empty() {
-            return Ok(begin.elapsed());
+            return Ok(started.elapsed());
         }
-        ensure!(begin.elapsed() < PATIENCE, "{} clusters are left after {PATIENCE:?}", left.len());
-        tokio::time::sleep(POLL).await;
+        ensure!(started.elapsed() < WAIT_TIMEOUT, "{} clusters are left after {WAIT_TIMEOUT:?}", left.len());
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

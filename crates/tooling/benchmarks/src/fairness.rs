@@ -1,7 +1,7 @@
-//! `fairness`: what a cluster that floods the server does to the requests of another one.
+//! `fairness`: measures the latency of a quiet cluster while another cluster floods the server.
 
-use crate::halts::{Halt, Watch};
 use crate::server::{Server, client};
+use crate::stalls::{Stall, StallMonitor};
 use anyhow::{Context, Result, ensure};
 use api::{API_VERSION, Cluster, ClusterPhase, KUBECONFIG};
 use controller_runtime::{ApiKind, Client};
@@ -18,28 +18,27 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_secs(60);
-/// How long somebody who is refused waits.
-const PAUSE: Duration = Duration::from_millis(20);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Delay after a rejected request, and between readiness polls.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const NAMESPACE: &str = "default";
 const OBJECTS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// How it is measured.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Requests that the quiet cluster has under way at a time
+    /// Requests in flight from the quiet cluster
     #[arg(long, default_value_t = 2)]
     share: usize,
-    /// How many times that the other one has
+    /// Concurrency of the flooding cluster, as a multiple of --share
     #[arg(long, default_value_t = 10)]
     flood: usize,
-    /// Times that quiet and flood alternate
+    /// Number of rounds, each with a quiet phase and a flood phase
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Seconds of each
+    /// Duration of each phase in seconds
     #[arg(long, default_value_t = 4)]
     seconds: u64,
-    /// The p99 under flood may be this many times the quiet one
+    /// Maximum ratio of the p99 under flood to the p99 without it
     #[arg(long, default_value_t = 2.0)]
     bound: f64,
 }
@@ -49,37 +48,39 @@ pub(crate) async fn run(program: &Path, options: &Options) -> Result<()> {
     let state = tempfile::tempdir()?;
     let server = Server::start(program, state.path()).await?;
     let quiet = client(&cluster(&server.client, "quiet").await?)?;
-    let credential = state.path().join("loud.kubeconfig");
-    std::fs::write(&credential, cluster(&server.client, "loud").await?)?;
-    let loud = client(&std::fs::read_to_string(&credential)?)?;
-    let length = Duration::from_secs(options.seconds);
-    // Both have as many objects, so that only the number of requests differs.
-    for client in [&quiet, &loud] {
+    let credential = state.path().join("noisy.kubeconfig");
+    std::fs::write(&credential, cluster(&server.client, "noisy").await?)?;
+    let noisy = client(&std::fs::read_to_string(&credential)?)?;
+    let duration = Duration::from_secs(options.seconds);
+    // Both clusters get the same objects, so that only the request rate differs.
+    for client in [&quiet, &noisy] {
         prepare(client, options.share * options.flood).await?;
     }
-    measure(&quiet, options.share, length).await?;
+    measure(&quiet, options.share, duration).await?;
 
-    let (mut alone, mut flooded, mut floods) = (Vec::new(), Vec::new(), 0);
-    let watch = Watch::start()?;
+    let (mut alone, mut flooded, mut flood_requests) = (Vec::new(), Vec::new(), 0);
+    let monitor = StallMonitor::start()?;
     for _ in 0..options.rounds {
-        alone.extend(measure(&quiet, options.share, length).await?);
+        alone.extend(measure(&quiet, options.share, duration).await?);
         let flood = Flood::start(&credential, options.share * options.flood)?;
-        // Its connection and its first requests are no steady state.
-        tokio::time::sleep(PAUSE * 10).await;
-        flooded.extend(measure(&quiet, options.share, length).await?);
-        floods += flood.stop()?;
+        // Let the flood connect and reach a steady state.
+        tokio::time::sleep(RETRY_INTERVAL * 10).await;
+        flooded.extend(measure(&quiet, options.share, duration).await?);
+        flood_requests += flood.stop()?;
     }
-    match watch.stop() {
-        Ok(halts) => leave_out(&halts, &mut alone, &mut flooded)?,
-        Err(cause) => println!("nobody knows whether the host halts processors: {cause:#}"),
+    match monitor.stop() {
+        Ok(stalls) => exclude_stalled(&stalls, &mut alone, &mut flooded)?,
+        Err(cause) => println!("cannot detect CPU stalls: {cause:#}"),
     }
     println!("requests of the quiet cluster: {} alone, {} under flood", alone.len(), flooded.len());
-    println!("requests of the one that sends {}x as much: {floods}", options.flood);
-    for kind in Kind::ALL {
-        let of = |timed: &[Timed]| timed.iter().filter(|timed| timed.kind == kind).copied().collect::<Vec<_>>();
-        let (mut alone, mut flooded) = (of(&alone), of(&flooded));
+    println!("requests of the noisy cluster ({}x the concurrency): {flood_requests}", options.flood);
+    for operation in Operation::ALL {
+        let select = |samples: &[Sample]| {
+            samples.iter().filter(|sample| sample.operation == operation).copied().collect::<Vec<_>>()
+        };
+        let (mut alone, mut flooded) = (select(&alone), select(&flooded));
         let [(p50, p99), (flooded_p50, flooded_p99)] = [percentiles(&mut alone)?, percentiles(&mut flooded)?];
-        println!("{kind:?}: p50 {p50:.2?}, p99 {p99:.2?}; under flood {flooded_p50:.2?}, {flooded_p99:.2?}");
+        println!("{operation:?}: p50 {p50:.2?}, p99 {p99:.2?}; under flood {flooded_p50:.2?}, {flooded_p99:.2?}");
     }
     let ratio = ratio(&mut alone, &mut flooded)?;
     println!("p99 ratio: {ratio:.2}, at most {:.2}", options.bound);
@@ -87,7 +88,7 @@ pub(crate) async fn run(program: &Path, options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// A new cluster: its kubeconfig.
+/// Creates a cluster and returns its kubeconfig.
 async fn cluster(admin: &Client, name: &str) -> Result<String> {
     let cluster = Cluster {
         api_version: API_VERSION.to_owned(),
@@ -96,16 +97,16 @@ async fn cluster(admin: &Client, name: &str) -> Result<String> {
         ..Cluster::default()
     };
     admin.create(&cluster).await?;
-    let begin = Instant::now();
+    let started = Instant::now();
     while admin.get::<Cluster>("", name).await?.is_none_or(|cluster| cluster.status.phase != ClusterPhase::Ready) {
-        ensure!(begin.elapsed() < PATIENCE, "the cluster {name} does not get ready");
-        tokio::time::sleep(PAUSE).await;
+        ensure!(started.elapsed() < READY_TIMEOUT, "the cluster {name} did not become Ready");
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    let answer = admin.dynamic(ApiKind::of::<Cluster>()).create_subresource("", name, KUBECONFIG, &json!({})).await?;
-    Ok(answer["status"]["kubeconfig"].as_str().context("the answer holds no kubeconfig")?.to_owned())
+    let response = admin.dynamic(ApiKind::of::<Cluster>()).create_subresource("", name, KUBECONFIG, &json!({})).await?;
+    Ok(response["status"]["kubeconfig"].as_str().context("the response contains no kubeconfig")?.to_owned())
 }
 
-/// Makes the object that each worker writes.
+/// Creates one ConfigMap per worker.
 async fn prepare(client: &Client, workers: usize) -> Result<()> {
     for worker in 0..workers {
         let metadata =
@@ -116,19 +117,19 @@ async fn prepare(client: &Client, workers: usize) -> Result<()> {
     Ok(())
 }
 
-/// The latencies of writes and reads for some time.
-async fn measure(client: &Client, workers: usize, length: Duration) -> Result<Vec<Timed>> {
-    let end = Instant::now() + length;
+/// Sends requests for `duration` and returns their latencies.
+async fn measure(client: &Client, workers: usize, duration: Duration) -> Result<Vec<Sample>> {
+    let end = Instant::now() + duration;
     let work = (0..workers).map(|worker| async move {
         let mut latencies = Vec::new();
-        for turn in 0.. {
+        for iteration in 0.. {
             if Instant::now() >= end {
                 break;
             }
-            let begin = Instant::now();
-            let kind = Kind::ALL[turn % Kind::ALL.len()];
-            request(client, worker, turn, kind).await?;
-            latencies.push(Timed { kind, begin, took: begin.elapsed() });
+            let started = Instant::now();
+            let operation = Operation::ALL[iteration % Operation::ALL.len()];
+            request(client, worker, iteration, operation).await?;
+            latencies.push(Sample { operation, started, elapsed: started.elapsed() });
         }
         anyhow::Ok(latencies)
     });
@@ -136,35 +137,35 @@ async fn measure(client: &Client, workers: usize, length: Duration) -> Result<Ve
     Ok(latencies?.concat())
 }
 
-/// What is asked for, in turn.
+/// The operations that each worker cycles through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum Operation {
     Patch,
     Get,
     List,
 }
 
-impl Kind {
+impl Operation {
     const ALL: [Self; 3] = [Self::Patch, Self::Get, Self::List];
 }
 
-/// How long a request took.
+/// The timing of one request.
 #[derive(Clone, Copy)]
-struct Timed {
-    kind: Kind,
-    begin: Instant,
-    took: Duration,
+struct Sample {
+    operation: Operation,
+    started: Instant,
+    elapsed: Duration,
 }
 
-/// Sends a request and reads the answer, without a look at it: what is measured is the server.
-async fn request(client: &Client, worker: usize, turn: usize, kind: Kind) -> Result<()> {
+/// Sends a request and discards the response body, so that client-side parsing is not measured.
+async fn request(client: &Client, worker: usize, iteration: usize, operation: Operation) -> Result<()> {
     let name = name(worker);
-    let (method, path, body) = match kind {
-        Kind::Patch => {
-            (Method::PATCH, format!("{OBJECTS}/{name}"), json!({"data": {"turn": turn.to_string()}}).to_string())
+    let (method, path, body) = match operation {
+        Operation::Patch => {
+            (Method::PATCH, format!("{OBJECTS}/{name}"), json!({"data": {"turn": iteration.to_string()}}).to_string())
         }
-        Kind::Get => (Method::GET, format!("{OBJECTS}/{name}"), String::new()),
-        Kind::List => (Method::GET, OBJECTS.to_owned(), String::new()),
+        Operation::Get => (Method::GET, format!("{OBJECTS}/{name}"), String::new()),
+        Operation::List => (Method::GET, OBJECTS.to_owned(), String::new()),
     };
     let response = client.raw(method, &path, "application/merge-patch+json", body.into()).await?;
     ensure!(response.status().is_success(), "{path}: {}", response.status());
@@ -179,35 +180,35 @@ fn name(worker: usize) -> String {
     format!("worker-{worker}")
 }
 
-/// Leaves out the requests during which a processor was halted.
-fn leave_out(halts: &[Halt], alone: &mut Vec<Timed>, flooded: &mut Vec<Timed>) -> Result<()> {
-    let (with, all) = (ratio(alone, flooded)?, alone.len() + flooded.len());
-    for timed in [&mut *alone, &mut *flooded] {
-        timed.retain(|request| {
-            halts.iter().all(|(from, to)| request.begin + request.took < *from || *to < request.begin)
+/// Removes the samples that overlap a CPU stall.
+fn exclude_stalled(stalls: &[Stall], alone: &mut Vec<Sample>, flooded: &mut Vec<Sample>) -> Result<()> {
+    let (unfiltered_ratio, all) = (ratio(alone, flooded)?, alone.len() + flooded.len());
+    for samples in [&mut *alone, &mut *flooded] {
+        samples.retain(|request| {
+            stalls.iter().all(|(from, to)| request.started + request.elapsed < *from || *to < request.started)
         });
     }
-    let (times, time) = (halts.len(), halts.iter().map(|(from, to)| *to - *from).sum::<Duration>());
-    let left_out = all - alone.len() - flooded.len();
-    println!("the host halted a processor {times} times, for {time:.0?} in all");
-    println!("requests of those moments, which do not count: {left_out}; with them, the p99 ratio is {with:.2}");
+    let (times, time) = (stalls.len(), stalls.iter().map(|(from, to)| *to - *from).sum::<Duration>());
+    let excluded = all - alone.len() - flooded.len();
+    println!("the hypervisor stalled a CPU {times} times, for {time:.0?} in all");
+    println!("requests excluded because of stalls: {excluded}; with them, the p99 ratio is {unfiltered_ratio:.2}");
     Ok(())
 }
 
-/// How many times the p99 of some requests is that of others.
-fn ratio(alone: &mut [Timed], flooded: &mut [Timed]) -> Result<f64> {
+/// The p99 under flood divided by the p99 without it.
+fn ratio(alone: &mut [Sample], flooded: &mut [Sample]) -> Result<f64> {
     Ok(percentiles(flooded)?.1.as_secs_f64() / percentiles(alone)?.1.as_secs_f64())
 }
 
-/// The median, and what one of a hundred requests exceeds.
-fn percentiles(timed: &mut [Timed]) -> Result<(Duration, Duration)> {
-    timed.sort_unstable_by_key(|timed| timed.took);
-    let at = |percent: usize| timed.get(timed.len() * percent / 100).map(|timed| timed.took);
-    at(50).zip(at(99)).context("no request was answered")
+/// Returns the p50 and the p99.
+fn percentiles(samples: &mut [Sample]) -> Result<(Duration, Duration)> {
+    samples.sort_unstable_by_key(|sample| sample.elapsed);
+    let at = |percent: usize| samples.get(samples.len() * percent / 100).map(|sample| sample.elapsed);
+    at(50).zip(at(99)).context("no request completed")
 }
 
-/// Requests without end, from a process of its own. It gets what processor time the server and those who measure leave,
-/// as if it came from another machine: what is measured is the server.
+/// A child process that sends requests continuously. It runs under `SCHED_IDLE`, so that, like a remote client, it
+/// takes no CPU time from the server or from the measuring client.
 struct Flood(Child);
 
 impl Flood {
@@ -224,12 +225,12 @@ impl Flood {
         Ok(Self(child))
     }
 
-    /// Ends it, and tells how many requests were answered.
+    /// Stops the flood and returns its number of successful requests.
     fn stop(mut self) -> Result<usize> {
         drop(self.0.stdin.take());
-        let mut answered = String::new();
-        self.0.stdout.take().context("the flood says nothing")?.read_to_string(&mut answered)?;
-        answered.trim().parse().context("the flood failed")
+        let mut succeeded = String::new();
+        self.0.stdout.take().context("the flood process has no stdout")?.read_to_string(&mut succeeded)?;
+        succeeded.trim().parse().context("the flood failed")
     }
 }
 
@@ -240,7 +241,7 @@ impl Drop for Flood {
     }
 }
 
-/// What the process of a flood does: sends requests until its input ends, and prints how many were answered.
+/// Arguments of the flood's child process.
 #[derive(clap::Args)]
 pub(crate) struct FloodOptions {
     #[arg(long)]
@@ -249,26 +250,26 @@ pub(crate) struct FloodOptions {
     workers: usize,
 }
 
-/// Floods a server.
+/// Sends requests until stdin closes, then prints the number that succeeded.
 pub(crate) async fn flood(options: &FloodOptions) -> Result<()> {
     let client = client(&std::fs::read_to_string(&options.kubeconfig)?)?;
-    let answered = AtomicUsize::new(0);
+    let succeeded = AtomicUsize::new(0);
     let work = (0..options.workers).map(|worker| {
-        let (client, answered) = (&client, &answered);
+        let (client, succeeded) = (&client, &succeeded);
         async move {
-            for turn in 0.. {
-                match request(client, worker, turn, Kind::ALL[turn % Kind::ALL.len()]).await {
-                    Ok(()) => drop(answered.fetch_add(1, Ordering::Relaxed)),
-                    Err(_) => tokio::time::sleep(PAUSE).await,
+            for iteration in 0.. {
+                match request(client, worker, iteration, Operation::ALL[iteration % Operation::ALL.len()]).await {
+                    Ok(()) => drop(succeeded.fetch_add(1, Ordering::Relaxed)),
+                    Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
                 }
             }
         }
     });
-    let ended = tokio::task::spawn_blocking(|| std::io::stdin().read_to_end(&mut Vec::new()));
+    let stdin_closed = tokio::task::spawn_blocking(|| std::io::stdin().read_to_end(&mut Vec::new()));
     tokio::select! {
         _ = join_all(work) => {}
-        ended = ended => drop(ended??),
+        stdin_closed = stdin_closed => drop(stdin_closed??),
     }
-    println!("{}", answered.into_inner());
+    println!("{}", succeeded.into_inner());
     Ok(())
 }

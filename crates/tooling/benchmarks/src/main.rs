@@ -1,18 +1,18 @@
-//! Measures what the specification promises, against the real program in a process of its own.
+//! The benchmarks of `docs/performance.md`. They run `socialweb-computer` as a child process.
 
 mod api;
 mod costs;
 mod density;
 mod fairness;
-mod halts;
 mod server;
+mod stalls;
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 
 #[derive(Parser)]
-#[command(about = "Measures what the specification promises")]
+#[command(about = "Benchmarks of socialweb-computer")]
 struct Arguments {
     /// The program to measure
     #[arg(long)]
@@ -23,18 +23,18 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Benchmark {
-    /// Requests through the whole API next to raw etcd: latency, rate, memory, allocations
+    /// API requests compared with raw etcd: latency, throughput, memory, allocations
     Api(api::Options),
     /// Idle clusters: create rate and latency, memory, threads, restart, deletion
     Density {
         /// Numbers of clusters to measure at, ascending
         #[arg(long, value_delimiter = ',', default_values_t = [1_000, 10_000])]
         clusters: Vec<usize>,
-        /// Requests under way at a time
+        /// Requests in flight
         #[arg(long, default_value_t = 32)]
         concurrency: usize,
     },
-    /// What a cluster that floods the server does to another one
+    /// Latency of one cluster while another floods the server
     Fairness(fairness::Options),
     #[command(hide = true)]
     Flood(fairness::FloodOptions),

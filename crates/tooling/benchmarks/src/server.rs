@@ -1,4 +1,4 @@
-//! A server that is measured from outside: its process, and a client for it.
+//! Starts the server under test and reads its resource usage.
 
 use anyhow::{Context, Result, bail};
 use base64::Engine;
@@ -11,16 +11,16 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-const START: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(1);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// What the server uses.
+/// The server's resource usage.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Usage {
     /// Resident memory, KiB.
     pub(crate) rss_kib: u64,
     pub(crate) threads: u64,
-    /// Asynchronous tasks, as the server counts them.
+    /// Live tokio tasks.
     pub(crate) tasks: u64,
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct Server {
     process: Child,
     kubeconfig: PathBuf,
     pub(crate) client: Client,
-    /// From starting the process until it answered `/readyz`.
+    /// Time from spawning the process until `/readyz` succeeded.
     pub(crate) ready_after: Duration,
 }
 
@@ -44,7 +44,7 @@ impl Server {
         let kubeconfig = state.join("admin.kubeconfig");
         let address = state.join("address");
         let _ = std::fs::remove_file(&kubeconfig);
-        let begin = Instant::now();
+        let started = Instant::now();
         let mut process = Command::new(program)
             .args(["serve", "--no-prepare", "--log", "warn", "--state"])
             .arg(state)
@@ -53,19 +53,19 @@ impl Server {
             .with_context(|| format!("{} cannot be started", program.display()))?;
         while !(kubeconfig.exists() && address.exists()) {
             if let Some(status) = process.try_wait()? {
-                bail!("the server ended: {status}");
+                bail!("the server exited: {status}");
             }
-            if begin.elapsed() > START {
-                bail!("the server is not up after {START:?}");
+            if started.elapsed() > START_TIMEOUT {
+                bail!("the server is not up after {START_TIMEOUT:?}");
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let client = client(&std::fs::read_to_string(&kubeconfig)?)?;
         client.get_text("/readyz").await.context("/readyz")?;
-        Ok(Self { process, kubeconfig, client, ready_after: begin.elapsed() })
+        Ok(Self { process, kubeconfig, client, ready_after: started.elapsed() })
     }
 
-    /// A client with a connection of its own.
+    /// Creates a client with a separate connection.
     pub(crate) fn connect(&self) -> Result<Client> {
         client(&std::fs::read_to_string(&self.kubeconfig)?)
     }
@@ -76,18 +76,18 @@ impl Server {
 
     pub(crate) async fn usage(&self) -> Result<Usage> {
         let metrics = self.client.get_text("/metrics").await.context("/metrics")?;
-        let figure = |name: &str| {
+        let metric = |name: &str| {
             let line = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-            line.and_then(|figure| figure.parse::<u64>().ok()).with_context(|| format!("/metrics tells no {name}"))
+            line.and_then(|metric| metric.parse::<u64>().ok()).with_context(|| format!("/metrics has no {name}"))
         };
         Ok(Usage {
-            rss_kib: figure("process_resident_memory_bytes")? / 1024,
-            threads: figure("process_threads")?,
-            tasks: figure("tokio_alive_tasks")?,
+            rss_kib: metric("process_resident_memory_bytes")? / 1024,
+            threads: metric("process_threads")?,
+            tasks: metric("tokio_alive_tasks")?,
         })
     }
 
-    /// Kills it as a crash would.
+    /// Kills the server with SIGKILL.
     pub(crate) fn kill(mut self) -> Result<()> {
         self.process.kill()?;
         self.process.wait()?;
@@ -102,7 +102,7 @@ impl Drop for Server {
     }
 }
 
-/// The most memory that a process has had resident, KiB.
+/// Returns the peak resident memory of a process, in KiB.
 pub(crate) fn peak_rss_kib(process: u32) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;

@@ -1,15 +1,15 @@
-//! What is brought onto a stage; `cargo xtask artifacts` makes it.
+//! The programs and the image under test. `cargo xtask artifacts` builds them.
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
-/// The name, inside a cluster, of the image that every node has.
+/// The name of the busybox image that the test server imports.
 pub const IMAGE: &str = "localhost/busybox:1";
 
 const VARIABLE: &str = "E2E_ARTIFACTS";
 
-/// Where everything is.
+/// Paths of the test artifacts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Artifacts {
     /// `socialweb-computer`.
@@ -23,17 +23,17 @@ pub struct Artifacts {
 }
 
 impl Artifacts {
-    /// What the environment says.
+    /// Reads the paths from `E2E_ARTIFACTS`.
     ///
     /// # Errors
-    /// When it says nothing, as outside `cargo xtask e2e`.
+    /// If the variable is unset or invalid. `cargo xtask e2e` sets it.
     pub fn from_environment() -> Result<Self> {
         let json = std::env::var(VARIABLE)
             .with_context(|| format!("{VARIABLE} is not set: run these tests with `cargo xtask e2e [filter]`"))?;
-        serde_json::from_str(&json).with_context(|| format!("{VARIABLE} is not what `cargo xtask artifacts` prints"))
+        serde_json::from_str(&json).with_context(|| format!("{VARIABLE} must be the output of `cargo xtask artifacts`"))
     }
 
-    /// As the variable that [`Self::from_environment`] reads.
+    /// Returns the name and value of the variable that [`Self::from_environment`] reads.
     ///
     /// # Errors
     /// When a path is not UTF-8.

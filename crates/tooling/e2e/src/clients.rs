@@ -1,7 +1,7 @@
-//! Stock clients at work: a shell that has them, and recorded sessions that it plays.
+//! Replays recorded terminal sessions of Kubernetes clients (`examples/clients/**/*.session`).
 //!
-//! A session (`examples/clients/**/*.session`) reads like a terminal: what a user types, and what
-//! must come back. [`Session`] is the text, [`expect`] compares, [`Shell`] runs.
+//! [`Session`] parses the commands and their expected output, [`Shell`] runs the commands, and [`expect`] compares the
+//! output.
 
 mod expect;
 mod session;

@@ -1,13 +1,13 @@
-//! The product from outside: our programs and a stock kubectl, as processes, on this host.
+//! The harness of the end-to-end tests (`cargo xtask e2e`) and the demo. It runs the real programs and kubectl as child
+//! processes.
 //!
-//! [`Stage`] holds a control plane in a directory of its own. What it started (the control plane,
-//! machines, files) goes when it does, also after a failure. Every wait is bounded and is for
-//! something that can be seen. The demo tells its story on a stage, and so do the tests of this
-//! crate (`cargo xtask e2e`), a module a story.
+//! A [`TestEnv`] runs a server in a temporary directory. Dropping it removes the server, its VMs and its files, even
+//! after a failure. All waits poll observable state and have a timeout.
 
 mod artifacts;
 mod clients;
 mod debian_images;
+mod deprecated;
 pub mod idunn;
 mod kubectl;
 mod machines;
@@ -16,8 +16,8 @@ mod port_forward;
 mod program;
 mod registry;
 mod server;
-mod stage;
 mod streaming;
+mod test_env;
 mod wait;
 
 pub use artifacts::{Artifacts, IMAGE};
@@ -27,8 +27,14 @@ pub use kubectl::Kubectl;
 pub use machines::Machine;
 pub use package::PackageFormat;
 pub use port_forward::PortForward;
-pub use program::Said;
+pub use program::CommandOutput;
 pub use registry::Registry;
-pub use stage::{INSTALLED_PROGRAM_VARIABLE, Stage};
 pub use streaming::Streaming;
-pub use wait::{PATIENCE, until};
+pub use test_env::{INSTALLED_PROGRAM_VARIABLE, TestEnv};
+pub use wait::{WAIT_TIMEOUT, until};
+
+#[allow(deprecated)]
+pub use {
+    deprecated::{Said, Stage},
+    wait::PATIENCE,
+};

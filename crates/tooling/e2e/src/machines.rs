@@ -1,4 +1,4 @@
-//! The machines of a stage, as the host sees them.
+//! Inspects and kills a test server's VMs, through its state directory and `/proc`.
 
 use anyhow::{Context, Result};
 use os_linux::process::{Process, ProcessId, start_ticks};
@@ -8,9 +8,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-const END: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A machine that the control plane keeps.
+/// A VM in the server's state directory.
 #[derive(Clone, Debug)]
 pub struct Machine {
     directory: PathBuf,
@@ -18,25 +18,25 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Its id.
+    /// The VM's ID.
     #[must_use]
     pub fn id(&self) -> String {
         self.directory.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
     }
 
-    /// When the control plane set out to start it.
+    /// The time at which the server created the VM's directory.
     ///
     /// # Errors
-    /// When that was before this host's clock began.
+    /// If that time cannot be represented as an `Instant`.
     pub fn started(&self) -> Result<Instant> {
         let age = SystemTime::now().duration_since(self.created).unwrap_or_default();
         Instant::now().checked_sub(age).context("the machine is older than the clock")
     }
 
-    /// Its QEMU; `None` before it was started, which may be before it has a record.
+    /// The QEMU process, or `None` if it has not started yet.
     ///
     /// # Errors
-    /// When its record cannot be read.
+    /// If the VM's record cannot be read.
     pub fn process(&self) -> Result<Option<ProcessId>> {
         let path = self.directory.join("record.json");
         let record = match fs::read(&path) {
@@ -50,23 +50,23 @@ impl Machine {
         Ok(Some(ProcessId { pid: u32::try_from(pid)?, start_ticks }))
     }
 
-    /// Ends its QEMU as the host's out-of-memory killer would.
+    /// Kills QEMU with SIGKILL.
     ///
     /// # Errors
-    /// When it does not run.
+    /// If the VM is not running.
     pub fn kill(&self) -> Result<()> {
         let id = self.process()?.context("the machine has no process yet")?;
-        Process::open(id)?.context("the machine does not run")?.kill().context("a machine cannot be killed")
+        Process::open(id)?.context("the VM is not running")?.kill().context("cannot kill the VM")
     }
 
-    /// The end of what its console shows.
+    /// The tail of the console log.
     pub(crate) fn console(&self) -> String {
         let bytes = fs::read(self.directory.join("console.log")).unwrap_or_default();
         String::from_utf8_lossy(&bytes[bytes.len().saturating_sub(2000)..]).into_owned()
     }
 }
 
-/// The machines in a state directory.
+/// Lists the VMs in a state directory, oldest first.
 pub(crate) fn list(state: &Path) -> Result<Vec<Machine>> {
     let directory = state.join("machines");
     let entries = match fs::read_dir(&directory) {
@@ -80,17 +80,17 @@ pub(crate) fn list(state: &Path) -> Result<Vec<Machine>> {
         match entry.metadata().and_then(|metadata| Ok((metadata.is_dir(), metadata.created()?))) {
             Ok((true, created)) => machines.push(Machine { directory: entry.path(), created }),
             Ok((false, _)) => {}
-            // It was released meanwhile.
+            // The VM was released concurrently.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err(error).context("a machine cannot be examined"),
+            Err(error) => return Err(error).context("cannot stat a VM's directory"),
         }
     }
     machines.sort_by_key(|machine| machine.created);
     Ok(machines)
 }
 
-/// Ends every machine and network process of a state directory whose control plane is gone.
-pub(crate) fn end_all(state: &Path) -> Result<()> {
+/// Kills all VMs and network processes of a state directory. The server must be stopped first.
+pub(crate) fn kill_all(state: &Path) -> Result<()> {
     for entry in fs::read_dir("/proc")?.flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
         // Open files also identify a process that has no record yet.
@@ -103,7 +103,7 @@ pub(crate) fn end_all(state: &Path) -> Result<()> {
             && let Some(process) = Process::open(ProcessId { pid, start_ticks })?
         {
             process.kill()?;
-            process.wait_ended(END)?;
+            process.wait_ended(EXIT_TIMEOUT)?;
         }
     }
     Ok(())

@@ -1,12 +1,12 @@
 //! `kubectl port-forward`, and a client of the port that it opens.
 
 use crate::streaming::Streaming;
-use crate::wait::PATIENCE;
+use crate::wait::WAIT_TIMEOUT;
 use anyhow::{Context, Result};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-/// A port of this host that leads into a Pod, until this is dropped.
+/// A local port that is forwarded to a Pod until this value is dropped.
 #[derive(Debug)]
 pub struct PortForward {
     process: Streaming,
@@ -15,9 +15,9 @@ pub struct PortForward {
 
 impl PortForward {
     pub(crate) fn start(process: Streaming) -> Result<Self> {
-        let said = process.hear(" -> ", PATIENCE)?;
-        let port = said.split("127.0.0.1:").nth(1).and_then(|rest| rest.split(' ').next());
-        let port = port.and_then(|port| port.parse().ok()).with_context(|| format!("no port in {said:?}"))?;
+        let output = process.wait_for_output(" -> ", WAIT_TIMEOUT)?;
+        let port = output.split("127.0.0.1:").nth(1).and_then(|rest| rest.split(' ').next());
+        let port = port.and_then(|port| port.parse().ok()).with_context(|| format!("no port in {output:?}"))?;
         Ok(Self { process, port })
     }
 
@@ -27,29 +27,29 @@ impl PortForward {
         self.port
     }
 
-    /// Sends these bytes over a new connection and returns what comes back until its end.
+    /// Sends `request` on a new connection and reads the response until EOF.
     ///
     /// # Errors
-    /// When there is no connection or nothing comes back; with what kubectl said.
+    /// If the connection fails before any data arrives.
     pub fn exchange(&self, request: &[u8]) -> Result<Vec<u8>> {
         let mut socket = TcpStream::connect(("127.0.0.1", self.port))?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(WAIT_TIMEOUT))?;
         socket.write_all(request)?;
-        let mut answer = Vec::new();
-        // kubectl may end the connection hard once the other side has closed it.
-        match socket.read_to_end(&mut answer) {
-            Err(error) if answer.is_empty() => {
-                let said = self.process.hear("", PATIENCE)?;
-                Err(error).with_context(|| format!("nothing came back; kubectl said {said:?}"))
+        let mut response = Vec::new();
+        // kubectl may reset the connection after the Pod has closed it.
+        match socket.read_to_end(&mut response) {
+            Err(error) if response.is_empty() => {
+                let output = self.process.wait_for_output("", WAIT_TIMEOUT)?;
+                Err(error).with_context(|| format!("no response; kubectl printed {output:?}"))
             }
-            _ => Ok(answer),
+            _ => Ok(response),
         }
     }
 
     /// Fetches `/` over HTTP, headers included.
     ///
     /// # Errors
-    /// When nothing comes back.
+    /// See [`PortForward::exchange`].
     pub fn page(&self) -> Result<String> {
         Ok(String::from_utf8_lossy(&self.exchange(b"GET / HTTP/1.0\r\n\r\n")?).into_owned())
     }

@@ -1,4 +1,4 @@
-//! Running a program to its end, which must come within a bound.
+//! Runs child processes with a timeout and captures their output.
 
 use anyhow::{Context, Result, ensure};
 use os_linux::process::{Process, ProcessId, start_ticks};
@@ -8,49 +8,46 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::Duration;
 
-/// What a program left when it ended.
+/// The exit status and output of a finished command.
 #[derive(Debug)]
-pub struct Said {
-    /// How the program and its arguments are written in a shell, more or less.
+pub struct CommandOutput {
+    /// The command line, unquoted, for error messages.
     pub line: String,
-    /// How it ended.
+    /// The exit status.
     pub status: ExitStatus,
-    /// What it wrote to its standard output.
+    /// Captured stdout.
     pub output: String,
-    /// What it wrote to its standard error.
+    /// Captured stderr.
     pub errors: String,
 }
 
-impl Said {
-    /// Its output.
+impl CommandOutput {
+    /// Returns stdout.
     ///
     /// # Errors
-    /// When it failed; with its words.
+    /// If the command failed. The error includes its output.
     pub fn ok(self) -> Result<String> {
         let Self { line, status, output, errors } = self;
         ensure!(status.success(), "`{line}` failed ({status}): {}{}", output.trim(), errors.trim());
         Ok(output)
     }
 
-    /// Its words, when it failed with these among them.
+    /// Checks that the command failed with `expected` in its stderr, and returns stderr.
     ///
     /// # Errors
-    /// When it succeeded, or said something else.
-    pub fn refused(self, words: &str) -> Result<String> {
+    /// If the command succeeded or printed a different error.
+    pub fn expect_error(self, expected: &str) -> Result<String> {
         let Self { line, status, output, errors } = self;
         ensure!(
-            !status.success() && errors.contains(words),
-            "`{line}` was to be refused with {words:?}; it ended with {status} and said: {output}{errors}"
+            !status.success() && errors.contains(expected),
+            "`{line}` should have failed with {expected:?}; it exited with {status} and printed: {output}{errors}"
         );
         Ok(errors)
     }
 }
 
-/// Runs a program with this on its standard input.
-///
-/// # Errors
-/// When it cannot be started, or has not ended within `patience`.
-pub(crate) fn run(command: &mut Command, input: &[u8], patience: Duration) -> Result<Said> {
+/// Runs a command with `input` on stdin. Fails if it cannot start or does not exit within `timeout`.
+pub(crate) fn run(command: &mut Command, input: &[u8], timeout: Duration) -> Result<CommandOutput> {
     let line = line(command);
     let mut child = command
         .stdin(Stdio::piped())
@@ -60,47 +57,41 @@ pub(crate) fn run(command: &mut Command, input: &[u8], patience: Duration) -> Re
         .with_context(|| format!("`{line}` cannot be started"))?;
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     thread::scope(|scope| {
-        // It may end without reading; that is no failure of its own.
+        // Write errors are ignored, because the child may exit without reading.
         scope.spawn(move || stdin.map(|mut pipe| pipe.write_all(input)));
         let output = scope.spawn(|| read(stdout));
         let errors = scope.spawn(|| read(stderr));
-        let status = end(&mut child, patience)?;
+        let status = wait_or_kill(&mut child, timeout)?;
         let text = |reader: thread::ScopedJoinHandle<'_, String>| reader.join().unwrap_or_default();
         let (output, errors) = (text(output), text(errors));
-        let status = status.with_context(|| format!("`{line}` did not end within {patience:?}: {output}{errors}"))?;
-        Ok(Said { line, status, output, errors })
+        let status = status.with_context(|| format!("`{line}` did not exit within {timeout:?}: {output}{errors}"))?;
+        Ok(CommandOutput { line, status, output, errors })
     })
 }
 
-/// Runs a program that bounds itself, and passes each line on as it comes, errors among the output.
-///
-/// # Errors
-/// When it cannot be started.
-pub(crate) fn follow(mut command: Command, mut hear: impl FnMut(&str)) -> Result<ExitStatus> {
-    let (output, its_output) = std::io::pipe()?;
-    command.stdin(Stdio::null()).stdout(its_output.try_clone()?).stderr(its_output);
+/// Runs a command without a timeout, and calls `on_line` for each line of its stdout and stderr.
+pub(crate) fn follow(mut command: Command, mut on_line: impl FnMut(&str)) -> Result<ExitStatus> {
+    let (output, writer) = std::io::pipe()?;
+    command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
     let mut child = command.spawn().with_context(|| format!("`{}` cannot be started", line(&command)))?;
-    // It holds the other end of the pipe, which must close.
+    // `command` holds the write end of the pipe, which would prevent EOF.
     drop(command);
     for line in BufReader::new(output).lines() {
-        hear(&line?);
+        on_line(&line?);
     }
     Ok(child.wait()?)
 }
 
-/// Waits for the end of a child; one that is late is killed, and `None`.
-///
-/// # Errors
-/// When it cannot be told.
-pub(crate) fn end(child: &mut Child, patience: Duration) -> Result<Option<ExitStatus>> {
-    // A child that was not collected keeps its id, so this names no other process.
+/// Waits for a child to exit. After `timeout`, kills it and returns `None`.
+pub(crate) fn wait_or_kill(child: &mut Child, timeout: Duration) -> Result<Option<ExitStatus>> {
+    // The PID cannot be reused until the child is reaped.
     let pid = child.id();
     let process = match start_ticks(pid)? {
         Some(start_ticks) => Process::open(ProcessId { pid, start_ticks })?,
         None => None,
     };
     let in_time = match process {
-        Some(process) => process.wait_ended(patience)?,
+        Some(process) => process.wait_ended(timeout)?,
         None => true,
     };
     if !in_time {
@@ -110,7 +101,7 @@ pub(crate) fn end(child: &mut Child, patience: Duration) -> Result<Option<ExitSt
     Ok(in_time.then_some(status))
 }
 
-/// A command as one line.
+/// Formats a command for messages.
 pub(crate) fn line(command: &Command) -> String {
     let mut line = match command.get_program().to_string_lossy() {
         path if path.contains('/') => path.rsplit('/').next().unwrap_or_default().to_owned(),
@@ -124,7 +115,7 @@ pub(crate) fn line(command: &Command) -> String {
 
 fn read(pipe: Option<impl Read>) -> String {
     let mut bytes = Vec::new();
-    // What came before an error is worth having.
+    // After a read error, keep the partial output.
     let _ = pipe.map(|mut pipe| pipe.read_to_end(&mut bytes));
     String::from_utf8_lossy(&bytes).into_owned()
 }

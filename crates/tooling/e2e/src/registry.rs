@@ -2,7 +2,7 @@
 
 use crate::kubectl::Kubectl;
 use crate::program;
-use crate::wait::{PATIENCE, until};
+use crate::wait::{WAIT_TIMEOUT, until};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::fs::{self, File};
@@ -61,7 +61,7 @@ impl Registry {
         let child = command.spawn().context("cannot start docker-registry")?;
         let mut registry = Self { child, address: String::new(), directory };
         let listening = regex::Regex::new(r"listening on 127\.0\.0\.1:(\d+)\D")?;
-        until("the registry", PATIENCE, || {
+        until("the registry", WAIT_TIMEOUT, || {
             let log = registry.log()?;
             ensure!(registry.child.try_wait()?.is_none(), "docker-registry exited: {log}");
             registry.address =
@@ -89,7 +89,7 @@ impl Registry {
     /// Creates a pull secret for this registry.
     pub fn create_secret(&self, kubectl: &Kubectl, name: &str) -> Result<()> {
         let login = ["--docker-username", Self::USER, "--docker-password", Self::PASSWORD];
-        kubectl.quiet(
+        kubectl.run_ok(
             &[&["create", "secret", "docker-registry", name, "--docker-server", &self.address], &login[..]].concat(),
         )
     }

@@ -1,4 +1,4 @@
-//! The control plane: one process on a state directory.
+//! Starts and stops `socialweb-computer serve`.
 
 use crate::artifacts::Artifacts;
 use crate::program;
@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
-const START: Duration = Duration::from_secs(60);
-const STOP: Duration = Duration::from_secs(30);
-/// Lines of the log that are worth showing.
-const LAST_LINES: usize = 80;
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Number of log lines to print after a failure.
+const LOG_TAIL_LINES: usize = 80;
 
 /// How `serve` is started.
 #[derive(Debug, Default)]
@@ -26,17 +26,17 @@ pub(crate) struct Launch {
     pub(crate) installed: bool,
 }
 
-/// A running `serve`. It is killed when this is dropped; machines live on.
+/// A running `serve`. Dropping it kills the server but not its VMs.
 #[derive(Debug)]
 pub(crate) struct Server {
     child: Child,
 }
 
 impl Server {
-    /// Starts it and waits until it answers.
+    /// Starts the server and waits until it is ready.
     pub(crate) fn start(artifacts: &Artifacts, directory: &Path, launch: &Launch) -> Result<Self> {
         let state = state(directory);
-        // They are there after an earlier run, and are written when it answers.
+        // The server writes this file when it is ready, so remove the one from an earlier run.
         let credential = state.join("admin.kubeconfig");
         let _ = fs::remove_file(&credential);
         let log = File::options().create(true).append(true).open(log_file(directory))?;
@@ -56,19 +56,19 @@ impl Server {
             .spawn()
             .with_context(|| format!("{} cannot be started", artifacts.program.display()))?;
         let mut server = Self { child };
-        until("the control plane", START, || {
-            ensure!(server.child.try_wait()?.is_none(), "`serve` ended");
+        until("the control plane", START_TIMEOUT, || {
+            ensure!(server.child.try_wait()?.is_none(), "`serve` exited");
             Ok(credential.exists() && state.join("address").exists())
         })?;
         Ok(server)
     }
 
-    /// Asks it to stop, and waits until it has.
+    /// Sends SIGTERM and waits for a successful exit.
     pub(crate) fn stop(mut self) -> Result<()> {
         let pid = self.child.id();
-        let ticks = start_ticks(pid)?.context("the control plane ended by itself")?;
-        Process::open(ProcessId { pid, start_ticks: ticks })?.context("the control plane ended")?.terminate()?;
-        let status = program::end(&mut self.child, STOP)?.context("the control plane does not stop")?;
+        let ticks = start_ticks(pid)?.context("the control plane exited unexpectedly")?;
+        Process::open(ProcessId { pid, start_ticks: ticks })?.context("the control plane exited")?.terminate()?;
+        let status = program::wait_or_kill(&mut self.child, STOP_TIMEOUT)?.context("the control plane did not stop")?;
         ensure!(status.success(), "the control plane stopped with {status}");
         Ok(())
     }
@@ -76,22 +76,22 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Where it keeps its state.
+/// The server's state directory.
 pub(crate) fn state(directory: &Path) -> PathBuf {
     directory.join("state")
 }
 
-/// The last of what it logged.
+/// The tail of the server's log.
 pub(crate) fn log(directory: &Path) -> String {
     let log = fs::read_to_string(log_file(directory)).unwrap_or_default();
     let lines: Vec<&str> = log.lines().collect();
-    lines[lines.len().saturating_sub(LAST_LINES)..].join("\n")
+    lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
 }
 
 fn log_file(directory: &Path) -> PathBuf {

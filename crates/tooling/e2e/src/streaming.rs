@@ -1,4 +1,4 @@
-//! A program that goes on running while what it says is watched: `logs -f`, `attach`, `port-forward`.
+//! Interacts with a long-running command, such as `logs -f`, `attach` or `port-forward`.
 
 use crate::program;
 use anyhow::{Context, Result, bail};
@@ -14,36 +14,36 @@ pub struct Streaming {
     line: String,
     child: Child,
     input: Option<ChildStdin>,
-    heard: Arc<Heard>,
+    capture: Arc<Capture>,
 }
 
-/// What was heard of it so far, standard error included.
+/// The combined stdout and stderr, shared with the reader threads.
 #[derive(Debug, Default)]
-struct Heard {
-    now: Mutex<Text>,
-    news: Condvar,
+struct Capture {
+    state: Mutex<CaptureState>,
+    changed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Text {
+struct CaptureState {
     bytes: Vec<u8>,
-    /// Pipes at whose end it is.
-    closed: usize,
+    /// Number of pipes that have reached EOF.
+    closed_pipes: usize,
 }
 
-impl Heard {
-    fn lock(&self) -> MutexGuard<'_, Text> {
-        self.now.lock().unwrap_or_else(PoisonError::into_inner)
+impl Capture {
+    fn lock(&self) -> MutexGuard<'_, CaptureState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn listen(&self, mut pipe: impl Read) {
+    fn read_from(&self, mut pipe: impl Read) {
         let mut buffer = [0; 4096];
         loop {
             let count = pipe.read(&mut buffer).unwrap_or(0);
-            let mut now = self.lock();
-            now.bytes.extend(&buffer[..count]);
-            now.closed += usize::from(count == 0);
-            self.news.notify_all();
+            let mut state = self.lock();
+            state.bytes.extend(&buffer[..count]);
+            state.closed_pipes += usize::from(count == 0);
+            self.changed.notify_all();
             if count == 0 {
                 return;
             }
@@ -61,76 +61,76 @@ impl Streaming {
             .stderr(Stdio::piped())
             .spawn()
             .with_context(|| format!("`{line}` cannot be started"))?;
-        let heard = Arc::new(Heard::default());
+        let capture = Arc::new(Capture::default());
         if let (Some(output), Some(errors)) = (child.stdout.take(), child.stderr.take()) {
-            // They end with the program.
+            // The threads exit when the child closes its pipes.
             thread::spawn({
-                let heard = heard.clone();
-                move || heard.listen(output)
+                let capture = capture.clone();
+                move || capture.read_from(output)
             });
             thread::spawn({
-                let heard = heard.clone();
-                move || heard.listen(errors)
+                let capture = capture.clone();
+                move || capture.read_from(errors)
             });
         }
         let input = child.stdin.take();
-        Ok(Self { line, child, input, heard })
+        Ok(Self { line, child, input, capture })
     }
 
-    /// Waits until it has said these words, and returns all that it has said.
+    /// Waits until the output contains `expected`, and returns all output so far.
     ///
     /// # Errors
-    /// When it does not say them within `patience`, or falls silent for good.
-    pub fn hear(&self, words: &str, patience: Duration) -> Result<String> {
-        let begin = Instant::now();
-        let mut now = self.heard.lock();
+    /// If `timeout` expires or the process closes its output first.
+    pub fn wait_for_output(&self, expected: &str, timeout: Duration) -> Result<String> {
+        let started = Instant::now();
+        let mut state = self.capture.lock();
         loop {
-            let text = String::from_utf8_lossy(&now.bytes).into_owned();
-            if text.contains(words) {
+            let text = String::from_utf8_lossy(&state.bytes).into_owned();
+            if text.contains(expected) {
                 return Ok(text);
             }
-            let left = patience.saturating_sub(begin.elapsed());
-            if now.closed == 2 || left.is_zero() {
-                bail!("`{}` did not say {words:?} within {:?}, but: {text}", self.line, begin.elapsed());
+            let remaining = timeout.saturating_sub(started.elapsed());
+            if state.closed_pipes == 2 || remaining.is_zero() {
+                bail!("`{}` did not print {expected:?} within {:?}; output: {text}", self.line, started.elapsed());
             }
-            now = self.heard.news.wait_timeout(now, left).unwrap_or_else(PoisonError::into_inner).0;
+            state = self.capture.changed.wait_timeout(state, remaining).unwrap_or_else(PoisonError::into_inner).0;
         }
     }
 
-    /// Writes to its standard input.
+    /// Writes to stdin.
     ///
     /// # Errors
-    /// When it no longer reads.
-    pub fn tell(&mut self, words: &str) -> Result<()> {
-        let input = self.input.as_mut().context("its input was closed")?;
-        input.write_all(words.as_bytes()).and_then(|()| input.flush()).with_context(|| format!("`{}`", self.line))
+    /// If stdin is closed.
+    pub fn write_stdin(&mut self, text: &str) -> Result<()> {
+        let input = self.input.as_mut().context("stdin is closed")?;
+        input.write_all(text.as_bytes()).and_then(|()| input.flush()).with_context(|| format!("`{}`", self.line))
     }
 
-    /// Closes its standard input.
-    pub fn hang_up(&mut self) {
+    /// Closes stdin.
+    pub fn close_stdin(&mut self) {
         self.input = None;
     }
 
-    /// Waits for its end, and returns how it ended and all that it has said.
+    /// Closes stdin, waits for the process to exit, and returns its status and output.
     ///
     /// # Errors
-    /// When it has not ended within `patience`.
-    pub fn end(mut self, patience: Duration) -> Result<(ExitStatus, String)> {
-        self.hang_up();
-        let status = program::end(&mut self.child, patience)?;
-        let mut now = self.heard.lock();
-        while now.closed < 2 {
-            now = self.heard.news.wait(now).unwrap_or_else(PoisonError::into_inner);
+    /// If the process does not exit within `timeout`.
+    pub fn wait(mut self, timeout: Duration) -> Result<(ExitStatus, String)> {
+        self.close_stdin();
+        let status = program::wait_or_kill(&mut self.child, timeout)?;
+        let mut state = self.capture.lock();
+        while state.closed_pipes < 2 {
+            state = self.capture.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
-        let text = String::from_utf8_lossy(&now.bytes).into_owned();
-        let status = status.with_context(|| format!("`{}` did not end within {patience:?}: {text}", self.line))?;
+        let text = String::from_utf8_lossy(&state.bytes).into_owned();
+        let status = status.with_context(|| format!("`{}` did not exit within {timeout:?}: {text}", self.line))?;
         Ok((status, text))
     }
 }
 
 impl Drop for Streaming {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

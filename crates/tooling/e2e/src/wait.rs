@@ -1,25 +1,29 @@
-//! Bounded waits for what can be seen from outside.
+//! Polling with a timeout.
 
 use anyhow::{Result, bail};
 use std::time::{Duration, Instant};
 
-/// How long anything may take that must happen. Long, because only a failing test uses it up, and
-/// an emulated machine on a busy host is slow.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+/// The default timeout. It is long, because emulated VMs on a busy host are slow and only a failing test waits this
+/// long.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-const PAUSE: Duration = Duration::from_millis(100);
+/// The former name of [`WAIT_TIMEOUT`].
+#[deprecated(note = "renamed to `WAIT_TIMEOUT`")]
+pub const PATIENCE: Duration = WAIT_TIMEOUT;
 
-/// Looks again and again until something holds.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Polls `predicate` until it returns `true`.
 ///
 /// # Errors
-/// When a look fails, or it does not hold within `patience`; `what` says what was waited for.
-pub fn until(what: &str, patience: Duration, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
-    let begin = Instant::now();
-    while !holds()? {
-        if begin.elapsed() > patience {
-            bail!("{what} did not come within {patience:?}");
+/// If `predicate` fails or `timeout` expires. `description` names the awaited condition in the error.
+pub fn until(description: &str, timeout: Duration, mut predicate: impl FnMut() -> Result<bool>) -> Result<()> {
+    let started = Instant::now();
+    while !predicate()? {
+        if started.elapsed() > timeout {
+            bail!("timed out after {timeout:?} waiting for {description}");
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }

@@ -1,5 +1,4 @@
-//! What tests of several crates share: bounded waits on observable state, processes that end with
-//! the test, and directories that go with it.
+//! Shared test helpers: polling with a timeout, child process guards, temporary directories and a fuzzer.
 
 mod fuzz;
 mod json;
@@ -13,50 +12,58 @@ use std::future::Future;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-/// How long a test waits for something that must happen. Long, because it is only ever used up by a
-/// failing test, and machines that run tests can be slow.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+/// The timeout for conditions that a test expects to become true. It is long, because test machines can be slow and
+/// only a failing test waits this long.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-const FIRST_PAUSE: Duration = Duration::from_millis(5);
-const LONGEST_PAUSE: Duration = Duration::from_millis(250);
+/// The former name of [`WAIT_TIMEOUT`].
+#[deprecated(note = "renamed to `WAIT_TIMEOUT`")]
+pub const PATIENCE: Duration = WAIT_TIMEOUT;
 
-/// Asks again and again until `check` answers `Ok`, and returns the answer.
+const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Polls `check` until it returns `Ok`, and returns the value.
 ///
 /// # Panics
-/// When [`PATIENCE`] is over, with `what` and the last error.
-pub async fn eventually<T, E, F>(what: &str, mut check: impl FnMut() -> F) -> T
+/// After [`WAIT_TIMEOUT`]. The message contains `description` and the last error.
+pub async fn eventually<T, E, F>(description: &str, mut check: impl FnMut() -> F) -> T
 where
     E: std::fmt::Debug,
     F: Future<Output = Result<T, E>>,
 {
-    let (start, mut pause) = (Instant::now(), FIRST_PAUSE);
+    let (start, mut interval) = (Instant::now(), INITIAL_POLL_INTERVAL);
     loop {
         match check().await {
             Ok(value) => return value,
-            Err(error) if start.elapsed() >= PATIENCE => panic!("waited {PATIENCE:?} for {what}: {error:?}"),
-            Err(_) => tokio::time::sleep(pause).await,
+            Err(error) if start.elapsed() >= WAIT_TIMEOUT => {
+                panic!("waited {WAIT_TIMEOUT:?} for {description}: {error:?}")
+            }
+            Err(_) => tokio::time::sleep(interval).await,
         }
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        interval = (interval * 2).min(MAX_POLL_INTERVAL);
     }
 }
 
-/// [`eventually`] for code that is not asynchronous.
+/// The blocking version of [`eventually`].
 ///
 /// # Panics
-/// When [`PATIENCE`] is over, with `what` and the last error.
-pub fn eventually_blocking<T, E: std::fmt::Debug>(what: &str, mut check: impl FnMut() -> Result<T, E>) -> T {
-    let (start, mut pause) = (Instant::now(), FIRST_PAUSE);
+/// After [`WAIT_TIMEOUT`]. The message contains `description` and the last error.
+pub fn eventually_blocking<T, E: std::fmt::Debug>(description: &str, mut check: impl FnMut() -> Result<T, E>) -> T {
+    let (start, mut interval) = (Instant::now(), INITIAL_POLL_INTERVAL);
     loop {
         match check() {
             Ok(value) => return value,
-            Err(error) if start.elapsed() >= PATIENCE => panic!("waited {PATIENCE:?} for {what}: {error:?}"),
-            Err(_) => std::thread::sleep(pause),
+            Err(error) if start.elapsed() >= WAIT_TIMEOUT => {
+                panic!("waited {WAIT_TIMEOUT:?} for {description}: {error:?}")
+            }
+            Err(_) => std::thread::sleep(interval),
         }
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        interval = (interval * 2).min(MAX_POLL_INTERVAL);
     }
 }
 
-/// A child process that is killed and collected when the test lets go of it, however the test ends.
+/// A child process that is killed and reaped on drop.
 #[derive(Debug)]
 pub struct ProcessGuard(Child);
 
@@ -73,7 +80,7 @@ impl ProcessGuard {
         }
     }
 
-    /// Its process id.
+    /// The process ID.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.0.id()
@@ -84,7 +91,7 @@ impl ProcessGuard {
         &mut self.0
     }
 
-    /// Ends it at once, as a power cut would, and collects it.
+    /// Kills the process with SIGKILL and reaps it.
     ///
     /// # Panics
     /// When it cannot be killed.
@@ -96,7 +103,7 @@ impl ProcessGuard {
 
 impl Drop for ProcessGuard {
     fn drop(&mut self) {
-        // It may have ended already; there is no one to tell in a drop.
+        // Errors are ignored, because the process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -105,8 +112,8 @@ impl Drop for ProcessGuard {
 /// A new directory that is removed when the value is dropped.
 ///
 /// # Panics
-/// When it cannot be made.
+/// When it cannot be created.
 #[must_use]
 pub fn tempdir() -> tempfile::TempDir {
-    tempfile::Builder::new().prefix("socialweb-test-").tempdir().expect("a temporary directory can be made")
+    tempfile::Builder::new().prefix("socialweb-test-").tempdir().expect("a temporary directory can be created")
 }

@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::process::Stdio;
 
 #[tokio::test]
-async fn waits_until_it_is_so() {
+async fn eventually_polls_until_success() {
     let count = Cell::new(0);
     let value = eventually("three calls", || {
         count.set(count.get() + 1);
@@ -25,7 +25,7 @@ async fn waits_until_it_is_so() {
 }
 
 #[test]
-fn a_process_ends_with_its_guard() {
+fn dropping_the_guard_kills_the_process() {
     let mut command = Command::new("sleep");
     command.arg("600").stdin(Stdio::null());
     let guard = ProcessGuard::spawn(&mut command);
@@ -36,7 +36,7 @@ fn a_process_ends_with_its_guard() {
 }
 
 #[test]
-fn a_directory_goes_with_its_value() {
+fn a_temporary_directory_is_deleted_on_drop() {
     let dir = tempdir();
     let path = dir.path().to_owned();
     std::fs::write(path.join("file"), "x").unwrap();

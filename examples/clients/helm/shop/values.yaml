@@ -1,6 +1,6 @@
 image: nginx:1
 
-# Without replicas nothing of the chart needs a node.
+# With zero replicas, the chart needs no node.
 front:
   replicas: 0
   port: 8080

@@ -1,5 +1,7 @@
-//! A controller written with the `kube` crate, and what it is there for: every Shirt has a ConfigMap
-//! as its label, which follows it, comes back when it is deleted, and goes with it.
+//! A controller built with the `kube` crate. It maintains one ConfigMap per Shirt.
+//!
+//! `main` checks that the ConfigMap tracks updates, is recreated after deletion, and is garbage-collected with its
+//! Shirt.
 
 use anyhow::{Context as _, Result};
 use futures::StreamExt as _;
@@ -16,7 +18,7 @@ use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(CustomResource, Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[kube(group = "shop.example", version = "v1", kind = "Shirt", namespaced, status = "ShirtStatus")]
@@ -31,79 +33,79 @@ struct ShirtStatus {
 
 async fn reconcile(shirt: Arc<Shirt>, client: Arc<Client>) -> kube::Result<Action> {
     let (name, manager) = (shirt.name_any(), PatchParams::apply("shirts"));
-    let label = json!({
+    let config_map = json!({
         "apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"name": name, "ownerReferences": [shirt.controller_owner_ref(&())]},
         "data": {"colour": shirt.spec.colour},
     });
     let client = Client::clone(&client);
-    Api::<ConfigMap>::default_namespaced(client.clone()).patch(&name, &manager, &Patch::Apply(label)).await?;
+    Api::<ConfigMap>::default_namespaced(client.clone()).patch(&name, &manager, &Patch::Apply(config_map)).await?;
     let status = json!({"apiVersion": "shop.example/v1", "kind": "Shirt", "status": {"labelled": true}});
     Api::<Shirt>::default_namespaced(client).patch_status(&name, &manager, &Patch::Apply(status)).await?;
     Ok(Action::await_change())
 }
 
-fn try_again(_: Arc<Shirt>, error: &kube::Error, _: Arc<Client>) -> Action {
-    // A Shirt may go while it is looked after.
+fn error_policy(_: Arc<Shirt>, error: &kube::Error, _: Arc<Client>) -> Action {
+    // A Shirt can be deleted during its reconcile.
     if !matches!(error, kube::Error::Api(status) if status.code == 404) {
         eprintln!("{error}");
     }
     Action::requeue(Duration::from_secs(1))
 }
 
-/// Waits until the object of this name is as it should be.
+/// Waits until the named object satisfies `condition`.
 async fn until<K>(api: &Api<K>, name: &str, condition: impl Condition<K>) -> Result<()>
 where
     K: Clone + std::fmt::Debug + Send + for<'de> Deserialize<'de> + kube::Resource + 'static,
 {
-    let found = tokio::time::timeout(PATIENCE, await_condition(api.clone(), name, condition)).await;
-    found.with_context(|| format!("{name} is not as it should be"))??;
+    let found = tokio::time::timeout(WAIT_TIMEOUT, await_condition(api.clone(), name, condition)).await;
+    found.with_context(|| format!("timed out waiting for {name}"))??;
     Ok(())
 }
 
 fn has_colour(colour: &'static str) -> impl Condition<ConfigMap> {
-    move |label: Option<&ConfigMap>| {
-        label.and_then(|label| label.data.as_ref()?.get("colour")).is_some_and(|found| found == colour)
+    move |config_map: Option<&ConfigMap>| {
+        config_map.and_then(|config_map| config_map.data.as_ref()?.get("colour")).is_some_and(|found| found == colour)
     }
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
     let client = Client::try_default().await?;
-    let kinds: Api<CustomResourceDefinition> = Api::all(client.clone());
+    let crds: Api<CustomResourceDefinition> = Api::all(client.clone());
     let manager = PatchParams::apply("shirts");
-    kinds.patch(Shirt::crd_name(), &manager, &Patch::Apply(Shirt::crd())).await?;
-    until(&kinds, Shirt::crd_name(), conditions::is_crd_established()).await?;
+    crds.patch(Shirt::crd_name(), &manager, &Patch::Apply(Shirt::crd())).await?;
+    until(&crds, Shirt::crd_name(), conditions::is_crd_established()).await?;
 
     let shirts: Api<Shirt> = Api::default_namespaced(client.clone());
-    let labels: Api<ConfigMap> = Api::default_namespaced(client.clone());
+    let config_maps: Api<ConfigMap> = Api::default_namespaced(client.clone());
     let controller = Controller::new(shirts.clone(), watcher::Config::default())
-        .owns(labels.clone(), watcher::Config::default())
-        .run(reconcile, try_again, Arc::new(client))
+        .owns(config_maps.clone(), watcher::Config::default())
+        .run(reconcile, error_policy, Arc::new(client))
         .for_each(|_| std::future::ready(()));
     let controller = tokio::spawn(controller);
 
     let shirt = Shirt::new("one", ShirtSpec { colour: "red".into() });
     shirts.create(&PostParams::default(), &shirt).await?;
-    until(&labels, "one", has_colour("red")).await?;
+    until(&config_maps, "one", has_colour("red")).await?;
     let blue = Patch::Merge(json!({"spec": {"colour": "blue"}}));
     shirts.patch("one", &PatchParams::default(), &blue).await?;
-    until(&labels, "one", has_colour("blue")).await?;
+    until(&config_maps, "one", has_colour("blue")).await?;
     until(&shirts, "one", |shirt: Option<&Shirt>| {
         shirt.and_then(|shirt| shirt.status.as_ref()).is_some_and(|status| status.labelled)
     })
     .await?;
 
-    let uid = |label: ConfigMap| label.uid().unwrap_or_default();
-    let first = uid(labels.get("one").await?);
-    labels.delete("one", &DeleteParams::default()).await?;
-    until(&labels, "one", conditions::is_deleted(&first)).await?;
-    until(&labels, "one", has_colour("blue")).await?;
+    let uid = |config_map: ConfigMap| config_map.uid().unwrap_or_default();
+    let first = uid(config_maps.get("one").await?);
+    config_maps.delete("one", &DeleteParams::default()).await?;
+    until(&config_maps, "one", conditions::is_deleted(&first)).await?;
+    until(&config_maps, "one", has_colour("blue")).await?;
 
-    let second = uid(labels.get("one").await?);
+    let second = uid(config_maps.get("one").await?);
     shirts.delete("one", &DeleteParams::default()).await?;
-    until(&labels, "one", conditions::is_deleted(&second)).await?;
+    until(&config_maps, "one", conditions::is_deleted(&second)).await?;
     controller.abort();
-    println!("the day is over");
+    println!("all checks passed");
     Ok(())
 }

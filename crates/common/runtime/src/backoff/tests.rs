@@ -16,7 +16,7 @@ fn jitter_only_shortens() {
 }
 
 #[test]
-fn strange_options_stay_bounded() {
+fn invalid_options_never_exceed_the_maximum() {
     for factor in [f64::NAN, f64::INFINITY, -3.0, 0.0] {
         for jitter in [f64::NAN, -1.0, 7.0] {
             let options = BackoffOptions { factor, jitter, ..OPTIONS };

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn reads_levels_and_targets() {
+fn parses_levels_and_targets() {
     for good in ["info", "warn,store=debug", "off", "trace"] {
         parse_filter(good).expect(good);
     }
@@ -11,7 +11,7 @@ fn reads_levels_and_targets() {
 }
 
 #[test]
-fn reads_formats() {
+fn parses_formats() {
     assert_eq!("json".parse::<Format>().expect("known"), Format::Json);
-    assert!("xml".parse::<Format>().is_err());
+    assert!(matches!("xml".parse::<Format>(), Err(Error::Format(format)) if format == "xml"));
 }

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 const GRACE: Duration = Duration::from_secs(1);
-const QUICK: BackoffOptions =
+const SHORT_BACKOFF: BackoffOptions =
     BackoffOptions { initial: Duration::from_millis(1), max: Duration::from_millis(2), factor: 2.0, jitter: 0.0 };
 
 #[tokio::test]
@@ -11,7 +11,7 @@ async fn restarts_after_errors_and_panics_until_it_succeeds() {
     let mut set = TaskSet::new(Shutdown::new());
     let runs = Arc::new(AtomicU32::new(0));
     let counter = runs.clone();
-    set.spawn("flaky", TaskPolicy::Restart(QUICK), move || {
+    set.spawn("flaky", TaskPolicy::Restart(SHORT_BACKOFF), move || {
         let run = counter.fetch_add(1, Ordering::SeqCst);
         async move {
             match run {
@@ -47,7 +47,7 @@ async fn a_failure_stops_the_others_and_is_reported() {
 async fn a_task_that_ignores_the_signal_is_aborted() {
     let shutdown = Shutdown::new();
     let mut set = TaskSet::new(shutdown.clone());
-    set.spawn("deaf", TaskPolicy::Fail, std::future::pending);
+    set.spawn("stuck", TaskPolicy::Fail, std::future::pending);
     shutdown.trigger();
     assert!(matches!(set.join(GRACE).await, Err(TaskError::Stuck(1, GRACE))));
 }
@@ -66,6 +66,6 @@ async fn dropping_the_set_aborts_its_tasks() {
     });
     tokio::task::yield_now().await;
     drop(set);
-    let ended = tokio::time::timeout(Duration::from_secs(10), receiver).await.expect("the task is gone");
-    assert!(ended.is_err(), "the sender was dropped with its task");
+    let closed = tokio::time::timeout(Duration::from_secs(10), receiver).await.expect("the task is aborted");
+    closed.expect_err("the sender is dropped with its task");
 }

@@ -1,7 +1,7 @@
-//! etcd as a subject: the same bytes under keys as Kubernetes would choose them.
+//! Runs the benchmark's operations against etcd, with the key layout of kube-apiserver.
 
+use super::backend::{Backend, ObjectKey};
 use super::grpc::{self, Channel, field};
-use super::subject::{Place, Subject};
 use super::tls::Credentials;
 use anyhow::{Context, Result, bail};
 use async_trait::async_trait;
@@ -14,10 +14,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tokio_rustls::TlsConnector;
 
-const START: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(20);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A process that ends with the benchmark.
+/// An etcd process that is killed on drop.
 pub(super) struct Process {
     child: Child,
     address: SocketAddr,
@@ -25,7 +25,7 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Starts etcd as it is by default: alone, every write synchronised.
+    /// Starts a single-member etcd with its default durability, which fsyncs every write.
     pub(super) async fn start(program: &Path, data: &Path) -> Result<Self> {
         let (address, peers) = (free_address()?, free_address()?);
         let (client_url, peer_url) = (format!("https://{address}"), format!("http://{peers}"));
@@ -37,7 +37,7 @@ impl Process {
             .args(["--initial-cluster", &format!("default={peer_url}"), "--client-cert-auth", "--data-dir"])
             .arg(data)
             .arg("--trusted-ca-file")
-            .arg(&credentials.authority)
+            .arg(&credentials.ca)
             .arg("--cert-file")
             .arg(&credentials.certificate)
             .arg("--key-file")
@@ -47,20 +47,20 @@ impl Process {
             .spawn()
             .with_context(|| format!("{} cannot be started", program.display()))?;
         let mut process = Self { child, address, credentials };
-        let begin = Instant::now();
+        let started = Instant::now();
         loop {
-            if let Ok(etcd) = process.subject(Bytes::new()).await
-                && etcd.get(Place { group: "none", name: 0 }).await.is_ok()
+            if let Ok(etcd) = process.backend(Bytes::new()).await
+                && etcd.get(ObjectKey { group: "none", name: 0 }).await.is_ok()
             {
                 return Ok(process);
             }
             if let Some(status) = process.child.try_wait()? {
-                bail!("etcd ended: {status}");
+                bail!("etcd exited: {status}");
             }
-            if begin.elapsed() > START {
-                bail!("etcd is not up after {START:?}");
+            if started.elapsed() > START_TIMEOUT {
+                bail!("etcd is not up after {START_TIMEOUT:?}");
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -68,8 +68,8 @@ impl Process {
         self.child.id()
     }
 
-    /// A connection that writes `value` each time.
-    pub(super) async fn subject(&self, value: Bytes) -> Result<Etcd> {
+    /// Connects a client that writes `value` in every put.
+    pub(super) async fn backend(&self, value: Bytes) -> Result<Etcd> {
         let tls = self.credentials.connector.clone();
         Ok(Etcd { channel: Channel::connect(self.address, &tls).await?, address: self.address, tls, value })
     }
@@ -97,56 +97,56 @@ fn prefix(group: &str) -> String {
     format!("/registry/configmaps/{group}/")
 }
 
-/// A message whose first fields are a key and the end of its range.
-fn range(group: &str) -> Vec<u8> {
+/// Encodes the `key` and `range_end` fields that select a group.
+fn encode_range(group: &str) -> Vec<u8> {
     let (mut message, mut end) = (Vec::new(), prefix(group));
     field(&mut message, 1, end.as_bytes());
-    // The first key behind the prefix: a slash is followed by a zero.
+    // `0` follows `/` in ASCII, so this is the first key after the prefix.
     end.pop();
     end.push('0');
     field(&mut message, 2, end.as_bytes());
     message
 }
 
-fn key(place: Place<'_>) -> Vec<u8> {
+fn encode_key(key: ObjectKey<'_>) -> Vec<u8> {
     let mut message = Vec::new();
-    field(&mut message, 1, format!("{}object-{:06}", prefix(place.group), place.name).as_bytes());
+    field(&mut message, 1, format!("{}object-{:06}", prefix(key.group), key.name).as_bytes());
     message
 }
 
 #[async_trait]
-impl Subject for Etcd {
-    async fn create(&self, place: Place<'_>) -> Result<()> {
-        let mut message = key(place);
+impl Backend for Etcd {
+    async fn create(&self, key: ObjectKey<'_>) -> Result<()> {
+        let mut message = encode_key(key);
         field(&mut message, 2, &self.value);
         self.channel.call("etcdserverpb.KV/Put", &message).await?;
         Ok(())
     }
 
-    async fn update(&self, place: Place<'_>) -> Result<()> {
-        self.create(place).await
+    async fn update(&self, key: ObjectKey<'_>) -> Result<()> {
+        self.create(key).await
     }
 
-    async fn get(&self, place: Place<'_>) -> Result<usize> {
-        self.channel.call("etcdserverpb.KV/Range", &key(place)).await
+    async fn get(&self, key: ObjectKey<'_>) -> Result<usize> {
+        self.channel.call("etcdserverpb.KV/Range", &encode_key(key)).await
     }
 
     async fn list(&self, group: &str) -> Result<usize> {
-        self.channel.call("etcdserverpb.KV/Range", &range(group)).await
+        self.channel.call("etcdserverpb.KV/Range", &encode_range(group)).await
     }
 
-    async fn connect(&self) -> Result<Box<dyn Subject>> {
+    async fn connect(&self) -> Result<Box<dyn Backend>> {
         let channel = Channel::connect(self.address, &self.tls).await?;
         Ok(Box::new(Self { channel, address: self.address, tls: self.tls.clone(), value: self.value.clone() }))
     }
 
     async fn watch(&self, group: &str) -> Result<BoxStream<'static, Result<usize>>> {
-        const EVENTS: u64 = 11;
+        const EVENTS_FIELD: u64 = 11;
         let mut message = Vec::new();
-        field(&mut message, 1, &range(group));
-        let mut answers = self.channel.follow("etcdserverpb.Watch/Watch", &message).await?.boxed();
-        // The first answer says that the watch has begun.
-        answers.try_next().await?.context("etcd ended a watch")?;
-        Ok(answers.map_ok(|answer| grpc::count(&answer, EVENTS)).boxed())
+        field(&mut message, 1, &encode_range(group));
+        let mut responses = self.channel.call_streaming("etcdserverpb.Watch/Watch", &message).await?.boxed();
+        // The first response confirms the creation of the watch.
+        responses.try_next().await?.context("etcd ended a watch")?;
+        Ok(responses.map_ok(|response| grpc::count(&response, EVENTS_FIELD)).boxed())
     }
 }

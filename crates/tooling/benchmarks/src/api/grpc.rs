@@ -1,4 +1,4 @@
-//! As much of gRPC and of protobuf as a client needs that calls another server for comparison.
+//! A minimal gRPC client and protobuf codec for benchmarking etcd.
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -15,8 +15,8 @@ use tokio_rustls::TlsConnector;
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 
-/// Bytes before a message: whether it is compressed, and its length.
-const HEAD: usize = 5;
+/// Size of a message's prefix: the compression flag and the length.
+const PREFIX_BYTES: usize = 5;
 
 /// One HTTP/2 connection over TLS.
 #[derive(Clone)]
@@ -31,48 +31,48 @@ impl Channel {
         tcp.set_nodelay(true)?;
         let stream = tls.connect(address.ip().into(), tcp).await.context("TLS handshake")?;
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
-            // As our client asks of our server.
+            // The same HTTP/2 settings as the API server's client.
             .initial_stream_window_size(2 << 20)
             .initial_connection_window_size(8 << 20)
             .max_frame_size(256 << 10)
             .handshake(TokioIo::new(stream))
             .await
             .context("HTTP/2 handshake")?;
-        // Ends with the last sender and stream.
+        // The task exits when the last sender and stream are dropped.
         tokio::spawn(connection);
         Ok(Self { authority: address.to_string(), sender })
     }
 
-    /// Calls a method with one message and answers how many bytes came back.
+    /// Makes a unary call and returns the size of the response.
     pub(super) async fn call(&self, method: &str, message: &[u8]) -> Result<usize> {
         let mut body = self.send(method, Body::new(Full::new(framed(message)))).await?;
         let mut length = 0;
         while let Some(frame) = body.frame().await {
             match frame?.into_data() {
                 Ok(data) => length += data.len(),
-                Err(frame) => check(frame.trailers_ref())?,
+                Err(frame) => check_status(frame.trailers_ref())?,
             }
         }
         Ok(length)
     }
 
-    /// Calls a method with one message, keeps the call open and answers each message that comes.
-    pub(super) async fn follow(
+    /// Opens a streaming call, sends one message and returns the response messages.
+    pub(super) async fn call_streaming(
         &self,
         method: &str,
         message: &[u8],
     ) -> Result<impl Stream<Item = Result<Bytes>> + Send + use<>> {
         let first = stream::once(std::future::ready(Ok(Frame::data(framed(message)))));
         let body = self.send(method, Body::new(StreamBody::new(first.chain(stream::pending())))).await?;
-        Ok(stream::try_unfold((body, BytesMut::new()), |(mut body, mut waiting)| async move {
+        Ok(stream::try_unfold((body, BytesMut::new()), |(mut body, mut buffer)| async move {
             loop {
-                if let Some(message) = take_message(&mut waiting) {
-                    return Ok(Some((message, (body, waiting))));
+                if let Some(message) = take_message(&mut buffer) {
+                    return Ok(Some((message, (body, buffer))));
                 }
                 match body.frame().await {
                     Some(frame) => match frame?.into_data() {
-                        Ok(data) => waiting.extend_from_slice(&data),
-                        Err(frame) => check(frame.trailers_ref())?,
+                        Ok(data) => buffer.extend_from_slice(&data),
+                        Err(frame) => check_status(frame.trailers_ref())?,
                     },
                     None => return Ok(None),
                 }
@@ -87,37 +87,37 @@ impl Channel {
             .body(body)?;
         let response = self.sender.clone().send_request(request).await.with_context(|| method.to_owned())?;
         ensure!(response.status().is_success(), "{method}: {}", response.status());
-        check(Some(response.headers()))?;
+        check_status(Some(response.headers()))?;
         Ok(response.into_body())
     }
 }
 
-/// Fails when a call ended with an error.
-fn check(headers: Option<&http::HeaderMap>) -> Result<()> {
+/// Fails if the headers or trailers contain a gRPC error status.
+fn check_status(headers: Option<&http::HeaderMap>) -> Result<()> {
     match headers.and_then(|headers| headers.get("grpc-status")) {
         Some(status) if status != "0" => {
-            let why = headers.and_then(|headers| headers.get("grpc-message"));
-            bail!("gRPC status {status:?}: {why:?}")
+            let message = headers.and_then(|headers| headers.get("grpc-message"));
+            bail!("gRPC status {status:?}: {message:?}")
         }
         _ => Ok(()),
     }
 }
 
 fn framed(message: &[u8]) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(HEAD + message.len());
+    let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + message.len());
     bytes.put_u8(0);
     bytes.put_u32(u32::try_from(message.len()).expect("messages of a benchmark are small"));
     bytes.put_slice(message);
     bytes.freeze()
 }
 
-fn take_message(waiting: &mut BytesMut) -> Option<Bytes> {
-    let length: [u8; 4] = waiting.get(1..HEAD)?.try_into().ok()?;
-    let end = HEAD + u32::from_be_bytes(length) as usize;
-    (waiting.len() >= end).then(|| waiting.split_to(end).freeze().slice(HEAD..))
+fn take_message(buffer: &mut BytesMut) -> Option<Bytes> {
+    let length: [u8; 4] = buffer.get(1..PREFIX_BYTES)?.try_into().ok()?;
+    let end = PREFIX_BYTES + u32::from_be_bytes(length) as usize;
+    (buffer.len() >= end).then(|| buffer.split_to(end).freeze().slice(PREFIX_BYTES..))
 }
 
-/// Appends a field of bytes, text or a message.
+/// Appends a length-delimited protobuf field.
 pub(super) fn field(message: &mut Vec<u8>, number: u8, value: &[u8]) {
     message.push(number << 3 | 2);
     let mut length = value.len();
@@ -129,7 +129,7 @@ pub(super) fn field(message: &mut Vec<u8>, number: u8, value: &[u8]) {
     message.extend_from_slice(value);
 }
 
-/// How often a message has a field of bytes, text or a message.
+/// Counts the occurrences of a length-delimited field in a message.
 pub(super) fn count(mut message: &[u8], number: u64) -> usize {
     let mut count = 0;
     while let Some(tag) = varint(&mut message) {
@@ -157,8 +157,6 @@ fn varint(bytes: &mut &[u8]) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    //! What a server would read and write.
-
     use super::*;
 
     #[test]
@@ -169,20 +167,20 @@ mod tests {
         field(&mut message, 11, b"");
         assert_eq!(message[..5], [0x0a, 3, b'k', b'e', b'y']);
         assert_eq!(message[5..8], [0x5a, 0xac, 0x02]);
-        // A number among them.
+        // A varint field, which must be skipped.
         message.extend([0x18, 0x96, 0x01]);
         field(&mut message, 11, b"x");
         assert_eq!((count(&message, 1), count(&message, 11), count(&message, 3)), (1, 3, 0));
     }
 
     #[test]
-    fn messages_are_cut_where_they_end() {
-        let mut waiting = BytesMut::new();
-        waiting.extend_from_slice(&framed(b"one"));
-        waiting.extend_from_slice(&framed(b"two")[..6]);
-        assert_eq!(take_message(&mut waiting).as_deref(), Some(&b"one"[..]));
-        assert_eq!(take_message(&mut waiting), None);
-        waiting.extend_from_slice(b"wo");
-        assert_eq!(take_message(&mut waiting).as_deref(), Some(&b"two"[..]));
+    fn only_complete_messages_are_taken_from_the_buffer() {
+        let mut buffer = BytesMut::new();
+        buffer.extend_from_slice(&framed(b"one"));
+        buffer.extend_from_slice(&framed(b"two")[..6]);
+        assert_eq!(take_message(&mut buffer).as_deref(), Some(&b"one"[..]));
+        assert_eq!(take_message(&mut buffer), None);
+        buffer.extend_from_slice(b"wo");
+        assert_eq!(take_message(&mut buffer).as_deref(), Some(&b"two"[..]));
     }
 }

@@ -1,32 +1,32 @@
-//! How long requests took, and what of that is printed.
+//! Latency percentiles and throughput.
 
 use std::fmt;
 use std::time::Duration;
 
-/// The times of some requests, and of all of them together.
+/// The latencies of a set of requests, and the wall-clock time of the whole set.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Latencies {
-    /// Ascending once summed up.
-    each: Vec<Duration>,
+    /// Sorted in ascending order.
+    samples: Vec<Duration>,
     total: Duration,
 }
 
 impl Latencies {
-    pub(super) fn add(&mut self, each: impl IntoIterator<Item = Duration>, total: Duration) {
-        self.each.extend(each);
-        self.each.sort_unstable();
+    pub(super) fn add(&mut self, samples: impl IntoIterator<Item = Duration>, total: Duration) {
+        self.samples.extend(samples);
+        self.samples.sort_unstable();
         self.total += total;
     }
 
-    /// The time that `percent` of the requests stayed below.
+    /// Returns the given percentile, or zero if there are no samples.
     pub(super) fn percentile(&self, percent: usize) -> Duration {
-        let index = (self.each.len() * percent / 100).min(self.each.len().saturating_sub(1));
-        self.each.get(index).copied().unwrap_or_default()
+        let index = (self.samples.len() * percent / 100).min(self.samples.len().saturating_sub(1));
+        self.samples.get(index).copied().unwrap_or_default()
     }
 
     /// Requests per second.
     pub(super) fn rate(&self) -> f64 {
-        self.each.len() as f64 / self.total.as_secs_f64()
+        self.samples.len() as f64 / self.total.as_secs_f64()
     }
 }
 
@@ -39,12 +39,10 @@ impl fmt::Display for Latencies {
 
 #[cfg(test)]
 mod tests {
-    //! Where percentiles are.
-
     use super::*;
 
     #[test]
-    fn percentiles_are_of_all_requests() {
+    fn percentiles_cover_all_added_samples() {
         let mut latencies = Latencies::default();
         assert_eq!(latencies.percentile(50), Duration::ZERO);
         latencies.add((50..100).map(Duration::from_millis), Duration::from_secs(1));

@@ -1,4 +1,4 @@
-//! Credentials for a server that is compared with ours: each side proves who it is, as between an API server and its etcd.
+//! Generates certificates for mutual TLS with etcd.
 
 use anyhow::{Context, Result};
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
@@ -9,22 +9,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_rustls::TlsConnector;
 
-/// The files of a server on this machine, and what its clients connect with.
+/// The server's PEM files, and a TLS connector for its clients.
 pub(super) struct Credentials {
-    pub(super) authority: PathBuf,
+    pub(super) ca: PathBuf,
     pub(super) certificate: PathBuf,
     pub(super) key: PathBuf,
     pub(super) connector: TlsConnector,
 }
 
 impl Credentials {
-    /// Makes new ones. The server and its clients share a certificate.
+    /// Generates a CA and one certificate, which the server and its clients share.
     pub(super) fn create(directory: &Path) -> Result<Self> {
-        let mut authority = CertificateParams::default();
-        authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let authority_key = KeyPair::generate()?;
-        let authority_certificate = authority.self_signed(&authority_key)?;
-        let issuer = Issuer::new(authority, authority_key);
+        let mut ca = CertificateParams::default();
+        ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let ca_key = KeyPair::generate()?;
+        let ca_certificate = ca.self_signed(&ca_key)?;
+        let issuer = Issuer::new(ca, ca_key);
 
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::new(vec![Ipv4Addr::LOCALHOST.to_string()])?;
@@ -38,7 +38,7 @@ impl Credentials {
             anyhow::Ok(path)
         };
         let mut roots = RootCertStore::empty();
-        roots.add(authority_certificate.der().clone())?;
+        roots.add(ca_certificate.der().clone())?;
         let private = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
         let mut config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()?
@@ -46,7 +46,7 @@ impl Credentials {
             .with_client_auth_cert(vec![certificate.der().clone()], private)?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Self {
-            authority: file("ca.crt", authority_certificate.pem())?,
+            ca: file("ca.crt", ca_certificate.pem())?,
             certificate: file("etcd.crt", certificate.pem())?,
             key: file("etcd.key", key.serialize_pem())?,
             connector: Arc::new(config).into(),

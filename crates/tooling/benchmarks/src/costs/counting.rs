@@ -1,16 +1,16 @@
-//! A store that counts what is read from it.
+//! A store wrapper that counts reads.
 
 use async_trait::async_trait;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use store::{Commit, Embedded, Entry, Error, KeyRange, RangeOptions, RangeResult, Revision, Store, Txn, WatchStream};
 
-/// What was read.
+/// Read counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Reads {
     /// Reads of one key or of a range.
     pub(crate) reads: u64,
-    /// Entries that they found.
+    /// Entries that these reads returned.
     pub(crate) entries: u64,
 }
 
@@ -20,18 +20,18 @@ impl fmt::Display for Reads {
     }
 }
 
-pub(super) struct Counting {
+pub(super) struct CountingStore {
     store: Embedded,
     reads: AtomicU64,
     entries: AtomicU64,
 }
 
-impl Counting {
+impl CountingStore {
     pub(super) fn new(store: Embedded) -> Self {
         Self { store, reads: AtomicU64::new(0), entries: AtomicU64::new(0) }
     }
 
-    /// What was read since it was last asked.
+    /// Returns the counters and resets them.
     pub(super) fn take(&self) -> Reads {
         Reads { reads: self.reads.swap(0, Ordering::Relaxed), entries: self.entries.swap(0, Ordering::Relaxed) }
     }
@@ -43,7 +43,7 @@ impl Counting {
 }
 
 #[async_trait]
-impl Store for Counting {
+impl Store for CountingStore {
     async fn get(&self, key: &[u8], at: Option<Revision>) -> Result<Option<Entry>, Error> {
         let entry = self.store.get(key, at).await?;
         self.count(usize::from(entry.is_some()));

@@ -1,9 +1,9 @@
-//! The bounds that the specification lists.
+//! Enforces the allocation budgets of `docs/performance.md`.
 
 use super::*;
 
-/// Allocations, bytes and reads of each kind of request, a little more than it takes.
-const BOUNDS: [(&str, u64, u64, u64); 5] = [
+/// Maximum allocations, allocated bytes and store reads per operation, slightly above the measured values.
+const BUDGETS: [(&str, u64, u64, u64); 5] = [
     ("create", 300, 60_000, 8),
     ("get", 80, 30_000, 4),
     ("update", 370, 75_000, 6),
@@ -12,13 +12,13 @@ const BOUNDS: [(&str, u64, u64, u64); 5] = [
 ];
 
 #[test]
-fn requests_stay_within_their_bounds() {
+fn requests_stay_within_their_budgets() {
     let costs = measure().expect("every request succeeds");
-    assert_eq!(costs.len(), BOUNDS.len());
-    let beyond = costs.iter().zip(BOUNDS).filter(|(cost, (what, allocations, bytes, reads))| {
-        assert_eq!(cost.what, *what);
+    assert_eq!(costs.len(), BUDGETS.len());
+    let exceeded = costs.iter().zip(BUDGETS).filter(|(cost, (operation, allocations, bytes, reads))| {
+        assert_eq!(cost.operation, *operation);
         cost.allocations > *allocations || cost.bytes > *bytes || cost.reads.reads > *reads
     });
-    let beyond: Vec<String> = beyond.map(|(cost, bound)| format!("{cost}, bound {bound:?}")).collect();
-    assert!(beyond.is_empty(), "{}", beyond.join("\n"));
+    let exceeded: Vec<String> = exceeded.map(|(cost, budget)| format!("{cost}, budget {budget:?}")).collect();
+    assert!(exceeded.is_empty(), "{}", exceeded.join("\n"));
 }

@@ -1,8 +1,7 @@
-//! Whether what came back is what was expected, and how it differs.
+//! Compares a command's output with the expected output.
 //!
-//! What no two runs share is written as what it is: `[time]`, `[uid]`, `[age]`, `[version]`. In an
-//! expected line `[..]` stands for any text; `...` alone on a line for any lines. How wide a table's
-//! columns are is nobody's concern.
+//! Values that vary between runs are normalised to `[time]`, `[uid]`, `[age]` and `[version]`. In the expected output,
+//! `[..]` matches any text within a line, and a line `...` matches any number of lines. Column widths are ignored.
 
 use regex::Regex;
 use std::fmt::Write as _;
@@ -11,7 +10,7 @@ use std::sync::LazyLock;
 const ANY_TEXT: &str = "[..]";
 const ANY_LINES: &str = "...";
 
-/// What differs from run to run, and what is written in its place.
+/// Patterns for values that vary between runs, and their placeholders.
 static VOLATILE: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
     let rule = |pattern: &str, name| (Regex::new(pattern).expect("the pattern is a constant"), name);
     vec![
@@ -22,25 +21,25 @@ static VOLATILE: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
     ]
 });
 
-/// What Go clients log when they break off a watch in the middle of an event, which depends on the moment.
-static BROKEN_OFF: LazyLock<Regex> = LazyLock::new(|| {
+/// A warning that client-go logs if it happens to cancel a watch in the middle of an event.
+static CANCELLED_WATCH: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r"^I\d{4} .* reflector\.go:\d+\] .*watch ended with error.*context canceled")
         .expect("the pattern is a constant")
 });
 
-/// The lines of a text, without what differs from run to run.
+/// Splits output into normalised lines.
 pub(super) fn lines(text: &str) -> Vec<String> {
-    let stable = |line: &str| {
+    let normalise = |line: &str| {
         let mut line = line.trim_end().to_owned();
         for (pattern, name) in VOLATILE.iter() {
             line = pattern.replace_all(&line, *name).into_owned();
         }
         line
     };
-    text.trim_end().lines().filter(|line| !BROKEN_OFF.is_match(line)).map(stable).collect()
+    text.trim_end().lines().filter(|line| !CANCELLED_WATCH.is_match(line)).map(normalise).collect()
 }
 
-/// How these lines differ from what was expected, as a diff; `None` when they do not.
+/// Returns a diff, or `None` if the output matches.
 pub(super) fn difference(expected: &[String], actual: &[String]) -> Option<String> {
     if matches(expected, actual) {
         return None;
@@ -73,19 +72,19 @@ fn matches(expected: &[String], actual: &[String]) -> bool {
 }
 
 fn line_matches(expected: &str, actual: &str) -> bool {
-    let (expected, actual) = (narrow(expected), narrow(actual));
+    let (expected, actual) = (collapse_columns(expected), collapse_columns(actual));
     let parts: Vec<&str> = expected.split(ANY_TEXT).collect();
     let [first, middle @ .., last] = parts.as_slice() else { return expected == actual };
-    let Some(mut left) = actual.strip_prefix(first) else { return false };
+    let Some(mut rest) = actual.strip_prefix(first) else { return false };
     for part in middle {
-        let Some(at) = left.find(part) else { return false };
-        left = &left[at + part.len()..];
+        let Some(at) = rest.find(part) else { return false };
+        rest = &rest[at + part.len()..];
     }
-    left.ends_with(last)
+    rest.ends_with(last)
 }
 
-/// The line with two spaces between its columns; what it begins with stays.
-fn narrow(line: &str) -> String {
+/// Reduces the gaps between columns to two spaces, and preserves indentation.
+fn collapse_columns(line: &str) -> String {
     let text = line.trim_start();
     let columns: Vec<&str> = text.split("  ").map(str::trim).filter(|column| !column.is_empty()).collect();
     format!("{}{}", &line[..line.len() - text.len()], columns.join("  "))

@@ -1,7 +1,7 @@
-//! The text of a session, and playing it.
+//! Parses and replays session files.
 //!
-//! `$ ` begins a command, `> ` goes on with it, and what follows must come back, standard error
-//! included; `[exit 1]` is how a command failed. Paragraphs that begin with `# ` are for the reader.
+//! `$ ` starts a command and `> ` continues it. The following lines are its expected stdout and stderr, and `[exit 1]`
+//! marks a nonzero exit code. Paragraphs that start with `# ` are comments.
 
 use super::Shell;
 use super::expect;
@@ -10,10 +10,10 @@ use std::fmt::{self, Display, Write as _};
 use std::fs;
 use std::path::Path;
 
-/// When this is `write`, sessions are written anew with what came back.
+/// If this variable is `write`, session files are updated with the actual output.
 const VARIABLE: &str = "E2E_SESSIONS";
 
-/// What a user types, and what must come back.
+/// A sequence of shell commands and their expected output.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Session {
     parts: Vec<Part>,
@@ -21,27 +21,27 @@ pub struct Session {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Part {
-    Words(String),
+    Comment(String),
     Step(Step),
 }
 
 #[derive(Debug, PartialEq, Eq)]
 struct Step {
-    /// Where it is in the file, from 1.
+    /// The command's one-based line number.
     line: usize,
     command: String,
     expected: Vec<String>,
 }
 
 impl Session {
-    /// Reads a session.
+    /// Parses a session.
     #[must_use]
     pub fn parse(text: &str) -> Self {
         let mut parts = Vec::new();
         let mut lines = text.lines().enumerate().peekable();
         while let Some((index, line)) = lines.next() {
             let Some(command) = line.strip_prefix("$ ") else {
-                parts.push(Part::Words(line.to_owned()));
+                parts.push(Part::Comment(line.to_owned()));
                 continue;
             };
             let mut command = command.to_owned();
@@ -49,7 +49,7 @@ impl Session {
                 command.push('\n');
                 command.push_str(more.get(2..).unwrap_or_default());
             }
-            // What came back may begin with `# `, too; words to the reader follow an empty line.
+            // Output can also start with `# `, so a comment must follow an empty line.
             let mut expected = String::new();
             let ends = |line: &str, so_far: &str| {
                 line.starts_with("$ ") || line.starts_with("# ") && (so_far == "\n" || so_far.ends_with("\n\n"))
@@ -63,20 +63,20 @@ impl Session {
         Self { parts }
     }
 
-    /// Plays the session in this file to its end.
+    /// Runs all commands of a session file.
     ///
     /// # Errors
-    /// When something else came back than what is written there: with every difference.
+    /// If any output differs from the recorded output. The error lists every difference.
     pub fn play(file: &Path, shell: &Shell) -> Result<()> {
         let text = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
         let mut session = Self::parse(&text);
         let mut differences = String::new();
         for part in &mut session.parts {
             let Part::Step(step) = part else { continue };
-            let said = shell.run(&step.command)?;
-            let mut actual = expect::lines(&said.output);
-            if !said.status.success() {
-                actual.push(format!("[exit {}]", said.status.code().unwrap_or(-1)));
+            let result = shell.run(&step.command)?;
+            let mut actual = expect::lines(&result.output);
+            if !result.status.success() {
+                actual.push(format!("[exit {}]", result.status.code().unwrap_or(-1)));
             }
             if let Some(difference) = expect::difference(&step.expected, &actual) {
                 let _ = write!(differences, "\n{}:{}: $ {}\n{difference}", file.display(), step.line, step.command);
@@ -88,7 +88,7 @@ impl Session {
         }
         ensure!(
             differences.is_empty(),
-            "expected (-) and answered (+) differ; if the answers are right, run again with {VARIABLE}=write\n{differences}"
+            "expected (-) and actual (+) output differ; to accept the changes, run again with {VARIABLE}=write\n{differences}"
         );
         Ok(())
     }
@@ -98,7 +98,7 @@ impl Display for Session {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, part) in self.parts.iter().enumerate() {
             match part {
-                Part::Words(words) => writeln!(f, "{words}")?,
+                Part::Comment(comment) => writeln!(f, "{comment}")?,
                 Part::Step(step) => {
                     for (index, line) in step.command.split('\n').enumerate() {
                         writeln!(f, "{}", format!("{} {line}", if index == 0 { '$' } else { '>' }).trim_end())?;

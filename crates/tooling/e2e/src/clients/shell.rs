@@ -1,6 +1,6 @@
-//! A shell in a directory of its own that has every client and the kubeconfig of one cluster.
+//! Runs shell commands with the Kubernetes clients on `PATH` and a private home directory.
 
-use crate::program::{self, Said};
+use crate::program::{self, CommandOutput};
 use anyhow::{Context, Result};
 use std::env;
 use std::ffi::OsString;
@@ -11,19 +11,19 @@ use std::time::Duration;
 
 const VARIABLE: &str = "E2E_CLIENTS";
 
-/// Longer than any command of a session waits.
-const LONGEST: Duration = Duration::from_secs(240);
+/// Exceeds every `--timeout` in the sessions.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(240);
 
-/// Where the stock clients are: `bin` with programs, `python` and `node_modules` with libraries.
-/// `cargo xtask e2e` fetches them.
+/// The directory of the clients that `cargo xtask e2e` downloads. Programs are in `bin`, and libraries are in `python`
+/// and `node_modules`.
 #[derive(Clone, Debug)]
 pub struct Tools(PathBuf);
 
 impl Tools {
-    /// What the environment says.
+    /// Reads the directory from `E2E_CLIENTS`.
     ///
     /// # Errors
-    /// When it says nothing, as outside `cargo xtask e2e`.
+    /// If the variable is unset. `cargo xtask e2e` sets it.
     pub fn from_environment() -> Result<Self> {
         let directory = env::var_os(VARIABLE)
             .with_context(|| format!("{VARIABLE} is not set: run these tests with `cargo xtask e2e clients`"))?;
@@ -37,7 +37,7 @@ impl Tools {
     }
 }
 
-/// A shell as a user with one cluster has it.
+/// A shell environment whose `KUBECONFIG` points to one cluster.
 #[derive(Clone, Debug)]
 pub struct Shell {
     tools: PathBuf,
@@ -48,30 +48,36 @@ pub struct Shell {
 }
 
 impl Shell {
-    /// A shell at home in `home`, which is made; `examples` is `$EXAMPLES` in it.
+    /// Creates `home` and copies the kubeconfig into it. Scripts see `examples` as `$EXAMPLES`.
     ///
     /// # Errors
-    /// When the home cannot be made.
+    /// If the directory cannot be set up.
     pub fn new(tools: &Tools, home: &Path, kubeconfig: &Path, examples: &Path) -> Result<Self> {
         fs::create_dir_all(home)?;
         // A session may change its kubeconfig.
-        let own = home.join("kubeconfig");
-        fs::copy(kubeconfig, &own)?;
+        let private_copy = home.join("kubeconfig");
+        fs::copy(kubeconfig, &private_copy)?;
         let inherited = env::var_os("PATH").unwrap_or_default();
         let path = env::join_paths([tools.0.join("bin")].into_iter().chain(env::split_paths(&inherited)))?;
-        Ok(Self { tools: tools.0.clone(), home: home.to_owned(), kubeconfig: own, examples: examples.to_owned(), path })
+        Ok(Self {
+            tools: tools.0.clone(),
+            home: home.to_owned(),
+            kubeconfig: private_copy,
+            examples: examples.to_owned(),
+            path,
+        })
     }
 
-    /// Runs a script, whatever comes of it; what it says on standard error is among its output.
+    /// Runs a script with stderr redirected to stdout. A nonzero exit status is not an error.
     ///
     /// # Errors
-    /// When it does not end.
-    pub fn run(&self, script: &str) -> Result<Said> {
+    /// If the script times out.
+    pub fn run(&self, script: &str) -> Result<CommandOutput> {
         let mut command = Command::new("sh");
         command.arg("-c").arg(format!("exec 2>&1\n{script}")).current_dir(&self.home).env_clear();
         command.env("PATH", &self.path).env("HOME", &self.home).env("KUBECONFIG", &self.kubeconfig);
         command.env("EXAMPLES", &self.examples).env("PYTHONPATH", self.tools.join("python"));
         command.env("NODE_PATH", self.tools.join("node_modules"));
-        program::run(&mut command, b"", LONGEST)
+        program::run(&mut command, b"", COMMAND_TIMEOUT)
     }
 }

@@ -1,29 +1,29 @@
-//! Stock clients as their users use them, a session each (`examples/clients`).
+//! Replays the recorded client sessions in `examples/clients`, one per test.
 
 use anyhow::Result;
-use e2e::{Artifacts, Session, Shell, Stage, Tools};
+use e2e::{Artifacts, Session, Shell, TestEnv, Tools};
 use std::path::Path;
 
-/// Plays the session of this name under `examples/clients` in a new cluster of a stage.
-fn play(stage: &Stage, session: &str) -> Result<()> {
+/// Replays a session in a new cluster.
+fn play(env: &TestEnv, session: &str) -> Result<()> {
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../examples/clients").canonicalize()?;
     let cluster = session.replace('/', "-");
-    let kubectl = stage.cluster(&cluster, &["--hold", "3"])?;
-    let home = stage.directory().join(&cluster);
+    let kubectl = env.cluster(&cluster, &["--hold", "3"])?;
+    let home = env.directory().join(&cluster);
     let shell = Shell::new(&Tools::from_environment()?, &home, kubectl.kubeconfig(), &examples)?;
     Session::play(&examples.join(session).with_extension("session"), &shell)?;
-    stage.no_machine()?;
-    stage.run(&["cluster", "delete", &cluster]).map(drop)
+    env.wait_for_no_machines()?;
+    env.run(&["cluster", "delete", &cluster]).map(drop)
 }
 
 macro_rules! sessions {
     ($($name:ident: $session:literal,)*) => {
         $(#[test]
         fn $name() -> Result<()> {
-            // No node comes for them, so none is prepared.
-            let stage = Stage::set(Artifacts::from_environment()?, &["--no-prepare"])?;
-            play(&stage, $session)?;
-            stage.strike()
+            // These sessions start no node, so they need no guest image.
+            let env = TestEnv::new(Artifacts::from_environment()?, &["--no-prepare"])?;
+            play(&env, $session)?;
+            env.teardown()
         })*
     };
 }
@@ -50,8 +50,8 @@ sessions! {
 }
 
 #[test]
-fn what_needs_a_node() -> Result<()> {
-    let stage = crate::stage()?;
-    play(&stage, "running")?;
-    stage.strike()
+fn running_pod() -> Result<()> {
+    let env = crate::test_env()?;
+    play(&env, "running")?;
+    env.teardown()
 }

@@ -1,7 +1,7 @@
 //! The `cluster` commands: settings, kubeconfig files, and errors. No node starts.
 
 use anyhow::{Context, Result, ensure};
-use e2e::{Artifacts, PATIENCE, Stage, until};
+use e2e::{Artifacts, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -9,8 +9,8 @@ use std::process::Command;
 
 #[test]
 fn settings_take_units_and_can_be_updated_and_reset() -> Result<()> {
-    let stage = Stage::set(Artifacts::from_environment()?, &["--hold=5m", "--event-ttl=2h", "--max-node-disk=30Gi"])?;
-    let run = |line: &str| stage.run(&line.split(' ').collect::<Vec<_>>());
+    let env = TestEnv::new(Artifacts::from_environment()?, &["--hold=5m", "--event-ttl=2h", "--max-node-disk=30Gi"])?;
+    let run = |line: &str| env.run(&line.split(' ').collect::<Vec<_>>());
     let spec = |line: &str| anyhow::Ok(serde_json::from_str::<Value>(&run(line)?)?["spec"].take());
     let created = spec("cluster create dev --memory 2Gi --hold 5m --disk 40Gi --storage-limit 1Gi -o json")?;
     let nodes = json!({"memoryMiB": 2048, "holdSeconds": 300, "diskMiB": 40960});
@@ -19,7 +19,7 @@ fn settings_take_units_and_can_be_updated_and_reset() -> Result<()> {
 
     let updated = spec("cluster update dev --cpus 2 --reset memory,disk,storage-limit -o json")?;
     ensure!(updated == json!({"nodes": {"cpus": 2, "holdSeconds": 300}}), "{updated}");
-    until("the disk condition to go", PATIENCE, || Ok(!run("cluster get dev")?.contains("DiskLimited")))?;
+    until("the disk condition to clear", WAIT_TIMEOUT, || Ok(!run("cluster get dev")?.contains("DiskLimited")))?;
     for (line, cause) in [
         ("cluster update dev", "nothing to update"),
         ("cluster update dev --cpus 3 --reset cpus", "cannot both set and reset"),
@@ -31,24 +31,24 @@ fn settings_take_units_and_can_be_updated_and_reset() -> Result<()> {
         ensure!(format!("{error:#}").contains(cause), "{error:#}");
     }
     ensure!(spec("cluster get dev -o json")? == updated);
-    stage.strike()
+    env.teardown()
 }
 
 #[test]
 fn a_merged_kubeconfig_follows_the_server_to_another_address() -> Result<()> {
-    let stage = Stage::set(Artifacts::from_environment()?, &["--listen=127.0.0.1:0"])?;
-    fs::write(stage.directory().join("dev.kubeconfig"), "contexts: [{name: 'on', context: {cluster: office}}]")?;
-    stage.cluster("dev", &[])?;
-    stage.crash();
-    let address = stage.directory().join("state/address");
+    let env = TestEnv::new(Artifacts::from_environment()?, &["--listen=127.0.0.1:0"])?;
+    fs::write(env.directory().join("dev.kubeconfig"), "contexts: [{name: 'on', context: {cluster: office}}]")?;
+    env.cluster("dev", &[])?;
+    env.crash();
+    let address = env.directory().join("state/address");
     fs::remove_file(&address)?;
-    stage.start()?;
-    let kubectl = stage.kubectl("dev")?;
+    env.start()?;
+    let kubectl = env.kubectl("dev")?;
     ensure!(kubectl.output(&["config", "get-contexts", "-o", "name"])? == "dev\non\n");
     kubectl.get("namespace/default")?;
     let address = fs::read_to_string(address)?;
-    until("the new status.url", PATIENCE, || Ok(stage.run(&["cluster", "get", "dev"])?.contains(address.trim())))?;
-    stage.strike()
+    until("the new status.url", WAIT_TIMEOUT, || Ok(env.run(&["cluster", "get", "dev"])?.contains(address.trim())))?;
+    env.teardown()
 }
 
 #[test]

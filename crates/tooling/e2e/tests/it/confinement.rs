@@ -2,7 +2,7 @@
 
 use crate::volumes::{claim, pod, shell, start};
 use anyhow::{Context, Result, ensure};
-use e2e::{Artifacts, Kubectl, Stage};
+use e2e::{Artifacts, Kubectl, TestEnv};
 use os_linux::namespace::{Namespace, within_new};
 use serde_json::{Value, json};
 use std::fs;
@@ -63,8 +63,8 @@ fn check_egress(artifacts: Artifacts) -> Result<()> {
     let [loopback, allowed_loopback, public] = ["127.0.0.1:0", "127.0.0.1:0", "198.51.100.1:0"].map(TcpListener::bind);
     let allowed_loopback = allowed_loopback?;
     let port = format!("--node-allow-host-port={}", allowed_loopback.local_addr()?.port());
-    let stage = Stage::set(artifacts.clone(), &[&port, "--node-allow-network=192.168.78.0/24"])?;
-    let kubectl = stage.cluster("egress", &[])?;
+    let env = TestEnv::new(artifacts.clone(), &[&port, "--node-allow-network=192.168.78.0/24"])?;
+    let kubectl = env.cluster("egress", &[])?;
     kubectl.apply(&claim("data", "64Mi").to_string())?;
     let mut privileged = pod("root", "data");
     privileged["spec"]["hostNetwork"] = true.into();
@@ -83,18 +83,18 @@ fn check_egress(artifacts: Artifacts) -> Result<()> {
     check_dns(&kubectl)?;
     ensure!(shell(&kubectl, "root", "/usr/sbin/nft list ruleset")?.is_empty(), "the guest's rules are back");
 
-    let directory = stage.directory().join("state/machines").join(stage.machine()?.id());
+    let directory = env.directory().join("state/machines").join(env.wait_for_machine()?.id());
     let rules = fs::read_to_string(directory.join("egress.rules"))?;
     let link_local: Vec<_> = rules.lines().filter(|rule| rule.contains("169.254")).collect();
     ensure!(link_local == ["deny 169.254.0.0/16"], "{rules}");
 
-    let vmm = check_namespaces(&stage)?;
+    let vmm = check_namespaces(&env)?;
     ensure!(fs::metadata(&vmm)?.uid() >= 0x7000_0000, "the VMM has its own uid");
-    ensure!(finding(&stage, &artifacts.agent, "isolation")?["severity"] == "ok");
+    ensure!(finding(&env, &artifacts.agent, "isolation")?["severity"] == "ok");
     let has_cgroup = fs::read_to_string(vmm.join("cgroup"))?.contains("/socialweb-sw-");
-    ensure!(has_cgroup == (finding(&stage, &artifacts.agent, "cgroup limits")?["severity"] == "ok"));
-    stage.run(&["cluster", "delete", "egress"])?;
-    stage.strike()
+    ensure!(has_cgroup == (finding(&env, &artifacts.agent, "cgroup limits")?["severity"] == "ok"));
+    env.run(&["cluster", "delete", "egress"])?;
+    env.teardown()
 }
 
 fn is_reachable(kubectl: &Kubectl, listener: &TcpListener) -> Result<bool> {
@@ -119,7 +119,7 @@ fn check_dns(kubectl: &Kubectl) -> Result<()> {
     };
     run_on_host(&format!("ip address replace {resolver} dev lo"))?;
     let server = UdpSocket::bind((resolver, 53))?;
-    server.set_read_timeout(Some(e2e::PATIENCE))?;
+    server.set_read_timeout(Some(e2e::WAIT_TIMEOUT))?;
     let _client = kubectl.stream(&["exec", "root", "--", "nslookup", "probe.test"])?;
     let mut query = [0; 512];
     server.recv(&mut query)?;
@@ -128,19 +128,19 @@ fn check_dns(kubectl: &Kubectl) -> Result<()> {
 }
 
 /// Returns the VMM's directory in `/proc`.
-fn check_namespaces(stage: &Stage) -> Result<PathBuf> {
-    let vmm = PathBuf::from(format!("/proc/{}", stage.machine()?.process()?.context("no VMM")?.pid));
+fn check_namespaces(env: &TestEnv) -> Result<PathBuf> {
+    let vmm = PathBuf::from(format!("/proc/{}", env.wait_for_machine()?.process()?.context("no VMM")?.pid));
     for namespace in ["ns/net", "ns/mnt"] {
         ensure!(fs::read_link(vmm.join(namespace))? != fs::read_link(Path::new("/proc/thread-self").join(namespace))?);
     }
-    ensure!(vmm.join("root/kernel").exists() && !vmm.join("root").join(stage.directory().strip_prefix("/")?).exists());
+    ensure!(vmm.join("root/kernel").exists() && !vmm.join("root").join(env.directory().strip_prefix("/")?).exists());
     ensure!(fs::read_to_string(vmm.join("status"))?.contains("CapEff:\t0000000000000000"));
     Ok(vmm)
 }
 
-fn finding(stage: &Stage, agent: &Path, name: &str) -> Result<Value> {
+fn finding(env: &TestEnv, agent: &Path, name: &str) -> Result<Value> {
     let agent = format!("--agent={}", agent.display());
-    let findings: Vec<Value> = serde_json::from_str(&stage.run(&["check-host", "-o=json", &agent])?)?;
+    let findings: Vec<Value> = serde_json::from_str(&env.run(&["check-host", "-o=json", &agent])?)?;
     findings.into_iter().find(|finding| finding["name"] == name).context("no such finding")
 }
 
@@ -157,7 +157,7 @@ fn serve_runs_nodes_and_volumes_without_root() -> Result<()> {
         fs::copy(&*path, &copy)?;
         *path = copy;
     }
-    // Gives the stage's directory to the user, and runs the program as that user.
+    // Gives the test directory to the user, and runs the program as that user.
     let wrapper = r#"#!/bin/sh
         home=$(dirname "$0")
         if [ "$1" = serve ]; then
@@ -171,18 +171,18 @@ fn serve_runs_nodes_and_volumes_without_root() -> Result<()> {
     fs::File::create(&artifacts.program)?.write_all(wrapper.as_bytes())?;
     fs::set_permissions(&artifacts.program, fs::Permissions::from_mode(0o755))?;
 
-    let stage = Stage::set(artifacts.clone(), &[])?;
-    let kubectl = stage.cluster("rootless", &[])?;
+    let env = TestEnv::new(artifacts.clone(), &[])?;
+    let kubectl = env.cluster("rootless", &[])?;
     kubectl.apply(&claim("data", "64Mi").to_string())?;
     start(&kubectl, &pod("root", "data"))?;
     ensure!(shell(&kubectl, "root", "echo written > /data/file; sync; cat /data/file")? == "written");
     ensure!(!is_reachable(&kubectl, &TcpListener::bind("127.0.0.1:0")?)?);
-    let isolation = finding(&stage, &artifacts.agent, "isolation")?;
+    let isolation = finding(&env, &artifacts.agent, "isolation")?;
     ensure!(isolation["severity"] == "warning", "{isolation}");
     if run_on_host("setpriv --reuid=65534 --regid=65534 --clear-groups unshare -Urmn true").is_ok() {
         ensure!(isolation.to_string().contains("its own user, mount and network namespaces"), "{isolation}");
-        ensure!(fs::metadata(check_namespaces(&stage)?)?.uid() == 65534);
+        ensure!(fs::metadata(check_namespaces(&env)?)?.uid() == 65534);
     }
-    stage.run(&["cluster", "delete", "rootless"])?;
-    stage.strike()
+    env.run(&["cluster", "delete", "rootless"])?;
+    env.teardown()
 }

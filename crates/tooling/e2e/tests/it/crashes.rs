@@ -1,19 +1,19 @@
-//! What is killed comes back: the control plane with a node up or booting, and the machine of a node.
+//! Recovery after the server or a node's VM is killed.
 
-use crate::{WEB, stage};
+use crate::{WEB, test_env};
 use anyhow::{Context, Result, ensure};
-use e2e::{Kubectl, PATIENCE, Stage, until};
+use e2e::{Kubectl, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::Value;
 
-/// Ends a story: the workload goes, its node goes, nothing is left.
-fn end(stage: Stage, kubectl: &Kubectl, cluster: &str) -> Result<()> {
+/// Deletes the workload, waits for zero nodes and tears the environment down.
+fn finish(env: TestEnv, kubectl: &Kubectl, cluster: &str) -> Result<()> {
     kubectl.run_with(&["delete", "-f", "-"], WEB)?.ok()?;
-    stage.no_machine()?;
-    stage.run(&["cluster", "delete", cluster])?;
-    stage.strike()
+    env.wait_for_no_machines()?;
+    env.run(&["cluster", "delete", cluster])?;
+    env.teardown()
 }
 
-/// The one Pod of the Deployment.
+/// Returns the Deployment's only Pod.
 fn pod(kubectl: &Kubectl) -> Result<Value> {
     kubectl.list(&["pods", "-l", "app=web"])?.into_iter().next().context("the Deployment has no Pod")
 }
@@ -23,72 +23,75 @@ fn container(pod: &Value) -> &Value {
 }
 
 #[test]
-fn a_killed_control_plane_finds_its_node_and_no_container_restarts() -> Result<()> {
-    let stage = stage()?;
-    let kubectl = stage.cluster("survivor", &["--hold", "3"])?;
+fn a_restarted_server_adopts_its_node_without_restarting_containers() -> Result<()> {
+    let env = test_env()?;
+    let kubectl = env.cluster("survivor", &["--hold", "3"])?;
     kubectl.apply(WEB)?;
     kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
-    let (machine, node, before) = (stage.machine()?, kubectl.names(&["nodes"])?, pod(&kubectl)?);
+    let (machine, node, before) = (env.wait_for_machine()?, kubectl.names(&["nodes"])?, pod(&kubectl)?);
 
-    stage.crash();
-    stage.start()?;
-    let kubectl = stage.kubectl("survivor")?;
-    // Goes through the connection that the node has opened again.
-    until("the node's new connection", PATIENCE, || {
+    env.crash();
+    env.start()?;
+    let kubectl = env.kubectl("survivor")?;
+    // `exec` succeeds once the node has reopened its tunnel.
+    until("the node's new connection", WAIT_TIMEOUT, || {
         Ok(kubectl.run(&["exec", "deployment/web", "--", "true"])?.status.success())
     })?;
     kubectl.wait(&["node", "--all"], "--for=condition=Ready")?;
     let after = pod(&kubectl)?;
-    ensure!(before["metadata"]["uid"] == after["metadata"]["uid"], "the same Pod");
-    ensure!(container(&before)["containerID"] == container(&after)["containerID"], "in the same container: {after}");
-    ensure!(container(&after)["restartCount"] == 0, "which never restarted: {after}");
-    ensure!(kubectl.names(&["nodes"])? == node, "on the same node");
-    let machines = stage.machines()?;
-    ensure!(machines.len() == 1 && machines[0].id() == machine.id(), "which is the same machine: {machines:?}");
-    ensure!(machines[0].process()? == machine.process()?, "in the same process");
-    end(stage, &kubectl, "survivor")
+    ensure!(before["metadata"]["uid"] == after["metadata"]["uid"], "the Pod was replaced");
+    ensure!(
+        container(&before)["containerID"] == container(&after)["containerID"],
+        "the container was replaced: {after}"
+    );
+    ensure!(container(&after)["restartCount"] == 0, "the container restarted: {after}");
+    ensure!(kubectl.names(&["nodes"])? == node, "the node was replaced");
+    let machines = env.machines()?;
+    ensure!(machines.len() == 1 && machines[0].id() == machine.id(), "the VM was replaced: {machines:?}");
+    ensure!(machines[0].process()? == machine.process()?, "QEMU was restarted");
+    finish(env, &kubectl, "survivor")
 }
 
 #[test]
 fn a_killed_machine_is_replaced_and_its_pods_run_again() -> Result<()> {
-    let stage = stage()?;
-    let kubectl = stage.cluster("replaced", &["--hold", "3"])?;
+    let env = test_env()?;
+    let kubectl = env.cluster("replaced", &["--hold", "3"])?;
     kubectl.apply(WEB)?;
     kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
-    let (machine, node, before) = (stage.machine()?, kubectl.names(&["nodes"])?, pod(&kubectl)?);
+    let (machine, node, before) = (env.wait_for_machine()?, kubectl.names(&["nodes"])?, pod(&kubectl)?);
 
     machine.kill()?;
-    until("the end of the lost machine", PATIENCE, || {
-        Ok(stage.machines()?.iter().all(|other| other.id() != machine.id()))
+    until("the release of the killed VM", WAIT_TIMEOUT, || {
+        Ok(env.machines()?.iter().all(|other| other.id() != machine.id()))
     })?;
-    until("a Pod in the lost one's place", PATIENCE, || {
+    until("a replacement Pod", WAIT_TIMEOUT, || {
         let pods = kubectl.list(&["pods", "-l", "app=web"])?;
-        Ok(pods.iter().any(|now| now["metadata"]["uid"] != before["metadata"]["uid"]))
+        Ok(pods.iter().any(|pod| pod["metadata"]["uid"] != before["metadata"]["uid"]))
     })?;
-    until("the Pod on another node", PATIENCE, || {
+    until("the Pod on another node", WAIT_TIMEOUT, || {
         let pods = kubectl.list(&["pods", "-l", "app=web"])?;
         let nodes = kubectl.names(&["nodes"])?;
         Ok(pods.len() == 1 && container(&pods[0])["ready"] == true && nodes.len() == 1 && nodes != node)
     })?;
-    ensure!(stage.machines()?.len() == 1, "one machine in the place of one");
-    ensure!(kubectl.output(&["exec", "deployment/web", "--", "echo", "back"])? == "back\n", "it can be entered");
-    end(stage, &kubectl, "replaced")
+    ensure!(env.machines()?.len() == 1, "expected exactly one replacement VM");
+    ensure!(kubectl.output(&["exec", "deployment/web", "--", "echo", "back"])? == "back\n", "exec failed");
+    finish(env, &kubectl, "replaced")
 }
 
 #[test]
-fn a_control_plane_killed_while_a_machine_boots_goes_on_with_it() -> Result<()> {
-    let stage = stage()?;
-    let kubectl = stage.cluster("booting", &["--hold", "3"])?;
+fn a_restarted_server_adopts_a_booting_vm() -> Result<()> {
+    let env = test_env()?;
+    let kubectl = env.cluster("booting", &["--hold", "3"])?;
     kubectl.apply(WEB)?;
-    let machine = stage.machine()?;
-    until("the machine's process", PATIENCE, || Ok(machine.process()?.is_some()))?;
-    ensure!(kubectl.names(&["nodes"])?.is_empty(), "it has not joined yet");
+    let machine = env.wait_for_machine()?;
+    until("the machine's process", WAIT_TIMEOUT, || Ok(machine.process()?.is_some()))?;
+    ensure!(kubectl.names(&["nodes"])?.is_empty(), "the node joined before the crash");
 
-    stage.crash();
-    stage.start()?;
-    let kubectl = stage.kubectl("booting")?;
+    env.crash();
+    env.start()?;
+    let kubectl = env.kubectl("booting")?;
     kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
-    let machines = stage.machines()?;
-    ensure!(machines.len() == 1 && machines[0].id() == machine.id(), "the same machine, and no other: {machines:?}");
-    end(stage, &kubectl, "booting")
+    let machines = env.machines()?;
+    ensure!(machines.len() == 1 && machines[0].id() == machine.id(), "expected only the original VM: {machines:?}");
+    finish(env, &kubectl, "booting")
 }

@@ -1,15 +1,15 @@
-//! A container is added to a running Pod to look into it.
+//! Ephemeral containers (`kubectl debug`), namespaces shared within a Pod, and emptyDir size limits.
 
-use crate::stage;
+use crate::test_env;
 use anyhow::{Result, ensure};
-use e2e::PATIENCE;
+use e2e::WAIT_TIMEOUT;
 
 const IMAGE: &str = "--image=localhost/busybox:1";
-/// Answers, and tells which processes and whose network it sees.
-const LOOK: &str = "read word; echo heard $word; ps; hostname -i; exit 3";
+/// Echoes one line of input, then prints the visible processes and the IP address.
+const DEBUG_SCRIPT: &str = "read word; echo received $word; ps; hostname -i; exit 3";
 
-/// Two containers that see each other's processes, and a file in memory.
-const SHARING: &str = r#"
+/// A Pod whose two containers share a PID namespace and `/dev/shm`.
+const SHARED_NAMESPACES_POD: &str = r#"
 apiVersion: v1
 kind: Pod
 metadata: {name: sharing}
@@ -20,8 +20,8 @@ spec:
   - {name: second, image: "localhost/busybox:1", command: [sleep, "4322"]}
 "#;
 
-/// Writes more than it may.
-const GREEDY: &str = r#"
+/// A Pod that exceeds the `sizeLimit` of its emptyDir.
+const OVER_LIMIT_POD: &str = r#"
 apiVersion: v1
 kind: Pod
 metadata: {name: greedy}
@@ -35,48 +35,55 @@ spec:
 "#;
 
 #[test]
-fn a_running_pod_is_looked_into() -> Result<()> {
-    let stage = stage()?;
-    let kubectl = stage.cluster("debugged", &["--hold", "3"])?;
-    kubectl.quiet(&["run", "web", IMAGE, "--command", "--", "sleep", "1234"])?;
+fn debug_containers_shared_namespaces_and_size_limits_work() -> Result<()> {
+    let env = test_env()?;
+    let kubectl = env.cluster("debugged", &["--hold", "3"])?;
+    kubectl.run_ok(&["run", "web", IMAGE, "--command", "--", "sleep", "1234"])?;
     kubectl.wait(&["pod/web"], "--for=condition=Ready")?;
 
-    kubectl.quiet(&["debug", "web", IMAGE, "-c", "once", "--", "echo", "seen in its log"])?;
-    let ended =
+    kubectl.run_ok(&["debug", "web", IMAGE, "-c", "once", "--", "echo", "seen in its log"])?;
+    let terminated =
         |number: usize| format!("--for=jsonpath={{.status.ephemeralContainerStatuses[{number}].state.terminated}}");
-    kubectl.wait(&["pod/web"], &ended(0))?;
-    let said = kubectl.output(&["logs", "web", "-c", "once"])?;
-    ensure!(said == "seen in its log\n", "what it said stays: {said}");
+    kubectl.wait(&["pod/web"], &terminated(0))?;
+    let log = kubectl.output(&["logs", "web", "-c", "once"])?;
+    ensure!(log == "seen in its log\n", "unexpected log: {log}");
 
-    let look = ["debug", "web", IMAGE, "-c", "look", "--target=web", "-it", "--", "sh", "-c", LOOK];
-    let mut attached = kubectl.stream(&look)?;
-    attached.tell("hello\n")?;
-    let seen = attached.hear("sleep 1234", PATIENCE)?;
-    ensure!(seen.contains("heard hello"), "it is talked to: {seen}");
-    kubectl.wait(&["pod/web"], &ended(1))?;
+    let debug = ["debug", "web", IMAGE, "-c", "shell", "--target=web", "-it", "--", "sh", "-c", DEBUG_SCRIPT];
+    let mut attached = kubectl.stream(&debug)?;
+    attached.write_stdin("hello\n")?;
+    let output = attached.wait_for_output("sleep 1234", WAIT_TIMEOUT)?;
+    ensure!(output.contains("received hello"), "stdin was not delivered: {output}");
+    kubectl.wait(&["pod/web"], &terminated(1))?;
     let web = kubectl.get("pod/web")?;
     let address = web["status"]["podIP"].as_str().unwrap_or_default();
-    attached.hear(address, PATIENCE)?;
+    attached.wait_for_output(address, WAIT_TIMEOUT)?;
     let status = &web["status"]["ephemeralContainerStatuses"][1];
-    ensure!(status["state"]["terminated"]["exitCode"] == 3 && status["restartCount"] == 0, "it ran once: {status}");
+    ensure!(
+        status["state"]["terminated"]["exitCode"] == 3 && status["restartCount"] == 0,
+        "expected one run with exit code 3: {status}"
+    );
     kubectl.wait(&["pod/web"], "--for=condition=Ready")?;
-    ensure!(web["status"]["containerStatuses"][0]["restartCount"] == 0, "the Pod's own goes on: {web}");
+    ensure!(web["status"]["containerStatuses"][0]["restartCount"] == 0, "the main container restarted: {web}");
 
-    kubectl.apply(GREEDY)?;
-    kubectl.apply(SHARING)?;
+    kubectl.apply(OVER_LIMIT_POD)?;
+    kubectl.apply(SHARED_NAMESPACES_POD)?;
     kubectl.wait(&["pod/sharing"], "--for=condition=Ready")?;
-    let seen = kubectl.output(&["exec", "sharing", "-c", "second", "--", "sh", "-c", "cat /dev/shm/word; ps"])?;
-    ensure!(seen.contains("written by the first") && seen.contains("sleep 4321"), "memory and processes: {seen}");
-    let of = |container| kubectl.output(&["exec", "sharing", "-c", container, "--", "readlink", "/proc/self/ns/ipc"]);
-    ensure!(of("first")? == of("second")?, "messages are the Pod's");
+    let output = kubectl.output(&["exec", "sharing", "-c", "second", "--", "sh", "-c", "cat /dev/shm/word; ps"])?;
+    ensure!(
+        output.contains("written by the first") && output.contains("sleep 4321"),
+        "/dev/shm or the PID namespace is not shared: {output}"
+    );
+    let ipc_namespace =
+        |container| kubectl.output(&["exec", "sharing", "-c", container, "--", "readlink", "/proc/self/ns/ipc"]);
+    ensure!(ipc_namespace("first")? == ipc_namespace("second")?, "the IPC namespace is not shared");
 
     kubectl.wait(&["pod/greedy"], "--for=jsonpath={.status.phase}=Failed")?;
     let status = kubectl.get("pod/greedy")?["status"].take();
-    let why = "Usage of EmptyDir volume \"cache\" exceeds the limit \"1Mi\". ";
-    ensure!(status["reason"] == "Evicted" && status["message"] == why, "it took too much: {status}");
+    let message = "Usage of EmptyDir volume \"cache\" exceeds the limit \"1Mi\". ";
+    ensure!(status["reason"] == "Evicted" && status["message"] == message, "expected an eviction: {status}");
 
-    kubectl.quiet(&["delete", "pod", "web", "sharing", "greedy", "--grace-period=1"])?;
-    stage.no_machine()?;
-    stage.run(&["cluster", "delete", "debugged"])?;
-    stage.strike()
+    kubectl.run_ok(&["delete", "pod", "web", "sharing", "greedy", "--grace-period=1"])?;
+    env.wait_for_no_machines()?;
+    env.run(&["cluster", "delete", "debugged"])?;
+    env.teardown()
 }

@@ -1,8 +1,8 @@
 //! Finished Pods and their logs outlive their node.
 
-use crate::stage;
+use crate::test_env;
 use anyhow::{Context, Result, ensure};
-use e2e::{Kubectl, PATIENCE, until};
+use e2e::{Kubectl, WAIT_TIMEOUT, until};
 use serde_json::Value;
 
 const JOB: &str = r#"
@@ -26,13 +26,13 @@ fn read_logs(kubectl: &Kubectl) -> Result<Vec<String>> {
 
 #[test]
 fn logs_are_served_at_zero_nodes_and_after_a_restart() -> Result<()> {
-    let stage = stage()?;
-    let kubectl = stage.cluster("batch", &["--hold", "10m"])?;
+    let env = test_env()?;
+    let kubectl = env.cluster("batch", &["--hold", "10m"])?;
     kubectl.apply(JOB)?;
     kubectl.wait(&["job/report"], "--for=condition=Complete")?;
     let from_node = read_logs(&kubectl)?;
     ensure!(from_node[..4] == ["one\n\ntwo words\nend\n", "two words\nend\n", "on", "prepared\n"], "{from_node:?}");
-    kubectl.quiet(&[
+    kubectl.run_ok(&[
         "run",
         "verbose",
         "--image=localhost/busybox:1",
@@ -43,23 +43,25 @@ fn logs_are_served_at_zero_nodes_and_after_a_restart() -> Result<()> {
         "-c",
         VERBOSE,
     ])?;
-    let cluster: Value = serde_json::from_str(&stage.run(&["cluster", "update", "batch", "--hold=0", "-o=json"])?)?;
-    until("zero nodes", PATIENCE, || Ok(kubectl.names(&["nodes"])?.is_empty()))?;
+    let cluster: Value = serde_json::from_str(&env.run(&["cluster", "update", "batch", "--hold=0", "-o=json"])?)?;
+    until("zero nodes", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes"])?.is_empty()))?;
     ensure!(read_logs(&kubectl)? == from_node, "at zero nodes");
 
-    stage.crash();
-    stage.start()?;
+    env.crash();
+    env.start()?;
     ensure!(read_logs(&kubectl)? == from_node, "after a restart");
     ensure!(kubectl.output(&["logs", "job/report", "--since=1s"])?.is_empty());
     let verbose = kubectl.run(&["logs", "verbose"])?;
     ensure!(verbose.errors.contains("only the end of this log was retained"), "{}", verbose.errors);
     ensure!(verbose.output.ends_with("0\nlast\n") && (4_000_000..4 << 20).contains(&verbose.output.len()));
-    kubectl.run(&["logs", "verbose", "--previous"])?.refused("was not retained")?;
+    kubectl.run(&["logs", "verbose", "--previous"])?.expect_error("was not retained")?;
 
     let logical = cluster["status"]["logicalCluster"].as_str().context("no logical cluster")?;
-    let logs = stage.directory().join("state/clusters").join(logical).join("logs");
+    let logs = env.directory().join("state/clusters").join(logical).join("logs");
     ensure!(logs.read_dir()?.count() == 2);
-    kubectl.quiet(&["delete", "job/report", "pod/verbose"])?;
-    until("the Pods and their logs to go", PATIENCE, || Ok(!logs.exists() && kubectl.names(&["pods"])?.is_empty()))?;
-    stage.strike()
+    kubectl.run_ok(&["delete", "job/report", "pod/verbose"])?;
+    until("the deletion of the Pods and their logs", WAIT_TIMEOUT, || {
+        Ok(!logs.exists() && kubectl.names(&["pods"])?.is_empty())
+    })?;
+    env.teardown()
 }

@@ -1,68 +1,77 @@
-//! A client inside a Pod: the API at the `kubernetes` Service, with the ServiceAccount's token and CA.
+//! In-cluster API access through the `kubernetes` Service, with a ServiceAccount's token and CA.
 
-use crate::stage;
+use crate::test_env;
 use anyhow::{Context, Result, ensure};
-use e2e::{PATIENCE, until};
+use e2e::{WAIT_TIMEOUT, until};
 use std::fs;
 use std::net::TcpListener;
 
-/// Somebody who sees the node's processes, which a container may by a trick, tries to end the agent's use.
-const VANDAL: &str = r#"{apiVersion: v1, kind: Pod, metadata: {name: vandal}, spec: {restartPolicy: Never, containers: [{
+/// A privileged Pod that tries to make the agent's binary non-executable through the node's `/proc`.
+const CHMOD_AGENT_POD: &str = r#"{apiVersion: v1, kind: Pod, metadata: {name: chmod-agent}, spec: {restartPolicy: Never, containers: [{
   name: main, image: "localhost/busybox:1", securityContext: {privileged: true}, volumeMounts: [{name: node, mountPath: /node}],
   command: [sh, -c, "cd /node/proc; for one in [0-9]*; do
     case $(readlink $one/exe) in *socialweb-node) chmod 0 $one/exe;; esac; done; exit 1"]
 }], volumes: [{name: node, hostPath: {path: /}}]}}"#;
 
-const RECEIVE: &str = "cat > /tmp/kubectl && chmod +x /tmp/kubectl";
+const INSTALL_KUBECTL: &str = "cat > /tmp/kubectl && chmod +x /tmp/kubectl";
 
 #[test]
-fn a_pod_uses_the_api_with_its_own_account() -> Result<()> {
-    let stage = stage()?;
-    let kubectl = stage.cluster("inside", &["--hold", "3"])?;
-    kubectl.quiet(&["create", "serviceaccount", "robot"])?;
-    kubectl.quiet(&["create", "rolebinding", "robot", "--clusterrole=edit", "--serviceaccount=default:robot"])?;
+fn a_pod_uses_the_api_with_its_service_account() -> Result<()> {
+    let env = test_env()?;
+    let kubectl = env.cluster("inside", &["--hold", "3"])?;
+    kubectl.run_ok(&["create", "serviceaccount", "robot"])?;
+    kubectl.run_ok(&["create", "rolebinding", "robot", "--clusterrole=edit", "--serviceaccount=default:robot"])?;
     let account = r#"{"spec": {"serviceAccountName": "robot", "terminationGracePeriodSeconds": 1}}"#;
     for name in ["robot", "neighbour"] {
         let run =
             ["run", name, "--image=localhost/busybox:1", "--overrides", account, "--command", "--", "sleep", "1000"];
-        kubectl.quiet(&run)?;
+        kubectl.run_ok(&run)?;
     }
     kubectl.wait(&["pod", "--all"], "--for=condition=Ready")?;
-    // The same stock kubectl, which finds its cluster as every client inside one does.
-    kubectl.run_with(&["exec", "-i", "robot", "--", "sh", "-c", RECEIVE], fs::read(kubectl.program())?)?.ok()?;
-    let inside = |arguments: &[&str]| kubectl.run(&[&["exec", "robot", "--", "/tmp/kubectl"], arguments].concat());
+    // Copy kubectl into the Pod, where it uses the in-cluster configuration.
+    kubectl
+        .run_with(&["exec", "-i", "robot", "--", "sh", "-c", INSTALL_KUBECTL], fs::read(kubectl.program())?)?
+        .ok()?;
+    let kubectl_in_pod =
+        |arguments: &[&str]| kubectl.run(&[&["exec", "robot", "--", "/tmp/kubectl"], arguments].concat());
 
-    kubectl.apply(VANDAL)?;
-    kubectl.wait(&["pod/vandal"], "--for=jsonpath={.status.phase}=Failed")?;
-    let said = kubectl.output(&["logs", "vandal"])?;
-    ensure!(said.contains("/exe: Read-only file system"), "nobody changes the agent's program: {said}");
+    kubectl.apply(CHMOD_AGENT_POD)?;
+    kubectl.wait(&["pod/chmod-agent"], "--for=jsonpath={.status.phase}=Failed")?;
+    let result = kubectl.output(&["logs", "chmod-agent"])?;
+    ensure!(result.contains("/exe: Read-only file system"), "the agent's binary is not read-only: {result}");
 
-    // Where the API server is, other things may listen for their own machine only.
+    // Pods reach the API server on the host's loopback interface, but must not reach other ports there.
     let private = TcpListener::bind("127.0.0.1:0")?;
-    let reach = format!("nc -w 3 10.0.2.2 {} </dev/null", private.local_addr()?.port());
+    let connect = format!("nc -w 3 10.0.2.2 {} </dev/null", private.local_addr()?.port());
     private.set_nonblocking(true)?;
-    kubectl.run(&["exec", "robot", "--", "sh", "-c", &reach])?;
-    ensure!(private.accept().is_err(), "a Pod reaches what listens on the host's loopback");
+    kubectl.run(&["exec", "robot", "--", "sh", "-c", &connect])?;
+    ensure!(
+        private.accept().is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock),
+        "a Pod reached a loopback port of the host"
+    );
 
-    let whoami = inside(&["auth", "whoami", "-o", "jsonpath={.status.userInfo.username}"])?.ok()?;
-    ensure!(whoami == "system:serviceaccount:default:robot", "it is its ServiceAccount: {whoami}");
-    let seen = inside(&["get", "pods,nodes", "-o", "name"])?;
-    ensure!(seen.output.contains("pod/robot") && seen.output.contains("pod/neighbour"), "it sees the Pods: {seen:?}");
-    seen.refused("nodes is forbidden: User \"system:serviceaccount:default:robot\"")?;
-    inside(&["create", "configmap", "made-inside", "--from-literal=key=value"])?.ok()?;
-    ensure!(kubectl.get("configmap/made-inside")?["data"]["key"] == "value", "what it makes is there");
-    let said = inside(&["exec", "neighbour", "--", "sh", "-c", "echo through two; exit 4"])?;
-    ensure!(said.output == "through two\n" && !said.status.success(), "an upgraded connection from inside: {said:?}");
+    let whoami = kubectl_in_pod(&["auth", "whoami", "-o", "jsonpath={.status.userInfo.username}"])?.ok()?;
+    ensure!(whoami == "system:serviceaccount:default:robot", "unexpected user: {whoami}");
+    let listed = kubectl_in_pod(&["get", "pods,nodes", "-o", "name"])?;
+    ensure!(
+        listed.output.contains("pod/robot") && listed.output.contains("pod/neighbour"),
+        "Pods are missing: {listed:?}"
+    );
+    listed.expect_error("nodes is forbidden: User \"system:serviceaccount:default:robot\"")?;
+    kubectl_in_pod(&["create", "configmap", "made-inside", "--from-literal=key=value"])?.ok()?;
+    ensure!(kubectl.get("configmap/made-inside")?["data"]["key"] == "value", "wrong ConfigMap data");
+    let result = kubectl_in_pod(&["exec", "neighbour", "--", "sh", "-c", "echo nested exec; exit 4"])?;
+    ensure!(result.output == "nested exec\n" && !result.status.success(), "exec from inside the Pod: {result:?}");
     let watch =
         kubectl.stream(&["exec", "robot", "--", "/tmp/kubectl", "get", "configmaps", "--watch", "-o", "name"])?;
-    watch.hear("configmap/made-inside", PATIENCE)?;
-    kubectl.quiet(&["create", "configmap", "seen-inside"])?;
-    watch.hear("configmap/seen-inside", PATIENCE).context("a watch from inside")?;
+    watch.wait_for_output("configmap/made-inside", WAIT_TIMEOUT)?;
+    kubectl.run_ok(&["create", "configmap", "seen-inside"])?;
+    watch.wait_for_output("configmap/seen-inside", WAIT_TIMEOUT).context("a watch from inside")?;
     drop(watch);
 
-    kubectl.quiet(&["delete", "pod", "robot", "neighbour", "vandal"])?;
-    until("zero nodes", PATIENCE, || Ok(kubectl.names(&["nodes"])?.is_empty()))?;
-    stage.no_machine()?;
-    stage.run(&["cluster", "delete", "inside"])?;
-    stage.strike()
+    kubectl.run_ok(&["delete", "pod", "robot", "neighbour", "chmod-agent"])?;
+    until("zero nodes", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes"])?.is_empty()))?;
+    env.wait_for_no_machines()?;
+    env.run(&["cluster", "delete", "inside"])?;
+    env.teardown()
 }

@@ -1,45 +1,45 @@
 //! An installed build runs nodes outside the checkout and without `--agent`.
 
 use anyhow::{Result, ensure};
-use e2e::{Artifacts, IMAGE, PackageFormat, Stage};
+use e2e::{Artifacts, IMAGE, PackageFormat, TestEnv};
 use std::fs;
 use std::net::TcpStream;
 
-/// Runs a Pod on a new node, then tears the stage down.
-pub(crate) fn run_a_pod(stage: Stage) -> Result<()> {
-    let kubectl = stage.cluster("one", &[])?;
-    kubectl.quiet(&["run", "pod", "--image", IMAGE, "--", "sleep", "600"])?;
+/// Runs a Pod on a new node, then tears the environment down.
+pub(crate) fn run_a_pod(env: TestEnv) -> Result<()> {
+    let kubectl = env.cluster("one", &[])?;
+    kubectl.run_ok(&["run", "pod", "--image", IMAGE, "--", "sleep", "600"])?;
     kubectl.wait(&["pod/pod"], "--for=condition=Ready")?;
     ensure!(kubectl.output(&["exec", "pod", "--", "hostname"])? == "pod\n");
-    stage.run(&["cluster", "delete", "one"])?;
-    stage.no_machine()?;
-    stage.strike()
+    env.run(&["cluster", "delete", "one"])?;
+    env.wait_for_no_machines()?;
+    env.teardown()
 }
 
 #[test]
 fn the_installed_program_runs_a_pod() -> Result<()> {
-    run_a_pod(Stage::installed(Artifacts::from_environment()?, &[])?)
+    run_a_pod(TestEnv::installed(Artifacts::from_environment()?, &[])?)
 }
 
 #[test]
 fn the_debian_package_runs_a_pod() -> Result<()> {
-    run_a_pod(Stage::packaged(Artifacts::from_environment()?, PackageFormat::Deb, &[])?)
+    run_a_pod(TestEnv::packaged(Artifacts::from_environment()?, PackageFormat::Deb, &[])?)
 }
 
 #[test]
 fn idle_connections_cannot_exhaust_a_low_open_file_limit() -> Result<()> {
-    let stage = Stage::launched_by(Artifacts::from_environment()?, &["prlimit", "--nofile=64:512"], &["--no-prepare"])?;
-    let url = fs::read_to_string(stage.directory().join("state/address"))?;
+    let env = TestEnv::launched_by(Artifacts::from_environment()?, &["prlimit", "--nofile=64:512"], &["--no-prepare"])?;
+    let url = fs::read_to_string(env.directory().join("state/address"))?;
     let address = url.trim().trim_start_matches("https://");
     let mut idle = Vec::new();
     for batch in 0..6 {
         for _ in 0..100 {
             idle.push(TcpStream::connect(address)?);
         }
-        stage.run(&["cluster", "create", &format!("c{batch}")])?;
+        env.run(&["cluster", "create", &format!("c{batch}")])?;
     }
-    let log = fs::read_to_string(stage.directory().join("serve.log"))?;
+    let log = fs::read_to_string(env.directory().join("serve.log"))?;
     ensure!(log.contains("open_files=512") && !log.contains("Too many open files"), "{log}");
     drop(idle);
-    stage.strike()
+    env.teardown()
 }

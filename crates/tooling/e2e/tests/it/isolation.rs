@@ -1,13 +1,13 @@
-//! Two clusters with the same names inside: nothing of one is seen or reached from the other.
+//! Two clusters with identically named objects cannot see or reach each other.
 
-use crate::{WEB, stage};
+use crate::{WEB, test_env};
 use anyhow::{Context, Result, ensure};
-use e2e::{Kubectl, Stage};
+use e2e::{Kubectl, TestEnv};
 use std::fs;
 
-/// A cluster whose page says its name, and a kubectl for it.
-fn cluster(stage: &Stage, name: &str) -> Result<Kubectl> {
-    let kubectl = stage.cluster(name, &["--hold", "3"])?;
+/// Creates a cluster with a web server that serves the cluster's name.
+fn cluster(env: &TestEnv, name: &str) -> Result<Kubectl> {
+    let kubectl = env.cluster(name, &["--hold", "3"])?;
     kubectl.apply(&manifest(name))?;
     Ok(kubectl)
 }
@@ -25,16 +25,16 @@ fn server(kubectl: &Kubectl) -> Result<String> {
 
 #[test]
 fn clusters_with_the_same_names_share_nothing() -> Result<()> {
-    let stage = stage()?;
-    let (alpha, beta) = (cluster(&stage, "alpha")?, cluster(&stage, "beta")?);
+    let env = test_env()?;
+    let (alpha, beta) = (cluster(&env, "alpha")?, cluster(&env, "beta")?);
     for kubectl in [&alpha, &beta] {
         kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
     }
-    ensure!(stage.machines()?.len() == 2, "each has a machine of its own");
-    objects_are_apart(&alpha, &beta)?;
-    certificates_are_refused(&alpha, &beta)?;
-    pods_are_apart(&alpha, &beta)?;
-    tokens_are_refused(&alpha, &beta)?;
+    ensure!(env.machines()?.len() == 2, "expected one VM per cluster");
+    check_object_isolation(&alpha, &beta)?;
+    check_certificate_isolation(&alpha, &beta)?;
+    check_network_isolation(&alpha, &beta)?;
+    check_token_isolation(&alpha, &beta)?;
 
     for (name, kubectl) in [("alpha", &alpha), ("beta", &beta)] {
         kubectl.run_with(&["delete", "-f", "-"], manifest(name))?.ok()?;
@@ -42,61 +42,62 @@ fn clusters_with_the_same_names_share_nothing() -> Result<()> {
             beta.wait(&["deployment/web"], "--for=condition=Available")?;
         }
     }
-    stage.no_machine()?;
-    stage.run(&["cluster", "delete", "alpha"])?;
-    ensure!(beta.names(&["configmaps", "kube-root-ca.crt"])?.len() == 1, "the end of one does not touch the other");
-    stage.run(&["cluster", "delete", "beta"])?;
-    stage.strike()
+    env.wait_for_no_machines()?;
+    env.run(&["cluster", "delete", "alpha"])?;
+    ensure!(beta.names(&["configmaps", "kube-root-ca.crt"])?.len() == 1, "deleting alpha affected beta");
+    env.run(&["cluster", "delete", "beta"])?;
+    env.teardown()
 }
 
-fn objects_are_apart(alpha: &Kubectl, beta: &Kubectl) -> Result<()> {
+fn check_object_isolation(alpha: &Kubectl, beta: &Kubectl) -> Result<()> {
     for kind in ["pods", "nodes", "replicasets", "services", "endpointslices", "secrets", "events"] {
         let uids = |kubectl: &Kubectl| -> Result<Vec<String>> {
             let found = kubectl.list(&[kind, "-A"])?;
             Ok(found.iter().map(|object| object["metadata"]["uid"].to_string()).collect())
         };
         let (ours, theirs) = (uids(alpha)?, uids(beta)?);
-        // What every cluster has from the beginning is stored in none.
+        // Objects without a UID cannot be compared.
         let stored = |uids: Vec<String>| uids.into_iter().filter(|uid| uid != "null").collect::<Vec<_>>();
         let (ours, theirs) = (stored(ours), stored(theirs));
         let shared: Vec<_> = ours.iter().filter(|uid| theirs.contains(uid)).collect();
         ensure!(kind == "services" || shared.is_empty(), "{kind} in both: {shared:?}");
     }
-    alpha.quiet(&["create", "configmap", "only-here"])?;
-    beta.run(&["get", "configmap", "only-here"])?.refused("configmaps \"only-here\" not found")?;
+    alpha.run_ok(&["create", "configmap", "only-here"])?;
+    beta.run(&["get", "configmap", "only-here"])?.expect_error("configmaps \"only-here\" not found")?;
     Ok(())
 }
 
-fn certificates_are_refused(alpha: &Kubectl, beta: &Kubectl) -> Result<()> {
+fn check_certificate_isolation(alpha: &Kubectl, beta: &Kubectl) -> Result<()> {
     for (ours, theirs) in [(alpha, beta), (beta, alpha)] {
-        let there = format!("--server={}", server(theirs)?);
-        for what in [["get", "pods"], ["get", "nodes"], ["delete", "deployment/web"]] {
-            let said = ours.run(&[&what[..], &[&there, "--insecure-skip-tls-verify"]].concat())?;
-            said.refused("Unauthorized").or_else(|_| {
-                ours.run(&[&what[..], &[&there, "--insecure-skip-tls-verify"]].concat())?.refused("must be logged in")
+        let other_server = format!("--server={}", server(theirs)?);
+        for command in [["get", "pods"], ["get", "nodes"], ["delete", "deployment/web"]] {
+            let result = ours.run(&[&command[..], &[&other_server, "--insecure-skip-tls-verify"]].concat())?;
+            result.expect_error("Unauthorized").or_else(|_| {
+                ours.run(&[&command[..], &[&other_server, "--insecure-skip-tls-verify"]].concat())?
+                    .expect_error("must be logged in")
             })?;
         }
     }
     Ok(())
 }
 
-fn pods_are_apart(alpha: &Kubectl, beta: &Kubectl) -> Result<()> {
+fn check_network_isolation(alpha: &Kubectl, beta: &Kubectl) -> Result<()> {
     for (name, kubectl, other) in [("alpha", alpha, "beta"), ("beta", beta, "alpha")] {
         let page = kubectl.output(&["exec", "deployment/web", "--", "wget", "-qO-", "http://web"])?;
-        ensure!(page == format!("a page of {name}\n"), "a name leads to one's own Service: {page}");
-        // Whatever answers at the other's Pod address from here, it is not the other's Pod.
+        ensure!(page == format!("a page of {name}\n"), "the name resolved to the wrong Service: {page}");
+        // The Pod CIDRs overlap, so a local Pod may respond at this address. The other cluster's Pod must not.
         let pods = if name == "alpha" { beta } else { alpha }.list(&["pods", "-l", "app=web"])?;
         let address = pods[0]["status"]["podIP"].as_str().context("the Pod has no address")?.to_owned();
         let url = format!("http://{address}:8080");
-        let said = kubectl.run(&["exec", "deployment/web", "--", "timeout", "2", "wget", "-qO-", &url])?;
-        ensure!(!said.output.contains(&format!("a page of {other}")), "{other}'s Pod answered {name}: {said:?}");
+        let result = kubectl.run(&["exec", "deployment/web", "--", "timeout", "2", "wget", "-qO-", &url])?;
+        ensure!(!result.output.contains(&format!("a page of {other}")), "{other}'s Pod answered {name}: {result:?}");
     }
     Ok(())
 }
 
-/// A Pod's token is good for its own cluster and for nothing of the other, from inside and outside.
-fn tokens_are_refused(alpha: &Kubectl, beta: &Kubectl) -> Result<()> {
-    let ask = |server: &str, token: &str| {
+/// Requested and mounted ServiceAccount tokens are valid only in their own cluster.
+fn check_token_isolation(alpha: &Kubectl, beta: &Kubectl) -> Result<()> {
+    let list_pods = |server: &str, token: &str| {
         alpha.run(&[
             "--kubeconfig=/dev/null",
             &format!("--server={server}"),
@@ -106,13 +107,13 @@ fn tokens_are_refused(alpha: &Kubectl, beta: &Kubectl) -> Result<()> {
             "pods",
         ])
     };
-    alpha.quiet(&["create", "rolebinding", "look", "--clusterrole=view", "--serviceaccount=default:default"])?;
+    alpha.run_ok(&["create", "rolebinding", "viewer", "--clusterrole=view", "--serviceaccount=default:default"])?;
     let token = alpha.output(&["create", "token", "default"])?;
-    ask(&server(alpha)?, &token)?.ok()?;
-    ask(&server(beta)?, &token)?.refused("must be logged in")?;
+    list_pods(&server(alpha)?, &token)?.ok()?;
+    list_pods(&server(beta)?, &token)?.expect_error("must be logged in")?;
     let mounted = "/var/run/secrets/kubernetes.io/serviceaccount/token";
     let token = alpha.output(&["exec", "deployment/web", "--", "cat", mounted])?;
-    ask(&server(alpha)?, &token)?.ok()?;
-    ask(&server(beta)?, &token)?.refused("must be logged in")?;
+    list_pods(&server(alpha)?, &token)?.ok()?;
+    list_pods(&server(beta)?, &token)?.expect_error("must be logged in")?;
     Ok(())
 }

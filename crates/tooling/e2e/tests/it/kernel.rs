@@ -2,7 +2,7 @@
 
 use crate::installed::run_a_pod;
 use anyhow::{Context, Result, ensure};
-use e2e::{Artifacts, Stage};
+use e2e::{Artifacts, TestEnv};
 use serde_json::Value;
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -110,7 +110,7 @@ fn the_kernel_is_refreshed_verified_and_replaceable() -> Result<()> {
     ensure!(from_apt.0.exists(), "a running server still needs the previous kernel");
 
     let [cache, tree] = ["own-cache", "tree"].map(|name| root.join(name).display().to_string());
-    run_a_pod(Stage::set(artifacts, &["--cache", &cache, "--kernel", &tree])?)?;
+    run_a_pod(TestEnv::new(artifacts, &["--cache", &cache, "--kernel", &tree])?)?;
     ensure!(!root.join("own-cache/kernels/current").exists(), "a kernel was downloaded despite --kernel");
     Ok(())
 }

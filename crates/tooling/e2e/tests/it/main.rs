@@ -1,4 +1,4 @@
-//! The end-to-end tests, a module a story. `cargo xtask e2e [filter]` runs them.
+//! The end-to-end tests, one module per scenario. Run them with `cargo xtask e2e [filter]`.
 
 mod applying;
 mod bad_input;
@@ -6,7 +6,7 @@ mod clients;
 mod cluster_settings;
 mod confinement;
 mod crashes;
-mod custom;
+mod custom_resources;
 mod database;
 mod debugging;
 mod draining;
@@ -17,23 +17,23 @@ mod in_cluster;
 mod installed;
 mod isolation;
 mod kernel;
+mod lifecycle;
 mod network;
 mod proxies;
 mod scaling;
 mod stateful;
-mod story;
 mod systemd;
 mod upgrade;
 mod volumes;
 mod workloads;
 
 use anyhow::Result;
-use e2e::{Artifacts, Stage};
+use e2e::{Artifacts, TestEnv};
 
 /// A web server that serves its ConfigMap, behind a Service.
 const WEB: &str = include_str!("manifests/web.yaml");
 
-/// A stage of a test's own.
-fn stage() -> Result<Stage> {
-    Stage::set(Artifacts::from_environment()?, &[])
+/// Starts a server with default flags for one test.
+fn test_env() -> Result<TestEnv> {
+    TestEnv::new(Artifacts::from_environment()?, &[])
 }

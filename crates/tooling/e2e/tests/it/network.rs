@@ -1,10 +1,10 @@
-//! Pods on different nodes of a cluster talk to each other.
+//! Pod-to-Pod and Service traffic across nodes.
 
-use crate::stage;
+use crate::test_env;
 use anyhow::{Result, ensure};
 
-/// Two Pods that do not fit on one node, a Service for the first, and one for nobody.
-const APART: &str = "
+/// Two Pods that do not fit on one node, a Service for the first, and a Service without endpoints.
+const MANIFEST: &str = "
 apiVersion: v1
 kind: Pod
 metadata: {name: server, labels: {app: server}}
@@ -36,42 +36,42 @@ spec:
 ---
 apiVersion: v1
 kind: Service
-metadata: {name: nobody}
+metadata: {name: no-endpoints}
 spec:
-  selector: {app: nobody}
+  selector: {app: no-endpoints}
   ports: [{port: 80}]
 ";
 
 #[test]
 fn pods_on_two_nodes_reach_each_other() -> Result<()> {
-    let stage = stage()?;
-    let kubectl = stage.cluster("wide", &["--hold", "3"])?;
-    kubectl.apply(APART)?;
+    let env = test_env()?;
+    let kubectl = env.cluster("wide", &["--hold", "3"])?;
+    kubectl.apply(MANIFEST)?;
     kubectl.wait(&["pod", "--all"], "--for=condition=Ready")?;
     let (server, client) = (kubectl.get("pod/server")?, kubectl.get("pod/client")?);
-    ensure!(server["spec"]["nodeName"] != client["spec"]["nodeName"], "each has a node of its own");
-    let boot = |pod: &serde_json::Value| {
+    ensure!(server["spec"]["nodeName"] != client["spec"]["nodeName"], "the Pods share a node");
+    let boot_id = |pod: &serde_json::Value| {
         let node = kubectl.get(&format!("node/{}", pod["spec"]["nodeName"].as_str().unwrap_or_default()))?;
         Ok::<_, anyhow::Error>(node["status"]["nodeInfo"]["bootID"].clone())
     };
-    ensure!(boot(&server)? != boot(&client)?, "copies of one machine draw random numbers of their own");
+    ensure!(boot_id(&server)? != boot_id(&client)?, "VMs restored from one snapshot must reseed their RNG");
     let address = |pod: &serde_json::Value| pod["status"]["podIP"].as_str().unwrap_or_default().to_owned();
-    let inside = |command: &str| kubectl.run(&["exec", "client", "--", "sh", "-c", command]);
+    let run_in_client = |command: &str| kubectl.run(&["exec", "client", "--", "sh", "-c", command]);
 
     for host in [format!("{}:8080", address(&server)), "server".to_owned()] {
-        let said = inside(&format!("timeout 10 wget -q -O - http://{host}/"))?.ok()?;
-        ensure!(said == "hello from afar\n", "the page of {host}: {said}");
+        let page = run_in_client(&format!("timeout 10 wget -q -O - http://{host}/"))?.ok()?;
+        ensure!(page == "hello from afar\n", "the page of {host}: {page}");
     }
     let log = kubectl.output(&["logs", "server"])?;
-    ensure!(log.matches(&address(&client)).count() >= 2, "the server sees who asks: {log}");
+    ensure!(log.matches(&address(&client)).count() >= 2, "the source IP was not preserved: {log}");
 
-    // Without endpoints, and without a Service.
-    for host in ["nobody", "10.96.255.254"] {
-        inside(&format!("timeout 10 wget -q -O - http://{host}/"))?.refused("Connection refused")?;
+    // Connections to a Service without endpoints and to an unallocated ClusterIP are refused.
+    for host in ["no-endpoints", "10.96.255.254"] {
+        run_in_client(&format!("timeout 10 wget -q -O - http://{host}/"))?.expect_error("Connection refused")?;
     }
 
-    kubectl.quiet(&["delete", "pod", "server", "client"])?;
-    stage.no_machine()?;
-    stage.run(&["cluster", "delete", "wide"])?;
-    stage.strike()
+    kubectl.run_ok(&["delete", "pod", "server", "client"])?;
+    env.wait_for_no_machines()?;
+    env.run(&["cluster", "delete", "wide"])?;
+    env.teardown()
 }

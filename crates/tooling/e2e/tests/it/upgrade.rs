@@ -1,7 +1,7 @@
 //! A state directory that release 0.1.0 wrote opens completely. `fixtures/state-0.1.0/README.md` describes it.
 
 use anyhow::{Context, Result, ensure};
-use e2e::{Artifacts, PATIENCE, Stage, until};
+use e2e::{Artifacts, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 use std::fs;
 use std::process::Command;
@@ -20,14 +20,14 @@ fn contains(actual: &Value, recorded: &Value) -> bool {
     }
 }
 
-fn check_recorded_objects(stage: &Stage) -> Result<()> {
+fn check_recorded_objects(env: &TestEnv) -> Result<()> {
     for line in OBJECTS.lines() {
         let mut entry: Value = serde_json::from_str(line)?;
         let mut recorded = entry["object"].take();
         let text = |value: &Value| value.as_str().map(str::to_owned).context("a recorded field is missing");
         let kubectl = match text(&entry["cluster"])?.as_str() {
-            "root" => stage.root_kubectl(),
-            cluster => stage.kubectl(cluster)?,
+            "root" => env.root_kubectl(),
+            cluster => env.kubectl(cluster)?,
         };
         let actual = kubectl.get(&format!("{}/{}", text(&recorded["kind"])?, text(&recorded["metadata"]["name"])?))?;
         // Controllers may write any object, and the status of these kinds follows the lost node.
@@ -43,22 +43,22 @@ fn check_recorded_objects(stage: &Stage) -> Result<()> {
 #[test]
 fn the_state_of_release_0_1_0_opens_completely() -> Result<()> {
     // The recorded port may be in use.
-    let stage = Stage::set(Artifacts::from_environment()?, &["--listen", "127.0.0.1:0"])?;
-    stage.crash();
-    fs::remove_dir_all(stage.directory().join("state"))?;
-    fs::write(stage.directory().join("state.tar.xz"), STATE)?;
-    ensure!(Command::new("tar").args(["-xof", "state.tar.xz"]).current_dir(stage.directory()).status()?.success());
-    let lost_machine = stage.machine()?.id();
-    stage.start()?;
+    let env = TestEnv::new(Artifacts::from_environment()?, &["--listen", "127.0.0.1:0"])?;
+    env.crash();
+    fs::remove_dir_all(env.directory().join("state"))?;
+    fs::write(env.directory().join("state.tar.xz"), STATE)?;
+    ensure!(Command::new("tar").args(["-xof", "state.tar.xz"]).current_dir(env.directory()).status()?.success());
+    let lost_machine = env.wait_for_machine()?.id();
+    env.start()?;
 
-    check_recorded_objects(&stage)?;
-    ensure!(stage.root_kubectl().names(&["clusters"])?.len() == 3, "the deleted cluster stays deleted");
-    let custom = stage.kubectl("custom")?;
-    custom.run(&["get", "clusterrole/view"])?.refused("NotFound")?;
-    custom.run(&["create", "secret", "generic", "third"])?.refused("exceeded quota")?;
+    check_recorded_objects(&env)?;
+    ensure!(env.root_kubectl().names(&["clusters"])?.len() == 3, "the deleted cluster stays deleted");
+    let custom = env.kubectl("custom")?;
+    custom.run(&["get", "clusterrole/view"])?.expect_error("NotFound")?;
+    custom.run(&["create", "secret", "generic", "third"])?.expect_error("exceeded quota")?;
     custom
         .run(&["patch", "pool/pool-1", "--type=merge", "-p", r#"{"spec":{"size":0}}"#])?
-        .refused("must be positive")?;
+        .expect_error("must be positive")?;
 
     let create = ["create", "--dry-run=server", "-f", "-", "-o"];
     let token = custom.output(&["get", "secret/token", "-o", "go-template={{.data.token | base64decode}}"])?;
@@ -71,22 +71,22 @@ fn the_state_of_release_0_1_0_opens_completely() -> Result<()> {
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
     let arguments = [&create[..], &["jsonpath={.spec.storageClassName}"]].concat();
     for (cluster, expected) in [("custom", "zonal"), ("empty", "standard"), ("shop", "")] {
-        let class = stage.kubectl(cluster)?.run_with(&arguments, claim.to_string())?.ok()?;
+        let class = env.kubectl(cluster)?.run_with(&arguments, claim.to_string())?.ok()?;
         ensure!(class == expected, "{cluster} defaults to the class {class:?}");
     }
 
     // The recorded VM is gone: it is released, and the Deployment runs on a new node with its claim and Secret.
-    let shop = stage.kubectl("shop")?;
-    until("the release of the recorded VM", PATIENCE, || {
-        Ok(stage.machines()?.iter().all(|machine| machine.id() != lost_machine))
+    let shop = env.kubectl("shop")?;
+    until("the release of the recorded VM", WAIT_TIMEOUT, || {
+        Ok(env.machines()?.iter().all(|machine| machine.id() != lost_machine))
     })?;
-    until("the Pod on a new node", PATIENCE, || {
+    until("the Pod on a new node", WAIT_TIMEOUT, || {
         let pods = shop.list(&["pods"])?;
         Ok(pods.iter().any(|pod| pod["status"]["phase"] == "Running")
             && shop.run(&["exec", "deploy/web", "--", "cat", "/password/value"])?.output == "fixture-only")
     })?;
     ensure!(shop.get("pvc/data")?["status"]["phase"] == "Bound");
-    stage.run(&["cluster", "delete", "shop"])?;
-    stage.no_machine()?;
-    stage.strike()
+    env.run(&["cluster", "delete", "shop"])?;
+    env.wait_for_no_machines()?;
+    env.teardown()
 }

@@ -1,99 +1,99 @@
-//! What Pods do on a real node: run to an end, start one after the other, fail, and be watched over.
+//! Workloads on a real node: Jobs, CronJobs, DaemonSets, init containers, lifecycle hooks, probes and failures.
 
-use crate::stage;
+use crate::test_env;
 use anyhow::{Result, ensure};
-use e2e::{PATIENCE, Stage, until};
+use e2e::{TestEnv, WAIT_TIMEOUT, until};
 use serde_json::Value;
 use std::time::Instant;
 
 const TASKS: &str = include_str!("manifests/tasks.yaml");
 const FAILING: &str = include_str!("manifests/failing.yaml");
-const AGENT: &str = include_str!("manifests/agent.yaml");
-const TICK: &str = include_str!("manifests/tick.yaml");
-const IMPOSSIBLE: &str = include_str!("manifests/impossible.yaml");
+const DAEMON_SET: &str = include_str!("manifests/agent.yaml");
+const CRON_JOB: &str = include_str!("manifests/tick.yaml");
+const OVERSIZED_POD: &str = include_str!("manifests/impossible.yaml");
 
-fn end(stage: Stage, cluster: &str) -> Result<()> {
-    stage.no_machine()?;
-    stage.run(&["cluster", "delete", cluster])?;
-    stage.strike()
+fn finish(env: TestEnv, cluster: &str) -> Result<()> {
+    env.wait_for_no_machines()?;
+    env.run(&["cluster", "delete", cluster])?;
+    env.teardown()
 }
 
-fn state<'a>(pod: &'a Value, container: usize, which: &str, state: &str) -> &'a Value {
-    &pod["status"]["containerStatuses"][container][which][state]
+fn state<'a>(pod: &'a Value, container: usize, field: &str, state: &str) -> &'a Value {
+    &pod["status"]["containerStatuses"][container][field][state]
 }
 
 #[test]
-fn tasks_run_to_their_end() -> Result<()> {
-    let stage = stage()?;
-    let kubectl = stage.cluster("tasks", &["--hold", "3"])?;
+fn jobs_init_containers_and_hooks_run() -> Result<()> {
+    let env = test_env()?;
+    let kubectl = env.cluster("tasks", &["--hold", "3"])?;
     kubectl.apply(TASKS)?;
     kubectl.wait(&["job/count"], "--for=condition=Complete")?;
     let counted = kubectl.run(&["logs", "job/count"])?;
-    ensure!(counted.output == "1\n2\n3\n", "a Job's log stays: {counted:?}");
-    ensure!(kubectl.get("job/count")?["status"]["succeeded"] == 1, "it ran once");
+    ensure!(counted.output == "1\n2\n3\n", "unexpected Job log: {counted:?}");
+    ensure!(kubectl.get("job/count")?["status"]["succeeded"] == 1, "expected one successful Pod");
 
     kubectl.wait(&["pod/steps"], "--for=jsonpath={.status.phase}=Succeeded")?;
-    let said = kubectl.output(&["logs", "steps", "--all-containers"])?;
-    ensure!(said.contains("first then second"), "init containers in order, with an emptyDir between them: {said}");
+    let log = kubectl.output(&["logs", "steps", "--all-containers"])?;
+    ensure!(log.contains("first then second"), "init containers must run in order and share the emptyDir: {log}");
     let steps = kubectl.get("pod/steps")?;
     ensure!(steps["status"]["initContainerStatuses"][1]["state"]["terminated"]["exitCode"] == 0, "{steps}");
 
     kubectl.wait(&["pod/hooks"], "--for=condition=Ready")?;
-    ensure!(kubectl.output(&["exec", "hooks", "--", "cat", "/shared/begun"])? == "begun\n", "postStart has run");
+    ensure!(kubectl.output(&["exec", "hooks", "--", "cat", "/shared/begun"])? == "begun\n", "postStart did not run");
     let logs = kubectl.stream(&["logs", "-f", "hooks"])?;
-    let asked = Instant::now();
-    kubectl.quiet(&["delete", "pod", "hooks"])?;
-    logs.hear("preStop ran first, then TERM", PATIENCE)?;
-    ensure!(asked.elapsed().as_secs() < 25, "a graceful end does not take its whole grace of 30 s");
+    let deleted_at = Instant::now();
+    kubectl.run_ok(&["delete", "pod", "hooks"])?;
+    logs.wait_for_output("preStop ran first, then TERM", WAIT_TIMEOUT)?;
+    ensure!(deleted_at.elapsed().as_secs() < 25, "termination used the whole grace period");
 
     kubectl.run_with(&["delete", "-f", "-", "--ignore-not-found"], TASKS)?.ok()?;
-    until("the Job's Pod to go with it", PATIENCE, || Ok(kubectl.names(&["pods"])?.is_empty()))?;
-    end(stage, "tasks")
+    until("the deletion of the Job's Pod", WAIT_TIMEOUT, || Ok(kubectl.names(&["pods"])?.is_empty()))?;
+    finish(env, "tasks")
 }
 
 #[test]
-fn a_schedule_runs_jobs_and_keeps_no_node() -> Result<()> {
-    let stage = stage()?;
-    let kubectl = stage.cluster("schedule", &["--hold", "5"])?;
-    kubectl.apply(TICK)?;
+fn a_cron_job_runs_jobs_and_releases_its_node() -> Result<()> {
+    let env = test_env()?;
+    let kubectl = env.cluster("schedule", &["--hold", "5"])?;
+    kubectl.apply(CRON_JOB)?;
     kubectl.until("cronjob/tick", |tick| tick["status"]["lastSuccessfulTime"].is_string())?;
-    kubectl.quiet(&["patch", "cronjob/tick", "--patch", "spec: {suspend: true}"])?;
-    kubectl.quiet(&["create", "job", "by-hand", "--from=cronjob/tick"])?;
+    kubectl.run_ok(&["patch", "cronjob/tick", "--patch", "spec: {suspend: true}"])?;
+    kubectl.run_ok(&["create", "job", "by-hand", "--from=cronjob/tick"])?;
     kubectl.wait(&["job/by-hand"], "--for=condition=Complete")?;
-    ensure!(kubectl.output(&["logs", "job/by-hand"])? == "ticked\n", "what the template says");
+    ensure!(kubectl.output(&["logs", "job/by-hand"])? == "ticked\n", "unexpected Job log");
     let shown = kubectl.output(&["get", "cronjobs"])?;
     ensure!(shown.contains("@every 4s") && shown.contains("Europe/Berlin") && shown.contains("True"), "{shown}");
-    // The schedule itself holds no node.
-    stage.no_machine()?;
-    let refused = TICK.replace("@every 4s", "61 * * * *").replace("name: tick}", "name: tock}");
-    let said = "spec.schedule: Invalid value: \"61 * * * *\": end of range (61) above maximum (59): 61";
-    kubectl.run_with(&["create", "-f", "-"], refused)?.refused(said)?;
-    kubectl.quiet(&["delete", "cronjob", "tick"])?;
-    until("the Jobs to go with it", PATIENCE, || Ok(kubectl.names(&["jobs"])?.is_empty()))?;
-    end(stage, "schedule")
+    // A CronJob without active Jobs does not keep a node running.
+    env.wait_for_no_machines()?;
+    let invalid = CRON_JOB.replace("@every 4s", "61 * * * *").replace("name: tick}", "name: tock}");
+    let message = "spec.schedule: Invalid value: \"61 * * * *\": end of range (61) above maximum (59): 61";
+    kubectl.run_with(&["create", "-f", "-"], invalid)?.expect_error(message)?;
+    kubectl.run_ok(&["delete", "cronjob", "tick"])?;
+    until("the deletion of the Jobs", WAIT_TIMEOUT, || Ok(kubectl.names(&["jobs"])?.is_empty()))?;
+    finish(env, "schedule")
 }
 
 #[test]
-fn failures_are_told_as_everywhere() -> Result<()> {
-    let stage = stage()?;
-    let kubectl = stage.cluster("failing", &["--hold", "3"])?;
+fn container_failures_have_upstream_reasons() -> Result<()> {
+    let env = test_env()?;
+    let kubectl = env.cluster("failing", &["--hold", "3"])?;
     kubectl.apply(FAILING)?;
-    let waits = |pod: &Value, reasons: &[&str]| {
+    let is_waiting = |pod: &Value, reasons: &[&str]| {
         let reason = state(pod, 0, "state", "waiting")["reason"].as_str().unwrap_or_default();
         reasons.contains(&reason)
     };
-    kubectl.until("pod/no-image", |pod| waits(pod, &["ErrImagePull", "ImagePullBackOff"]))?;
-    kubectl.until("pod/crashing", |pod| waits(pod, &["CrashLoopBackOff"]))?;
+    kubectl.until("pod/no-image", |pod| is_waiting(pod, &["ErrImagePull", "ImagePullBackOff"]))?;
+    kubectl.until("pod/crashing", |pod| is_waiting(pod, &["CrashLoopBackOff"]))?;
     let previous = kubectl.output(&["logs", "crashing", "--previous"])?;
-    ensure!(previous == "about to crash\n", "the last words of the one before: {previous}");
+    ensure!(previous == "about to crash\n", "unexpected log of the previous container: {previous}");
     let crashing = kubectl.get("pod/crashing")?;
-    ensure!(state(&crashing, 0, "lastState", "terminated")["exitCode"] == 3, "its exit code: {crashing}");
+    ensure!(state(&crashing, 0, "lastState", "terminated")["exitCode"] == 3, "wrong exit code: {crashing}");
 
     kubectl.until("pod/hungry", |pod| state(pod, 0, "state", "terminated")["reason"] == "OOMKilled")?;
-    ensure!(state(&kubectl.get("pod/hungry")?, 0, "state", "terminated")["exitCode"] == 137, "killed");
+    ensure!(state(&kubectl.get("pod/hungry")?, 0, "state", "terminated")["exitCode"] == 137, "expected SIGKILL");
 
     kubectl.until("pod/unhealthy", |pod| pod["status"]["containerStatuses"][0]["restartCount"].as_u64() > Some(0))?;
-    until("an event of the failed probe", PATIENCE, || {
+    until("an event of the failed probe", WAIT_TIMEOUT, || {
         Ok(kubectl
             .output(&["get", "events", "--field-selector", "reason=Unhealthy"])?
             .contains("Liveness probe failed"))
@@ -101,29 +101,29 @@ fn failures_are_told_as_everywhere() -> Result<()> {
     kubectl.wait(&["pod/probed"], "--for=condition=Ready")?;
 
     kubectl.run_with(&["delete", "-f", "-", "--grace-period=1"], FAILING)?.ok()?;
-    end(stage, "failing")
+    finish(env, "failing")
 }
 
 #[test]
-fn a_daemonset_does_not_hold_a_node_and_what_fits_none_brings_no_second() -> Result<()> {
-    let stage = stage()?;
-    let kubectl = stage.cluster("sizes", &["--hold", "3"])?;
-    kubectl.apply(AGENT)?;
-    kubectl.quiet(&["run", "visitor", "--image=localhost/busybox:1", "--command", "--", "sleep", "1000"])?;
+fn daemon_sets_and_oversized_pods_need_no_node() -> Result<()> {
+    let env = test_env()?;
+    let kubectl = env.cluster("sizes", &["--hold", "3"])?;
+    kubectl.apply(DAEMON_SET)?;
+    kubectl.run_ok(&["run", "visitor", "--image=localhost/busybox:1", "--command", "--", "sleep", "1000"])?;
     kubectl.wait(&["pod/visitor"], "--for=condition=Ready")?;
     kubectl.until("daemonset/agent", |set| set["status"]["numberReady"] == 1)?;
 
-    kubectl.apply(IMPOSSIBLE)?;
-    until("the reason why it waits", PATIENCE, || {
+    kubectl.apply(OVERSIZED_POD)?;
+    until("a FailedScheduling event", WAIT_TIMEOUT, || {
         let events = kubectl.output(&["get", "events", "--field-selector", "involvedObject.name=impossible"])?;
         Ok(events.contains("0/1 nodes are available: 1 Insufficient cpu"))
     })?;
-    ensure!(kubectl.get("pod/impossible")?["status"]["phase"] == "Pending", "it waits");
-    ensure!(stage.machines()?.len() == 1, "no further machine comes for what no machine can hold");
+    ensure!(kubectl.get("pod/impossible")?["status"]["phase"] == "Pending", "the Pod is not Pending");
+    ensure!(env.machines()?.len() == 1, "a VM started for an oversized Pod");
 
-    kubectl.quiet(&["delete", "pod", "visitor", "impossible", "--grace-period=1"])?;
-    stage.no_machine()?;
-    until("zero nodes", PATIENCE, || Ok(kubectl.names(&["nodes"])?.is_empty()))?;
-    ensure!(kubectl.names(&["daemonsets"])? == ["daemonset.apps/agent"], "the DaemonSet stays");
-    end(stage, "sizes")
+    kubectl.run_ok(&["delete", "pod", "visitor", "impossible", "--grace-period=1"])?;
+    env.wait_for_no_machines()?;
+    until("zero nodes", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes"])?.is_empty()))?;
+    ensure!(kubectl.names(&["daemonsets"])? == ["daemonset.apps/agent"], "the DaemonSet was deleted");
+    finish(env, "sizes")
 }

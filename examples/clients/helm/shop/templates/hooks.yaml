@@ -1,4 +1,4 @@
-# Hooks that need no node: one object before, and one after that goes at once.
+# Hooks that need no node: a pre hook, and a post hook that Helm deletes immediately.
 apiVersion: v1
 kind: ConfigMap
 metadata:

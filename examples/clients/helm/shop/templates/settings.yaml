@@ -16,5 +16,5 @@ metadata:
   name: {{ .Release.Name }}-key
   labels: {{- include "shop.labels" . | nindent 4 }}
 data:
-  # It is made once, and kept by later upgrades.
+  # Generated at installation and preserved by upgrades.
   key: {{ $before | dig "data" "key" (randAlphaNum 16 | b64enc) }}

@@ -14,19 +14,19 @@ $ false
 
 # The end.
 
-$ echo '# not for the reader'
-# not for the reader
+$ echo '# not a comment'
+# not a comment
 ";
 
 #[test]
-fn a_session_is_read_and_written() {
+fn a_session_round_trips() {
     let session = Session::parse(TEXT);
     let steps: Vec<_> = session
         .parts
         .iter()
         .filter_map(|part| match part {
             Part::Step(step) => Some((step.line, step.command.as_str(), step.expected.join("|"))),
-            Part::Words(_) => None,
+            Part::Comment(_) => None,
         })
         .collect();
     let apply = "kubectl apply -f - <<END\nkind: ConfigMap\n\nEND";
@@ -35,7 +35,7 @@ fn a_session_is_read_and_written() {
         [
             (3, apply, "configmap/x created".to_owned()),
             (9, "false", "[exit 1]".to_owned()),
-            (14, "echo '# not for the reader'", "# not for the reader".to_owned())
+            (14, "echo '# not a comment'", "# not a comment".to_owned())
         ]
     );
     assert_eq!(session.to_string(), TEXT);

@@ -1,4 +1,4 @@
-# Runs on every node, and keeps none.
+# A DaemonSet, which must not keep a node running.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:

@@ -1,4 +1,4 @@
-# Says what it is told, until it is told no more.
+# Copies stdin to stdout until stdin closes.
 apiVersion: v1
 kind: Pod
 metadata:

@@ -1,4 +1,4 @@
-# Each fails in a way that has a name, but for the last.
+# Each Pod fails with a different reason, except the last, which is healthy.
 apiVersion: v1
 kind: Pod
 metadata:

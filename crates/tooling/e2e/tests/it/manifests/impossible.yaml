@@ -1,4 +1,4 @@
-# Wants more than any machine has.
+# Requests more CPU than any node has.
 apiVersion: v1
 kind: Pod
 metadata:

@@ -22,10 +22,10 @@ spec:
           properties:
             spec:
               type: object
-              description: What it is to be like.
+              description: The desired state.
               required: [size]
               properties:
-                size: {type: integer, minimum: 1, description: How large it is.}
+                size: {type: integer, minimum: 1, description: The size of the shirt.}
                 color: {type: string, enum: [red, blue], default: red}
             status:
               type: object

@@ -1,4 +1,4 @@
-# What runs to its end: a Job, a Pod with steps, and a Pod that is watched coming and going.
+# A Job, a Pod with init containers, and a Pod with lifecycle hooks.
 apiVersion: batch/v1
 kind: Job
 metadata:

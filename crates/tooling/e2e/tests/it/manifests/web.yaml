@@ -26,7 +26,7 @@ spec:
       containers:
         - name: web
           image: localhost/busybox:1
-          # -v says each request.
+          # -v logs each request.
           command: ["sh", "-c", "echo listening; exec httpd -f -v -p 8080 -h /www"]
           env:
             - name: GREETING

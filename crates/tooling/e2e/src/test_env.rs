@@ -1,4 +1,4 @@
-//! A control plane in a directory of its own, and everything that is played on it.
+//! The environment of one test: a server in a temporary directory.
 
 use crate::artifacts::Artifacts;
 use crate::kubectl::Kubectl;
@@ -6,7 +6,7 @@ use crate::machines::{self, Machine};
 use crate::package::PackageFormat;
 use crate::program;
 use crate::server::{self, Launch, Server};
-use crate::wait::{PATIENCE, until};
+use crate::wait::{WAIT_TIMEOUT, until};
 use anyhow::{Context, Result, ensure};
 use std::cell::RefCell;
 use std::fs;
@@ -15,52 +15,52 @@ use std::process::Command;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// The environment variable with the absolute path of the program that [`Stage::installed`] runs.
+/// The environment variable with the absolute path of the program that [`TestEnv::installed`] runs.
 pub const INSTALLED_PROGRAM_VARIABLE: &str = "E2E_INSTALLED_PROGRAM";
 
-/// Longer than any of our commands waits.
-const LONGEST_COMMAND: Duration = Duration::from_secs(180);
+/// Exceeds the program's own timeouts.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// A control plane, its machines and its files. Dropped before [`Stage::strike`], it tells what the
-/// control plane and the machines said last, and clears everything away.
+/// A server with its VMs and files. If it is dropped without [`TestEnv::teardown`], it prints the server's log and the VMs'
+/// consoles, then kills all of its processes.
 #[derive(Debug)]
-pub struct Stage {
+pub struct TestEnv {
     artifacts: Artifacts,
     launch: Launch,
     server: RefCell<Option<Server>>,
-    struck: bool,
-    /// Dropped last: everything else is in it.
+    torn_down: bool,
+    /// Declared last, so that it is deleted after the server is dropped.
     directory: TempDir,
 }
 
-impl Stage {
-    /// Starts a control plane in an empty directory, with these further flags of `serve`.
+impl TestEnv {
+    /// Starts a server in an empty directory. `flags` are passed to `serve`.
     ///
     /// # Errors
-    /// When it does not come up.
-    pub fn set(artifacts: Artifacts, flags: &[&str]) -> Result<Self> {
+    /// When the server does not start.
+    pub fn new(artifacts: Artifacts, flags: &[&str]) -> Result<Self> {
         Self::launched_by(artifacts, &[], flags)
     }
 
-    /// Like [`Stage::set`], but starts `serve` through a command that executes its arguments, such as `prlimit`.
+    /// Like [`TestEnv::new`], but starts `serve` through a command that executes its arguments, such as `prlimit`.
     ///
     /// # Errors
     /// When the server does not start.
     pub fn launched_by(artifacts: Artifacts, launcher: &[&str], flags: &[&str]) -> Result<Self> {
-        let mut stage = Self::new(artifacts, flags)?;
-        stage.launch.launcher = launcher.iter().map(|word| (*word).to_owned()).collect();
-        stage.start()?;
-        Ok(stage)
+        let mut env = Self::without_server(artifacts, flags)?;
+        env.launch.launcher = launcher.iter().map(|word| (*word).to_owned()).collect();
+        env.start()?;
+        Ok(env)
     }
 
-    /// Like [`Stage::set`], but runs an installed build without `--agent`: the program that
+    /// Like [`TestEnv::new`], but runs an installed build without `--agent`: the program that
     /// [`INSTALLED_PROGRAM_VARIABLE`] names, or else one from a tarball of the artifacts.
     ///
     /// # Errors
     /// When packaging fails or the server does not start.
     pub fn installed(artifacts: Artifacts, flags: &[&str]) -> Result<Self> {
         match std::env::var_os(INSTALLED_PROGRAM_VARIABLE) {
-            Some(program) => Self::new(artifacts, flags)?.start_installed(program.into()),
+            Some(program) => Self::without_server(artifacts, flags)?.start_installed(program.into()),
             None => Self::packaged(artifacts, PackageFormat::Tarball, flags),
         }
     }
@@ -71,17 +71,17 @@ impl Stage {
     /// When packaging fails or the server does not start.
     pub fn packaged(artifacts: Artifacts, format: PackageFormat, flags: &[&str]) -> Result<Self> {
         let programs = [artifacts.program.clone(), artifacts.agent.clone()];
-        let stage = Self::new(artifacts, flags)?;
-        let package = format.pack(&programs, 1, stage.directory())?;
-        let program = format.unpack(&package, &stage.directory().join("installed"))?;
-        stage.start_installed(program)
+        let env = Self::without_server(artifacts, flags)?;
+        let package = format.pack(&programs, 1, env.directory())?;
+        let program = format.unpack(&package, &env.directory().join("installed"))?;
+        env.start_installed(program)
     }
 
-    fn new(artifacts: Artifacts, flags: &[&str]) -> Result<Self> {
+    fn without_server(artifacts: Artifacts, flags: &[&str]) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("socialweb-computer-").tempdir()?;
         fs::create_dir(server::state(directory.path()))?;
         let launch = Launch { flags: flags.iter().map(|flag| (*flag).to_owned()).collect(), ..Launch::default() };
-        Ok(Self { artifacts, launch, server: RefCell::default(), struck: false, directory })
+        Ok(Self { artifacts, launch, server: RefCell::default(), torn_down: false, directory })
     }
 
     fn start_installed(mut self, program: PathBuf) -> Result<Self> {
@@ -91,62 +91,53 @@ impl Stage {
         Ok(self)
     }
 
-    /// Starts the control plane, on the state that is there.
+    /// Starts the server on the existing state directory.
     ///
     /// # Errors
-    /// When it does not come up.
+    /// When the server does not start.
     pub fn start(&self) -> Result<()> {
         let server = Server::start(&self.artifacts, self.directory(), &self.launch)?;
         *self.server.borrow_mut() = Some(server);
         Ok(())
     }
 
-    /// Kills the control plane, as a crash would. [`Stage::start`] starts the next.
+    /// Kills the server with SIGKILL. [`TestEnv::start`] restarts it.
     pub fn crash(&self) {
         *self.server.borrow_mut() = None;
     }
 
-    /// Ends the play: there must be no machine left, and the control plane stops when it is asked to.
+    /// Stops the server at the end of a successful test.
     ///
     /// # Errors
-    /// When something is left, or the control plane does not stop.
-    pub fn strike(mut self) -> Result<()> {
-        let left: Vec<String> = self.machines()?.iter().map(Machine::id).collect();
-        ensure!(left.is_empty(), "machines are left: {left:?}");
+    /// If a VM still exists, or the server does not shut down cleanly.
+    pub fn teardown(mut self) -> Result<()> {
+        let remaining: Vec<String> = self.machines()?.iter().map(Machine::id).collect();
+        ensure!(remaining.is_empty(), "machines are left: {remaining:?}");
         self.server.take().context("the control plane was not started again")?.stop()?;
-        self.struck = true;
+        self.torn_down = true;
         Ok(())
     }
 
-    /// A directory for files of the play; it goes with the stage.
+    /// The temporary directory. Tests may put their own files in it.
     #[must_use]
     pub fn directory(&self) -> &Path {
         self.directory.path()
     }
 
-    /// Runs our own program for its output.
-    ///
-    /// # Errors
-    /// When it fails.
+    /// Runs `socialweb-computer` on this state directory, requires success and returns its stdout.
     pub fn run(&self, arguments: &[&str]) -> Result<String> {
         let mut command = Command::new(&self.artifacts.program);
         command.args(arguments).arg("--state").arg(server::state(self.directory()));
-        program::run(&mut command, b"", LONGEST_COMMAND)?.ok()
+        program::run(&mut command, b"", COMMAND_TIMEOUT)?.ok()
     }
 
-    /// Creates a cluster, with these further flags, and returns a kubectl for it.
-    ///
-    /// # Errors
-    /// When it does not become Ready.
+    /// Runs `cluster create` with `flags`, and returns a kubectl for the cluster.
     pub fn cluster(&self, name: &str, flags: &[&str]) -> Result<Kubectl> {
         self.run(&[&["cluster", "create", name], flags].concat())?;
         self.kubectl(name)
     }
 
-    /// A kubectl, with a new credential, for a cluster that is there.
-    ///
-    /// # Errors
-    /// When it is not there.
+    /// Returns a kubectl with a new credential for an existing cluster.
     pub fn kubectl(&self, cluster: &str) -> Result<Kubectl> {
         let kubeconfig = self.directory().join(format!("{cluster}.kubeconfig"));
         let file = kubeconfig.to_str().context("the temporary directory's path is not UTF-8")?;
@@ -164,7 +155,7 @@ impl Stage {
         )
     }
 
-    /// The machines that the control plane keeps, the oldest first.
+    /// Lists the server's VMs, oldest first.
     ///
     /// # Errors
     /// When the state directory cannot be read.
@@ -172,44 +163,38 @@ impl Stage {
         machines::list(&server::state(self.directory()))
     }
 
-    /// Waits for a machine.
-    ///
-    /// # Errors
-    /// When none comes.
-    pub fn machine(&self) -> Result<Machine> {
+    /// Waits up to [`WAIT_TIMEOUT`] for a VM to exist, and returns the oldest.
+    pub fn wait_for_machine(&self) -> Result<Machine> {
         let mut machines = Vec::new();
-        until("a machine", PATIENCE, || {
+        until("a machine", WAIT_TIMEOUT, || {
             machines = self.machines()?;
             Ok(!machines.is_empty())
         })?;
-        machines.into_iter().next().context("a machine was there")
+        machines.into_iter().next().context("no VM exists")
     }
 
-    /// Waits until no machine is left.
-    ///
-    /// # Errors
-    /// When one stays.
-    pub fn no_machine(&self) -> Result<()> {
-        until("the end of the machines", PATIENCE, || Ok(self.machines()?.is_empty()))
+    /// Waits up to [`WAIT_TIMEOUT`] until all VMs are released.
+    pub fn wait_for_no_machines(&self) -> Result<()> {
+        until("the release of all VMs", WAIT_TIMEOUT, || Ok(self.machines()?.is_empty()))
     }
 
-    fn clear(&mut self) -> Result<()> {
-        eprintln!("--- the control plane said last:\n{}", server::log(self.directory()));
+    fn dump_logs_and_kill(&mut self) -> Result<()> {
+        eprintln!("--- server log:\n{}", server::log(self.directory()));
         for machine in self.machines()? {
-            eprintln!("--- machine {} said last:\n{}", machine.id(), machine.console());
+            eprintln!("--- console of VM {}:\n{}", machine.id(), machine.console());
         }
-        // The control plane first: it would start machines again.
+        // Kill the server first, or it would replace the VMs.
         self.crash();
-        machines::end_all(&server::state(self.directory()))
+        machines::kill_all(&server::state(self.directory()))
     }
 }
 
-impl Drop for Stage {
+impl Drop for TestEnv {
     fn drop(&mut self) {
-        if !self.struck
-            && let Err(error) = self.clear()
+        if !self.torn_down
+            && let Err(error) = self.dump_logs_and_kill()
         {
-            eprintln!("{} is not cleared away: {error:#}", self.directory().display());
+            eprintln!("cannot clean up {}: {error:#}", self.directory().display());
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Our server as a subject: ConfigMaps through the whole API, over TLS.
+//! Runs the benchmark's operations against the API server, as ConfigMap requests over TLS.
 
-use super::subject::{Place, Subject};
+use super::backend::{Backend, ObjectKey};
 use crate::server::Server;
 use anyhow::{Context, Result, ensure};
 use async_trait::async_trait;
@@ -16,17 +16,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 const JSON: &str = "application/json";
 
-/// Groups are namespaces.
-pub(super) struct Ours {
+/// A client of the API server. Each group of objects is a namespace.
+pub(super) struct ApiServerClient {
     server: Arc<Server>,
     client: Client,
-    /// What each ConfigMap holds.
+    /// The data of each ConfigMap.
     payload: Arc<str>,
-    /// Counts writes, because one that changes nothing is none.
+    /// Makes every write distinct, because the server skips no-op updates.
     writes: Arc<AtomicU64>,
 }
 
-impl Ours {
+impl ApiServerClient {
     pub(super) fn new(server: Arc<Server>, payload_bytes: usize) -> Self {
         Self {
             client: server.client.clone(),
@@ -43,23 +43,23 @@ impl Ours {
     }
 
     /// Server-side apply of an object that exists.
-    pub(super) async fn apply(&self, place: Place<'_>) -> Result<()> {
-        let path = format!("{}?fieldManager=benchmark&force=true", path(place));
-        self.send(Method::PATCH, &path, "application/apply-patch+yaml", &self.object(place)).await?;
+    pub(super) async fn apply(&self, key: ObjectKey<'_>) -> Result<()> {
+        let path = format!("{}?fieldManager=benchmark&force=true", path(key));
+        self.send(Method::PATCH, &path, "application/apply-patch+yaml", &self.object(key)).await?;
         Ok(())
     }
 
-    /// An object as clients see it.
-    pub(super) async fn read(&self, place: Place<'_>) -> Result<Bytes> {
-        let object: Value = self.client.get_json(&path(place)).await?;
+    /// Returns the JSON of a stored object.
+    pub(super) async fn read(&self, key: ObjectKey<'_>) -> Result<Bytes> {
+        let object: Value = self.client.get_json(&path(key)).await?;
         Ok(object.to_string().into())
     }
 
-    fn object(&self, place: Place<'_>) -> Value {
+    fn object(&self, key: ObjectKey<'_>) -> Value {
         let write = self.writes.fetch_add(1, Ordering::Relaxed);
         json!({
             "apiVersion": "v1", "kind": "ConfigMap",
-            "metadata": {"name": name(place), "namespace": place.group, "labels": {"app": "benchmark"}},
+            "metadata": {"name": name(key), "namespace": key.group, "labels": {"app": "benchmark"}},
             "data": {"payload": &*self.payload, "write": write.to_string()},
         })
     }
@@ -77,39 +77,39 @@ impl Ours {
     }
 }
 
-fn name(place: Place<'_>) -> String {
-    format!("object-{:06}", place.name)
+fn name(key: ObjectKey<'_>) -> String {
+    format!("object-{:06}", key.name)
 }
 
-fn within(group: &str) -> String {
+fn collection_path(group: &str) -> String {
     format!("/api/v1/namespaces/{group}/configmaps")
 }
 
-fn path(place: Place<'_>) -> String {
-    format!("{}/{}", within(place.group), name(place))
+fn path(key: ObjectKey<'_>) -> String {
+    format!("{}/{}", collection_path(key.group), name(key))
 }
 
 #[async_trait]
-impl Subject for Ours {
-    async fn create(&self, place: Place<'_>) -> Result<()> {
-        self.send(Method::POST, &within(place.group), JSON, &self.object(place)).await?;
+impl Backend for ApiServerClient {
+    async fn create(&self, key: ObjectKey<'_>) -> Result<()> {
+        self.send(Method::POST, &collection_path(key.group), JSON, &self.object(key)).await?;
         Ok(())
     }
 
-    async fn update(&self, place: Place<'_>) -> Result<()> {
-        self.send(Method::PUT, &path(place), JSON, &self.object(place)).await?;
+    async fn update(&self, key: ObjectKey<'_>) -> Result<()> {
+        self.send(Method::PUT, &path(key), JSON, &self.object(key)).await?;
         Ok(())
     }
 
-    async fn get(&self, place: Place<'_>) -> Result<usize> {
-        self.send(Method::GET, &path(place), JSON, &Value::Null).await
+    async fn get(&self, key: ObjectKey<'_>) -> Result<usize> {
+        self.send(Method::GET, &path(key), JSON, &Value::Null).await
     }
 
     async fn list(&self, group: &str) -> Result<usize> {
-        self.send(Method::GET, &within(group), JSON, &Value::Null).await
+        self.send(Method::GET, &collection_path(group), JSON, &Value::Null).await
     }
 
-    async fn connect(&self) -> Result<Box<dyn Subject>> {
+    async fn connect(&self) -> Result<Box<dyn Backend>> {
         Ok(Box::new(Self {
             server: self.server.clone(),
             client: self.server.connect()?,
@@ -119,14 +119,14 @@ impl Subject for Ours {
     }
 
     async fn watch(&self, group: &str) -> Result<BoxStream<'static, Result<usize>>> {
-        let list: Value = self.client.get_json(&format!("{}?limit=1", within(group))).await?;
+        let list: Value = self.client.get_json(&format!("{}?limit=1", collection_path(group))).await?;
         let from = list["metadata"]["resourceVersion"].as_str().context("a list without resourceVersion")?;
-        let path = format!("{}?watch=true&resourceVersion={from}", within(group));
+        let path = format!("{}?watch=true&resourceVersion={from}", collection_path(group));
         let response = self.client.raw(Method::GET, &path, JSON, Bytes::new()).await?;
         ensure!(response.status().is_success(), "{path}: {}", response.status());
         let events = stream::unfold(response.into_body(), |mut body| async move {
             let frame = body.frame().await?;
-            // An event is a line.
+            // The stream has one event per line.
             let lines = |data: &Bytes| data.iter().filter(|byte| **byte == b'\n').count();
             Some((frame.map(|frame| frame.data_ref().map_or(0, lines)).map_err(anyhow::Error::from_boxed), body))
         });

@@ -1,0 +1,142 @@
+//! Scales a cluster from zero nodes to a running workload and back, and runs the common kubectl commands on the way.
+
+use crate::{WEB, test_env};
+use anyhow::{Result, ensure};
+use e2e::{Kubectl, TestEnv, WAIT_TIMEOUT, until};
+use std::fs;
+
+const ECHO: &str = include_str!("manifests/echo.yaml");
+const OVERSIZED_POD: &str = include_str!("manifests/impossible.yaml");
+const NO_NODES: &str = "no nodes available to schedule pods";
+
+#[test]
+fn a_cluster_scales_from_zero_and_back() -> Result<()> {
+    let env = test_env()?;
+    let kubectl = env.cluster("story", &["--hold", "3"])?;
+    ensure!(kubectl.names(&["nodes"])?.is_empty(), "a new cluster has no nodes");
+    ensure!(kubectl.output(&["get", "namespaces"])?.contains("kube-system"), "a new cluster has its namespaces");
+
+    check_pending_pod(&kubectl)?;
+    kubectl.apply(WEB)?;
+    let machine = env.wait_for_machine()?;
+
+    kubectl.wait(&["deployment/web"], "--for=condition=Available")?;
+    ensure!(kubectl.names(&["nodes"])?.len() == 1, "expected one node");
+    ensure!(env.machines()?.len() == 1 && env.wait_for_machine()?.id() == machine.id(), "expected only the first VM");
+    check_port_forward_and_logs(&kubectl)?;
+    check_exec(&kubectl)?;
+    check_cp(&env, &kubectl)?;
+    check_attach(&kubectl)?;
+    check_scale_and_restart(&kubectl)?;
+
+    kubectl.run_with(&["delete", "-f", "-"], WEB)?.ok()?;
+    kubectl.run_ok(&["delete", "pod", "echo"])?;
+    until("zero nodes", WAIT_TIMEOUT, || Ok(kubectl.names(&["nodes"])?.is_empty()))?;
+    env.wait_for_no_machines()?;
+    ensure!(kubectl.names(&["ns"])?.contains(&"namespace/default".to_owned()), "the API must work at zero nodes");
+    env.run(&["cluster", "delete", "story"])?;
+    env.teardown()
+}
+
+/// A Pending Pod produces the same messages as in Kubernetes. The Pod is too large for any node, because a node would
+/// otherwise start before the checks finish.
+fn check_pending_pod(kubectl: &Kubectl) -> Result<()> {
+    kubectl.apply(OVERSIZED_POD)?;
+    let pod = "pod/impossible";
+    let unassigned = "pod impossible does not have a host assigned";
+    kubectl.run(&["exec", pod, "--", "true"])?.expect_error(unassigned)?;
+    ensure!(kubectl.output(&["logs", pod])?.is_empty(), "expected an empty log");
+    kubectl.run(&["port-forward", pod, ":8080"])?.expect_error("pod is not running. Current status=Pending")?;
+    until("a FailedScheduling event", WAIT_TIMEOUT, || {
+        Ok(kubectl.output(&["get", "events", "--field-selector", "reason=FailedScheduling"])?.contains(NO_NODES))
+    })?;
+    kubectl.until(pod, |pod| {
+        let scheduled = pod["status"]["conditions"].as_array().into_iter().flatten();
+        let mut scheduled = scheduled.filter(|condition| condition["type"] == "PodScheduled");
+        pod["status"]["phase"] == "Pending"
+            && scheduled.any(|condition| condition["status"] == "False" && condition["reason"] == "Unschedulable")
+    })?;
+    ensure!(kubectl.names(&["nodes"])?.is_empty(), "a node started for an oversized Pod");
+    kubectl.run_ok(&["delete", pod])
+}
+
+fn check_port_forward_and_logs(kubectl: &Kubectl) -> Result<()> {
+    let logs = kubectl.stream(&["logs", "-f", "deployment/web", "--since=1h"])?;
+    logs.wait_for_output("listening", WAIT_TIMEOUT)?;
+    let forward = kubectl.port_forward("service/web", 80)?;
+    let page = forward.page()?;
+    ensure!(
+        page.starts_with("HTTP/1.1 200 OK") && page.contains("a page from a ConfigMap"),
+        "unexpected response: {page}"
+    );
+    let missing = forward.exchange(b"GET /followed HTTP/1.0\r\n\r\n")?;
+    ensure!(missing.starts_with(b"HTTP/1.1 404"), "expected 404");
+    // This line is written after `logs -f` has started.
+    logs.wait_for_output("404", WAIT_TIMEOUT)?;
+    let tail = kubectl.output(&["logs", "deployment/web", "--tail=1", "--timestamps"])?;
+    // As in Kubernetes, a readiness probe can add a line while the log is being read.
+    let has_timestamps = tail.lines().all(|line| line.starts_with("20"));
+    ensure!(has_timestamps && matches!(tail.lines().count(), 1 | 2), "expected the last line with a timestamp: {tail}");
+    Ok(())
+}
+
+fn check_exec(kubectl: &Kubectl) -> Result<()> {
+    let greeting = kubectl.output(&["exec", "deployment/web", "--", "sh", "-c", "echo $GREETING"])?;
+    ensure!(greeting == "good morning\n", "wrong variable from the ConfigMap: {greeting:?}");
+    let page = kubectl.output(&["exec", "deployment/web", "--", "wget", "-qO-", "http://web"])?;
+    ensure!(page == "a page from a ConfigMap\n", "wrong page from the Service: {page:?}");
+
+    let input = "one\ntwo\nthree\n".repeat(10_000);
+    let count = kubectl.run_with(&["exec", "-i", "deployment/web", "--", "wc", "-l"], &input)?.ok()?;
+    ensure!(count.trim() == "30000", "stdin was truncated: {count}");
+
+    let result = kubectl.run(&["exec", "deployment/web", "--", "sh", "-c", "echo out; echo err >&2; exit 7"])?;
+    ensure!(result.status.code() == Some(7), "wrong exit code: {result:?}");
+    ensure!(result.output == "out\n" && result.errors.starts_with("err\n"), "stdout and stderr are mixed: {result:?}");
+    kubectl
+        .run(&["exec", "deployment/web", "--", "no-such-program"])?
+        .expect_error("exec: \"no-such-program\": executable file not found in $PATH")?;
+    kubectl
+        .run(&["exec", "deployment/web", "-c", "no-such", "--", "true"])?
+        .expect_error("container no-such is not valid for pod")?;
+    Ok(())
+}
+
+fn check_cp(env: &TestEnv, kubectl: &Kubectl) -> Result<()> {
+    let content: Vec<u8> = (0..200_000_u32).flat_map(u32::to_le_bytes).collect();
+    fs::write(env.directory().join("sent"), &content)?;
+    let pods = kubectl.names(&["pods", "-l", "app=web"])?;
+    let remote_path = format!("{}:/tmp/copy", pods[0].trim_start_matches("pod/"));
+    kubectl.run_ok(&["cp", "sent", &remote_path])?;
+    kubectl.run_ok(&["cp", &remote_path, "returned"])?;
+    ensure!(fs::read(env.directory().join("returned"))? == content, "the copied file differs");
+    Ok(())
+}
+
+fn check_attach(kubectl: &Kubectl) -> Result<()> {
+    kubectl.apply(ECHO)?;
+    kubectl.wait(&["pod/echo"], "--for=condition=Ready")?;
+    let mut attached = kubectl.stream(&["attach", "-i", "echo"])?;
+    attached.write_stdin("is anyone there?\n")?;
+    attached.wait_for_output("is anyone there?", WAIT_TIMEOUT)?;
+    attached.close_stdin();
+    attached.wait(WAIT_TIMEOUT)?;
+    // stdinOnce: the container's stdin closes when the first client detaches.
+    kubectl.wait(&["pod/echo"], "--for=jsonpath={.status.phase}=Succeeded")?;
+    ensure!(kubectl.output(&["logs", "echo"])? == "is anyone there?\n", "the attached output is missing from the log");
+    Ok(())
+}
+
+fn check_scale_and_restart(kubectl: &Kubectl) -> Result<()> {
+    let status = ["rollout", "status", "deployment/web", "--timeout=120s"];
+    kubectl.run_ok(&["scale", "deployment/web", "--replicas=2"])?;
+    kubectl.run_ok(&status)?;
+    let before = kubectl.names(&["pods", "-l", "app=web"])?;
+    ensure!(before.len() == 2, "expected two replicas: {before:?}");
+    kubectl.run_ok(&["rollout", "restart", "deployment/web"])?;
+    ensure!(kubectl.output(&status)?.contains("successfully rolled out"), "the rollout failed");
+    until("the deletion of the old Pods", WAIT_TIMEOUT, || {
+        let current = kubectl.names(&["pods", "-l", "app=web"])?;
+        Ok(current.len() == 2 && before.iter().all(|old| !current.contains(old)))
+    })
+}
