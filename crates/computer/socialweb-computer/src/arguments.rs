@@ -1,8 +1,10 @@
-//! The command line.
+//! Command-line arguments.
 
 mod cluster;
 mod egress;
 pub(crate) mod images;
+#[cfg(test)]
+mod reference;
 mod units;
 
 pub(crate) use cluster::{ClusterCommand, NodeFlags, Setting};
@@ -24,7 +26,7 @@ use std::path::PathBuf;
 pub(crate) struct Arguments {
     #[command(flatten)]
     pub(crate) paths: Paths,
-    /// How to print results
+    /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t = Format::Human)]
     pub(crate) output: Format,
     #[command(subcommand)]
@@ -41,11 +43,11 @@ pub(crate) enum Command {
     /// Import, list and remove container images
     #[command(subcommand)]
     Image(images::ImageCommand),
-    /// Whether the control plane runs, and what it holds
+    /// Show whether the server is running, and its numbers of clusters and VMs
     Status,
-    /// What this host can do, and what to install
+    /// Check that this host can run nodes, and suggest fixes
     CheckHost(MachineOptions),
-    /// Make now what the first node would wait for: its kernel, its image, and a machine that has booted
+    /// Download the guest kernel and build the guest image and VM snapshot ahead of the first node
     PrepareHost(MachineOptions),
     /// Download the newest guest kernel into the cache
     RefreshKernel(KernelFlags),
@@ -53,12 +55,12 @@ pub(crate) enum Command {
     Version,
     /// Print a shell's completion script
     Completion {
-        /// The shell
+        /// The shell to generate the script for
         shell: clap_complete::Shell,
     },
 }
 
-/// Where machines come from.
+/// Flags that configure the VMs on this host.
 #[derive(Args, Clone)]
 pub(crate) struct MachineOptions {
     /// The node agent, a static executable [default: the embedded one, or socialweb-node beside this program]
@@ -73,7 +75,7 @@ pub(crate) struct MachineOptions {
     pub(crate) egress: egress::EgressFlags,
 }
 
-/// A file that must be there now: without it a node would fail much later.
+/// Rejects a missing file at startup, because it would otherwise fail a node much later.
 fn existing_file(path: &str) -> Result<PathBuf, String> {
     match std::fs::metadata(path) {
         Ok(found) if found.is_file() => Ok(path.into()),
@@ -87,7 +89,7 @@ pub(crate) struct ServeOptions {
     /// Address to listen on [default: the port of the last run, else a free one, on 127.0.0.1]
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub(crate) listen: Option<SocketAddr>,
-    /// Further host names or addresses under which clients reach the server
+    /// Additional host name or IP address for the server's TLS certificate
     #[arg(long = "name", value_name = "NAME")]
     pub(crate) names: Vec<String>,
     #[command(flatten)]
@@ -105,23 +107,23 @@ pub(crate) struct ServeOptions {
     pub(crate) hold: u32,
     #[command(flatten)]
     pub(crate) node_limits: cluster::NodeLimits,
-    /// How long an Event is kept after it was last written; 0 keeps it for ever
+    /// How long an Event is kept after its last update; 0 disables expiry
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = units::seconds)]
     pub(crate) event_ttl: u32,
     /// Maximum total capacity of one cluster's persistent volumes
     #[arg(long, value_name = "SIZE", default_value = "100Gi", value_parser = units::mebibytes)]
     pub(crate) max_cluster_storage: u32,
-    /// AuthenticationConfiguration (apiserver.config.k8s.io/v1) that names OpenID Connect issuers. The field
-    /// `clusters` of an issuer names the logical clusters in which its users are valid
+    /// AuthenticationConfiguration file (apiserver.config.k8s.io/v1) with OpenID Connect issuers. Each issuer's
+    /// `clusters` field lists the logical clusters that accept its tokens
     #[arg(long, value_name = "FILE")]
     pub(crate) authentication_config: Option<PathBuf>,
-    /// Network in which webhooks with a URL may be besides the internet, such as 10.0.0.0/8. Every administrator of a
-    /// cluster can call what is in it
+    /// Private network that webhook URLs may point to, such as 10.0.0.0/8. Any cluster's administrator can then send
+    /// requests into it
     #[arg(long = "webhook-allow-network", value_name = "CIDR")]
     pub(crate) webhook_networks: Vec<apiserver::Network>,
     #[command(flatten)]
     pub(crate) audit: AuditOptions,
-    /// Log lines: human or json
+    /// Log format: human or json
     #[arg(long, value_name = "FORMAT", default_value = "human")]
     pub(crate) log_format: String,
     /// Log filter, such as info or "info,apiserver=debug"
@@ -129,19 +131,19 @@ pub(crate) struct ServeOptions {
     pub(crate) log: Option<String>,
 }
 
-/// What is written down of requests.
+/// Flags for the audit log.
 #[derive(Args, Clone)]
 pub(crate) struct AuditOptions {
-    /// Policy (audit.k8s.io/v1) that says which requests are written down; none are without
+    /// Audit policy file (audit.k8s.io/v1). Auditing is disabled if omitted
     #[arg(long, value_name = "FILE", requires = "audit_log_path")]
     pub(crate) audit_policy_file: Option<PathBuf>,
     /// File that audit events are appended to
     #[arg(long, value_name = "FILE", requires = "audit_policy_file")]
     pub(crate) audit_log_path: Option<PathBuf>,
-    /// Megabytes at which that file is renamed and a new one begun
+    /// Size in MiB at which the audit log is rotated
     #[arg(long, value_name = "MB", default_value_t = 100)]
     pub(crate) audit_log_maxsize: u32,
-    /// Renamed files that are kept
+    /// Number of rotated audit logs to keep
     #[arg(long, value_name = "N", default_value_t = 10)]
     pub(crate) audit_log_maxbackup: u16,
 }

@@ -1,4 +1,4 @@
-//! What each command does.
+//! Implementations of the subcommands other than `serve`.
 
 pub(crate) mod check_host;
 pub(crate) mod cluster;
@@ -12,7 +12,7 @@ use anyhow::Result;
 use serde_json::json;
 use std::process::ExitCode;
 
-/// `version`.
+/// Prints the versions of the program and of the Kubernetes API.
 pub(crate) fn version(output: Format) -> Result<ExitCode> {
     let version = env!("CARGO_PKG_VERSION");
     output.print(&json!({"version": version, "kubernetes": "v1.36"}), || {

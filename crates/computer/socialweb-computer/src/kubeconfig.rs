@@ -1,4 +1,4 @@
-//! Kubeconfig files: writing one for a cluster, and reading our own to reach the server.
+//! Generates kubeconfig files, and creates clients from them.
 
 mod merge;
 
@@ -12,14 +12,14 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::Arc;
 
-/// A kubeconfig for one cluster and one user. `name` names all its parts.
-pub(crate) fn render(name: &str, url: &str, authority: &str, user: &str, credential: &ClientCredential) -> String {
+/// Renders a kubeconfig with one user. Its cluster and context are called `name`.
+pub(crate) fn render(name: &str, url: &str, ca_pem: &str, user: &str, credential: &ClientCredential) -> String {
     let encode = |bytes: &[u8]| STANDARD.encode(bytes);
     let value = json!({
         "apiVersion": "v1",
         "kind": "Config",
         "clusters": [{"name": name, "cluster": {
-            "server": url, "certificate-authority-data": encode(authority.as_bytes()),
+            "server": url, "certificate-authority-data": encode(ca_pem.as_bytes()),
         }}],
         "users": [{"name": format!("{user}@{name}"), "user": {
             "client-certificate-data": encode(credential.certificate.as_bytes()),
@@ -65,15 +65,15 @@ pub(crate) fn check_permission(path: &Path) -> Result<()> {
     }
 }
 
-/// Whether a file is a kubeconfig of ours for this server, known by its URL and its authority (PEM).
-pub(crate) fn is_for(path: &Path, url: &str, authority: &str) -> bool {
+/// Whether the kubeconfig at `path` has this server URL and CA certificate.
+pub(crate) fn matches_server(path: &Path, url: &str, ca_pem: &str) -> bool {
     let text = std::fs::read_to_string(path).unwrap_or_default();
     let config: Value = serde_yaml_ng::from_str(&text).unwrap_or_default();
     let cluster = &config["clusters"][0]["cluster"];
-    cluster["server"] == url && cluster["certificate-authority-data"] == STANDARD.encode(authority)
+    cluster["server"] == url && cluster["certificate-authority-data"] == STANDARD.encode(ca_pem)
 }
 
-/// A client for the workspace that a kubeconfig file of ours names.
+/// Creates a client from a kubeconfig that this program generated.
 ///
 /// # Errors
 /// When there is no such file, or it is not of the form that [`render`] writes.

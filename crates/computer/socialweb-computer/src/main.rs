@@ -12,7 +12,7 @@ use clap::{CommandFactory, Parser};
 use std::num::NonZero;
 use std::process::ExitCode;
 
-/// `.cargo/config.toml` holds its settings.
+/// Configured in `.cargo/config.toml`.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -40,7 +40,7 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         }
         Command::Version => commands::version(output),
         Command::Serve(options) => {
-            // Without it the server is a little slower.
+            // Best effort: `SCHED_BATCH` keeps woken controllers from preempting request handlers.
             let _ = os_linux::turns::interrupt_nobody();
             block_on(serve::run(&arguments.paths, *options))
         }
@@ -53,15 +53,15 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Tasks that are worked on before the runtime looks for what came in from the network or from other threads. Its
-/// default of 61 lets one cluster that keeps it busy hold up the requests of the others by several milliseconds.
-const TASKS_BETWEEN_LOOKS: u32 = 4;
+/// Number of task polls between two checks for I/O events and for tasks from other threads. With tokio's default of 61,
+/// a busy cluster delays the requests of other clusters by several milliseconds.
+const EVENT_INTERVAL: u32 = 4;
 
 fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()
-        .event_interval(TASKS_BETWEEN_LOOKS)
-        .global_queue_interval(TASKS_BETWEEN_LOOKS)
+        .event_interval(EVENT_INTERVAL)
+        .global_queue_interval(EVENT_INTERVAL)
         .build()?
         .block_on(work)
 }

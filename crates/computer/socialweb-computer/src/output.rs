@@ -1,4 +1,4 @@
-//! Printing results: for people, or as JSON.
+//! Prints the results and progress of commands.
 
 use anyhow::Result;
 use serde::Serialize;
@@ -6,14 +6,14 @@ use std::io::{IsTerminal, Write};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
-    /// For people
+    /// Human-readable text
     Human,
     /// JSON
     Json,
 }
 
 impl Format {
-    /// Prints a result in this format; `human` makes the lines for people.
+    /// Prints `value` as JSON, or the text that `human` returns.
     pub(crate) fn print(self, value: &impl Serialize, human: impl FnOnce() -> String) -> Result<()> {
         let text = match self {
             Self::Human => human(),
@@ -23,7 +23,7 @@ impl Format {
     }
 }
 
-/// Writes to standard output; a reader that went away is not an error.
+/// Writes a line to stdout, ignoring a broken pipe.
 pub(crate) fn write_line(text: &str) -> Result<()> {
     match writeln!(std::io::stdout().lock(), "{text}") {
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
@@ -31,7 +31,7 @@ pub(crate) fn write_line(text: &str) -> Result<()> {
     }
 }
 
-/// Rows under headings, aligned.
+/// Formats a table with aligned columns.
 pub(crate) fn table(headings: &[&str], rows: &[Vec<String>]) -> String {
     let all: Vec<Vec<&str>> = std::iter::once(headings.to_vec())
         .chain(rows.iter().map(|row| row.iter().map(String::as_str).collect()))
@@ -56,8 +56,8 @@ impl Progress {
         Self { terminal: std::io::stderr().is_terminal(), last: String::new() }
     }
 
-    /// Says what is going on, if it is something new.
-    pub(crate) fn say(&mut self, text: &str) {
+    /// Shows `text`, unless it repeats the previous message.
+    pub(crate) fn update(&mut self, text: &str) {
         if text == self.last {
             return;
         }

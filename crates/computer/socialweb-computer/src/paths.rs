@@ -1,4 +1,4 @@
-//! Where state and caches are, by the XDG base directory specification.
+//! Locates the state and cache directories according to the XDG specification, and writes private files.
 
 use anyhow::{Context, Result};
 use clap::Args;
@@ -39,29 +39,28 @@ impl Paths {
     }
 }
 
-fn resolve(given: Option<&Path>, variable: &str, below_home: &str, flag: &str) -> Result<PathBuf> {
-    if let Some(given) = given {
-        return std::path::absolute(given).with_context(|| format!("{}", given.display()));
+fn resolve(explicit: Option<&Path>, variable: &str, below_home: &str, flag: &str) -> Result<PathBuf> {
+    if let Some(explicit) = explicit {
+        return std::path::absolute(explicit).with_context(|| format!("{}", explicit.display()));
     }
     let base = std::env::var_os(variable)
         .map(PathBuf::from)
         .filter(|path| path.is_absolute())
         .or_else(|| Some(Path::new(&std::env::var_os("HOME")?).join(below_home)))
-        .with_context(|| format!("neither {variable} nor HOME is set; say {flag}"))?;
+        .with_context(|| format!("neither {variable} nor HOME is set; pass {flag}"))?;
     Ok(base.join("socialweb-computer"))
 }
 
-/// Makes a directory that only its owner can enter.
+/// Creates a directory and its parents with mode 0700.
 pub(crate) fn private_directory(path: &Path) -> Result<()> {
     fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(path)
-        .with_context(|| format!("cannot make the directory {}", path.display()))
+        .with_context(|| format!("cannot create the directory {}", path.display()))
 }
 
-/// Replaces a file, whole, readable by its owner only. One that is so already is left alone: a full disk has no room
-/// for a second one.
+/// Atomically replaces a file, with mode 0600. An unchanged file is not rewritten, so this also works on a full disk.
 pub(crate) fn write_private(path: &Path, content: &str) -> Result<()> {
     if is_private(path) && fs::read(path).is_ok_and(|present| present == content.as_bytes()) {
         return Ok(());
@@ -75,7 +74,7 @@ pub(crate) fn write_private(path: &Path, content: &str) -> Result<()> {
     let written = file.write_all(content.as_bytes()).and_then(|()| file.sync_all());
     let replaced = written.and_then(|()| fs::rename(&partial, path));
     if replaced.is_err() {
-        // The error that matters is the first.
+        // Best-effort cleanup; the original error is returned.
         let _ = fs::remove_file(&partial);
     }
     replaced.with_context(fail)
@@ -85,7 +84,7 @@ fn is_private(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o077 == 0)
 }
 
-/// Whether something failed because there is no room on a disk.
+/// Whether the error was caused by a full disk or an exceeded disk quota.
 pub(crate) fn is_disk_full(error: &anyhow::Error) -> bool {
     let causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
     causes.into_iter().any(|cause| matches!(cause.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
@@ -93,13 +92,11 @@ pub(crate) fn is_disk_full(error: &anyhow::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
-    //! When a file is written.
-
     use super::*;
     use std::os::unix::fs::MetadataExt as _;
 
     #[test]
-    fn what_is_there_already_is_not_written_again() {
+    fn an_unchanged_file_is_not_rewritten() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         let write = |content: &str| {
@@ -112,11 +109,11 @@ mod tests {
         assert_ne!(write("b"), first);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         write("b");
-        assert!(is_private(&path), "everybody could read it");
+        assert!(is_private(&path), "the file is still world-readable");
     }
 
     #[test]
-    fn nothing_is_left_of_a_file_that_cannot_be_written() {
+    fn a_failed_write_leaves_no_temporary_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("taken");
         fs::create_dir(&path).unwrap();

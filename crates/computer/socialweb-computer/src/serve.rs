@@ -22,12 +22,12 @@ use std::time::{Duration, Instant};
 
 /// How long tasks may take to stop.
 const STOP_GRACE: Duration = Duration::from_secs(10);
-/// How long a process that was killed may take to let go of its files.
-const LEAVE: Duration = Duration::from_secs(2);
+/// How long to retry opening a locked store.
+const STORE_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Serves until SIGINT or SIGTERM. Machines go on running: the next start adopts them.
+/// Serves until SIGINT or SIGTERM. VMs keep running, and the next start adopts them.
 pub(crate) async fn run(paths: &Paths, options: ServeOptions) -> Result<ExitCode> {
-    let begin = Instant::now();
+    let started = Instant::now();
     runtime::logging::init(options.log_format.parse()?, &runtime::logging::filter_from_env(options.log.as_deref()))?;
     file_limit::raise();
     let state = paths.state()?;
@@ -35,45 +35,48 @@ pub(crate) async fn run(paths: &Paths, options: ServeOptions) -> Result<ExitCode
     let shutdown = Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;
 
-    let store = open(&state).await.with_context(|| format!("cannot open the store in {}", state.display()))?;
+    let store = open_store(&state).await.with_context(|| format!("cannot open the store in {}", state.display()))?;
     let listener = listen::bind(&paths.address()?, options.listen).await?;
     let address = listener.local_addr().context("the listener has no address")?;
     let machines = host_options(paths, &options.machines)?;
     let plane = wiring::start(store, listener, machines, &options, shutdown.clone()).await?;
 
-    let (kubeconfig, place) = (paths.admin_kubeconfig()?, paths.address()?);
-    let told = plane.admin.refresh(&kubeconfig).await.and(write_private(&place, &format!("https://{address}\n")));
-    match told {
-        // What is stored can still be read, which may be what it takes to make room.
+    let (kubeconfig, address_file) = (paths.admin_kubeconfig()?, paths.address()?);
+    let written =
+        plane.admin.refresh(&kubeconfig).await.and(write_private(&address_file, &format!("https://{address}\n")));
+    match written {
+        // Keep serving, because the operator may need the API to free space.
         Err(error) if is_disk_full(&error) => tracing::error!(error = format!("{error:#}"), "the disk is full"),
-        told => told?,
+        written => written?,
     }
-    tracing::info!(address = %address, state = %state.display(), ready_ms = begin.elapsed().as_millis(), "serving");
+    tracing::info!(address = %address, state = %state.display(), ready_ms = started.elapsed().as_millis(), "serving");
     let mut tasks = plane.tasks;
-    credential::keep_fresh(&mut tasks, plane.admin, kubeconfig);
+    credential::spawn_renewal(&mut tasks, plane.admin, kubeconfig);
     tasks.join(STOP_GRACE).await.context("the control plane stopped")?;
-    tracing::info!("stopped; nodes that are up go on, and the next start adopts them");
+    tracing::info!("stopped; nodes keep running, and the next start adopts them");
     Ok(ExitCode::SUCCESS)
 }
 
-/// Opens the store. Who was killed a moment ago may still be about to leave it.
-async fn open(state: &Path) -> Result<store::Embedded, store::Error> {
-    let begin = Instant::now();
+/// Opens the store. Retries briefly, because a server that was just killed may still hold the lock.
+async fn open_store(state: &Path) -> Result<store::Embedded, store::Error> {
+    let started = Instant::now();
     loop {
         match store::Embedded::open(state.join("store"), store::embedded::Options::default()) {
-            Err(store::Error::Locked { .. }) if begin.elapsed() < LEAVE => tokio::time::sleep(LEAVE / 20).await,
+            Err(store::Error::Locked { .. }) if started.elapsed() < STORE_LOCK_TIMEOUT => {
+                tokio::time::sleep(STORE_LOCK_TIMEOUT / 20).await
+            }
             result => return result,
         }
     }
 }
 
-/// The machine of a node for which a cluster does not say more.
-pub(crate) fn usual_size() -> Size {
+/// The VM size of a node with default settings.
+pub(crate) fn default_node_size() -> Size {
     let defaults = clusters::Options::default();
     Size { cpus: defaults.node_cpus, memory_mib: defaults.node_memory_mib }
 }
 
-/// How this host runs machines.
+/// Builds the options of the VM provider from the flags.
 pub(crate) fn host_options(paths: &Paths, machines: &MachineOptions) -> Result<HostOptions> {
     let agent = agent::locate(machines.agent.as_deref(), &paths.cache()?)?;
     let mut options = HostOptions::new(paths.state()?, paths.cache()?, agent);

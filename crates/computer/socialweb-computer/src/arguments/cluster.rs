@@ -8,7 +8,7 @@ use std::path::PathBuf;
 pub(crate) enum ClusterCommand {
     /// Create a cluster and wait until it is Ready
     Create {
-        /// Its name
+        /// The cluster's name
         name: String,
         #[command(flatten)]
         nodes: NodeFlags,
@@ -28,7 +28,7 @@ pub(crate) enum ClusterCommand {
     List,
     /// Show one cluster
     Get {
-        /// Its name
+        /// The cluster's name
         name: String,
     },
     /// Print a kubeconfig with a short-lived client certificate
@@ -45,9 +45,9 @@ pub(crate) enum ClusterCommand {
     /// Delete a cluster with everything in it, and wait until it is gone
     #[command(visible_alias = "rm")]
     Delete {
-        /// Its name
+        /// The cluster's name
         name: String,
-        /// Return at once
+        /// Do not wait for the deletion to finish
         #[arg(long)]
         no_wait: bool,
     },

@@ -1,4 +1,4 @@
-//! Arguments that open destinations to nodes and their Pods.
+//! Flags that allow additional egress destinations for nodes and their Pods.
 
 use clap::Args;
 use microvm::{EgressOptions, Ipv4Net};

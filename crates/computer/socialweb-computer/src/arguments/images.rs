@@ -48,7 +48,7 @@ pub(crate) struct ImageFlags {
     #[arg(long, value_name = "HOST[:PORT]", value_parser = host)]
     pub(crate) allow_registry: Vec<String>,
     /// PEM file with the CA of a registry, which may then have a private address
-    #[arg(long, value_name = "HOST[:PORT]=FILE", value_parser = authority)]
+    #[arg(long, value_name = "HOST[:PORT]=FILE", value_parser = registry_ca)]
     pub(crate) registry_ca: Vec<(String, String)>,
     /// Mirror to try before a registry, such as docker.io=mirror.example:5000
     #[arg(long, value_name = "REGISTRY=HOST[:PORT]", value_parser = mirror)]
@@ -72,7 +72,7 @@ fn mirror(text: &str) -> Result<(String, String), String> {
 }
 
 /// Returns the host and the file's certificates. Nodes receive them, so a private key in the file is left out.
-fn authority(text: &str) -> Result<(String, String), String> {
+fn registry_ca(text: &str) -> Result<(String, String), String> {
     const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
     const END: &str = "-----END CERTIFICATE-----";
     let (registry, file) = text.split_once('=').ok_or("expected HOST[:PORT]=FILE")?;

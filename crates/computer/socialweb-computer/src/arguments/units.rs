@@ -43,9 +43,10 @@ mod tests {
         for (text, mib) in [("512", 512), ("2Gi", 2048), ("1.5GiB", 1536), ("1G", 954), ("2048Ki", 2)] {
             assert_eq!(mebibytes(text), Ok(mib), "{text}");
         }
-        for text in ["", "Gi", "-1", "1,5Gi", "2Xi", "9999Ti"] {
-            assert!(mebibytes(text).is_err(), "{text}");
+        for text in ["", "Gi", "-1", "1,5Gi", "2Xi"] {
+            assert!(mebibytes(text).unwrap_err().starts_with("expected a size"), "{text}");
         }
+        assert_eq!(mebibytes("9999Ti").unwrap_err(), "the maximum is 2147483647 MiB");
     }
 
     #[test]
@@ -55,8 +56,9 @@ mod tests {
         {
             assert_eq!(seconds(text), Ok(expected), "{text}");
         }
-        for text in ["", "m", "-5m", "-1", "5x", "1mo", "99999d"] {
-            assert!(seconds(text).is_err(), "{text}");
+        for text in ["", "m", "-5m", "-1", "5x", "1mo"] {
+            assert!(seconds(text).unwrap_err().starts_with("expected a duration"), "{text}");
         }
+        assert_eq!(seconds("99999d").unwrap_err(), "the maximum is 4294967295 seconds");
     }
 }

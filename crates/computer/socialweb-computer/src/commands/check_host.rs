@@ -1,4 +1,4 @@
-//! `check-host`: what this host can do, and what to install.
+//! `check-host`: reports whether this host can run nodes, and suggests fixes.
 
 use crate::arguments::MachineOptions;
 use crate::output::Format;
@@ -9,7 +9,7 @@ use microvm::Severity;
 use serde_json::json;
 use std::process::ExitCode;
 
-/// Runs the command. Fails when something is missing without which no node can start.
+/// Runs the command. The exit code is nonzero if a finding prevents nodes from starting.
 pub(crate) async fn run(paths: &Paths, output: Format, machines: MachineOptions) -> Result<ExitCode> {
     let mut options = serve::host_options(paths, &machines)?;
     options.egress = machines.egress.options();

@@ -11,14 +11,13 @@ use serde_json::json;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// Longest wait for a control plane that may only just have been started.
+/// How long to wait for a server that is still starting.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest wait for a cluster to become Ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest wait for a cluster to be gone, machines included.
-const GONE_TIMEOUT: Duration = Duration::from_secs(120);
-const POLL: Duration = Duration::from_millis(2);
-const SLOW_POLL: Duration = Duration::from_millis(200);
+/// Includes the time to release the cluster's VMs.
+const DELETE_TIMEOUT: Duration = Duration::from_secs(120);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs one of the commands.
 pub(crate) async fn run(paths: &Paths, output: Format, command: ClusterCommand) -> Result<ExitCode> {
@@ -38,7 +37,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: ClusterCommand) 
             output.print(&cluster, || describe(&cluster))?;
         }
         ClusterCommand::Kubeconfig { name, file, lifetime } => {
-            let text = credential(&client, &name, lifetime).await?;
+            let text = request_kubeconfig(&client, &name, lifetime).await?;
             match file {
                 Some(file) => {
                     let context = kubeconfig::merge_into_file(&file, &text)?;
@@ -55,29 +54,30 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: ClusterCommand) 
     Ok(ExitCode::SUCCESS)
 }
 
-/// A client of the control plane, once that answers.
+/// Waits until the server responds, and returns a client for the root workspace.
 async fn connect(paths: &Paths) -> Result<Client> {
-    let (path, begin, mut progress) = (paths.admin_kubeconfig()?, Instant::now(), Progress::new());
+    let (path, started, mut progress) = (paths.admin_kubeconfig()?, Instant::now(), Progress::new());
     loop {
         kubeconfig::check_permission(&path)?;
-        let answer = match kubeconfig::client(&path) {
+        let response = match kubeconfig::client(&path) {
             Ok(client) => client.get_text("/livez").await.map(|_| client).map_err(anyhow::Error::from),
             Err(error) => Err(error),
         };
-        match answer {
-            Err(_) if begin.elapsed() < START_TIMEOUT => {}
-            answer => {
-                return answer.context("the control plane does not answer. Start it with `socialweb-computer serve`");
+        match response {
+            Err(_) if started.elapsed() < START_TIMEOUT => {}
+            response => {
+                return response
+                    .context("the control plane is not responding. Start it with `socialweb-computer serve`");
             }
         }
-        progress.say("waiting for the control plane");
-        tokio::time::sleep(SLOW_POLL).await;
+        progress.update("waiting for the control plane");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 async fn create(client: &Client, output: Format, name: &str, nodes: &NodeFlags) -> Result<()> {
-    let begin = Instant::now();
-    let wanted = Cluster {
+    let started = Instant::now();
+    let new_cluster = Cluster {
         api_version: API_VERSION.to_owned(),
         kind: "Cluster".to_owned(),
         metadata: k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta {
@@ -87,22 +87,22 @@ async fn create(client: &Client, output: Format, name: &str, nodes: &NodeFlags) 
         spec: spec(nodes),
         ..Cluster::default()
     };
-    let mut cluster = client.create(&wanted).await?;
+    let mut cluster = client.create(&new_cluster).await?;
     while cluster.status.phase != ClusterPhase::Ready {
-        if begin.elapsed() > READY_TIMEOUT {
+        if started.elapsed() > READY_TIMEOUT {
             bail!("cluster {name:?} was created but is not Ready after {READY_TIMEOUT:?}; see the server's log");
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(READY_POLL_INTERVAL).await;
         cluster = get(client, name).await?;
     }
-    let took = begin.elapsed();
+    let elapsed = started.elapsed();
     if let Some(limited) = cluster.status.conditions.iter().find(|condition| condition.type_ == "DiskLimited") {
         eprintln!("warning: {}", limited.message);
     }
     output.print(&cluster, || {
         format!(
             "cluster {name} is Ready with no nodes, after {:.1} ms\nnext: socialweb-computer cluster kubeconfig {name}",
-            took.as_secs_f64() * 1000.0
+            elapsed.as_secs_f64() * 1000.0
         )
     })
 }
@@ -164,7 +164,7 @@ fn settings(spec: &ClusterSpec) -> String {
 }
 
 async fn delete(client: &Client, output: Format, name: &str, no_wait: bool) -> Result<()> {
-    let begin = Instant::now();
+    let started = Instant::now();
     let uid = get(client, name).await?.metadata.uid;
     client.delete::<Cluster>("", name, &DeleteOptions::default()).await?;
     if no_wait {
@@ -174,32 +174,34 @@ async fn delete(client: &Client, output: Format, name: &str, no_wait: bool) -> R
     while let Some(cluster) = client.get::<Cluster>("", name).await?.filter(|cluster| cluster.metadata.uid == uid) {
         let refused = cluster.status.conditions.iter().find(|c| c.reason == "TeardownRefused");
         if let Some(condition) = refused {
-            bail!("cluster {name:?} is not torn down: {}", condition.message);
+            bail!("cluster {name:?} cannot be deleted: {}", condition.message);
         }
-        if begin.elapsed() > GONE_TIMEOUT {
-            bail!("cluster {name:?} is still there after {GONE_TIMEOUT:?}; see the server's log");
+        if started.elapsed() > DELETE_TIMEOUT {
+            bail!("cluster {name:?} still exists after {DELETE_TIMEOUT:?}; see the server's log");
         }
         let has_nodes = cluster.status.nodes.is_some_and(|nodes| nodes > 0);
-        progress.say(&format!("{} {name}", if has_nodes { "releasing the nodes of" } else { "removing" }));
-        tokio::time::sleep(SLOW_POLL).await;
+        progress.update(&format!("{} {name}", if has_nodes { "releasing the nodes of" } else { "removing" }));
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     drop(progress);
-    output.print(&json!({"deleted": name}), || format!("cluster {name} is gone"))
+    output.print(&json!({"deleted": name}), || format!("cluster {name} is deleted"))
 }
 
 async fn get(client: &Client, name: &str) -> Result<Cluster> {
-    client.get::<Cluster>("", name).await?.with_context(|| {
-        format!("there is no cluster {name:?}; `socialweb-computer cluster list` shows those there are")
-    })
+    client
+        .get::<Cluster>("", name)
+        .await?
+        .with_context(|| format!("there is no cluster {name:?}; `socialweb-computer cluster list` shows all clusters"))
 }
 
-/// Asks for a kubeconfig with a client certificate.
-async fn credential(client: &Client, name: &str, lifetime: u32) -> Result<String> {
+/// Requests a kubeconfig with a new client certificate.
+async fn request_kubeconfig(client: &Client, name: &str, lifetime: u32) -> Result<String> {
     let body = json!({
         "apiVersion": API_VERSION, "kind": "Kubeconfig", "spec": {"expirationSeconds": lifetime},
     });
-    let answer = client.dynamic(ApiKind::of::<Cluster>()).create_subresource("", name, api::KUBECONFIG, &body).await?;
-    let text = answer["status"]["kubeconfig"].as_str().context("the server answered without a kubeconfig")?;
+    let response =
+        client.dynamic(ApiKind::of::<Cluster>()).create_subresource("", name, api::KUBECONFIG, &body).await?;
+    let text = response["status"]["kubeconfig"].as_str().context("the response contains no kubeconfig")?;
     Ok(text.to_owned())
 }
 

@@ -1,4 +1,4 @@
-//! `prepare-host`: what the first node would wait for, made now.
+//! `prepare-host`: fills the caches that the first node would otherwise wait for.
 
 use crate::arguments::MachineOptions;
 use crate::output::Format;
@@ -9,16 +9,19 @@ use serde_json::json;
 use std::process::ExitCode;
 use std::time::Instant;
 
-/// Runs the command. What is there already is left as it is.
+/// Runs the command. Cached files are reused.
 pub(crate) async fn run(paths: &Paths, output: Format, machines: MachineOptions) -> Result<ExitCode> {
-    let begin = Instant::now();
+    let started = Instant::now();
     let options = serve::host_options(paths, &machines)?;
-    let boots = tokio::task::spawn_blocking(move || microvm::prepare(&options, serve::usual_size())).await??;
-    let boots = boots.map(|why| runtime::error_chain(&why).to_string());
-    let took = begin.elapsed().as_secs_f64();
-    output.print(&json!({"seconds": took, "nodesBootBecause": boots}), || {
-        let how = boots.as_ref().map_or(String::new(), |why| format!("; each boots, which takes longer: {why}"));
-        format!("nodes can start on this host (prepared in {took:.1} s){how}\n")
+    let snapshot_error =
+        tokio::task::spawn_blocking(move || microvm::prepare(&options, serve::default_node_size())).await??;
+    let snapshot_error = snapshot_error.map(|error| runtime::error_chain(&error).to_string());
+    let elapsed = started.elapsed().as_secs_f64();
+    output.print(&json!({"seconds": elapsed, "nodesBootBecause": snapshot_error}), || {
+        let warning = snapshot_error.as_ref().map_or(String::new(), |error| {
+            format!("; they start more slowly because there is no VM snapshot: {error}")
+        });
+        format!("nodes can start on this host (prepared in {elapsed:.1} s){warning}\n")
     })?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,4 +1,4 @@
-//! `status`: whether the control plane runs, and what it holds.
+//! `status`: reports whether the server is running, and counts its clusters and VMs.
 
 use crate::kubeconfig;
 use crate::output::Format;
@@ -9,7 +9,7 @@ use controller_runtime::ListOptions;
 use serde_json::json;
 use std::process::ExitCode;
 
-/// Exit code when the control plane does not answer, as `systemctl status` has it.
+/// Exit code for a stopped server. It matches `systemctl status`.
 const NOT_RUNNING: u8 = 3;
 
 /// Runs the command.
@@ -19,7 +19,10 @@ pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
     kubeconfig::check_permission(&paths.admin_kubeconfig()?)?;
     let Ok(address) = std::fs::read_to_string(paths.address()?) else {
         output.print(&json!({"running": false, "state": state}), || {
-            format!("not running: {} names no server. Start one with `socialweb-computer serve`", state.display())
+            format!(
+                "not running: {} contains no server address. Start one with `socialweb-computer serve`",
+                state.display()
+            )
         })?;
         return Ok(ExitCode::from(NOT_RUNNING));
     };
@@ -27,12 +30,12 @@ pub(crate) async fn run(paths: &Paths, output: Format) -> Result<ExitCode> {
     let client = kubeconfig::client(&paths.admin_kubeconfig()?)?;
     if let Err(error) = client.get_text("/readyz").await {
         output.print(&json!({"running": false, "state": state, "address": address}), || {
-            format!("not running: {address} does not answer ({error:#}). Start it with `socialweb-computer serve`")
+            format!("not running: {address} is not responding ({error:#}). Start it with `socialweb-computer serve`")
         })?;
         return Ok(ExitCode::from(NOT_RUNNING));
     }
-    let clusters: Vec<Cluster> = client.list("", &ListOptions::default()).await.context("clusters")?;
-    let claims: Vec<NodeClaim> = client.list("", &ListOptions::default()).await.context("machines")?;
+    let clusters: Vec<Cluster> = client.list("", &ListOptions::default()).await.context("cannot list clusters")?;
+    let claims: Vec<NodeClaim> = client.list("", &ListOptions::default()).await.context("cannot list NodeClaims")?;
     let value = json!({
         "running": true, "state": state, "address": address,
         "clusters": clusters.len(), "machines": claims.len(),

@@ -1,4 +1,4 @@
-//! Tables for people.
+//! Tests of table formatting.
 
 use super::table;
 

@@ -1,4 +1,4 @@
-//! Credentials that the server hands out: the administrator's file, and kubeconfigs of clusters.
+//! Issues kubeconfigs: the operator's `admin.kubeconfig`, and those for tenant clusters.
 
 use crate::kubeconfig;
 use crate::paths::write_private;
@@ -18,11 +18,11 @@ use std::time::Duration;
 
 const DAY: Duration = Duration::from_secs(86_400);
 const ADMIN_LIFETIME: Duration = Duration::from_secs(7 * 86_400);
-const DEFAULT_LIFETIME: u64 = 3600;
-const MAX_LIFETIME: u64 = 7 * 86_400;
-/// A shorter certificate is more likely a mistake than a wish; Kubernetes has the same bound.
-const MIN_LIFETIME: u64 = 600;
-const MAX_BODY: usize = 64 * 1024;
+const DEFAULT_LIFETIME_SECS: u64 = 3600;
+const MAX_LIFETIME_SECS: u64 = 7 * 86_400;
+/// The same minimum as in Kubernetes. A shorter lifetime is probably a mistake.
+const MIN_LIFETIME_SECS: u64 = 600;
+const MAX_BODY_BYTES: usize = 64 * 1024;
 
 /// Issues the administrator's kubeconfig for the workspace `root`.
 #[derive(Clone)]
@@ -32,11 +32,13 @@ pub(super) struct Admin {
 }
 
 impl Admin {
-    /// Writes the administrator's kubeconfig, unless there is one of this server from the last day.
+    /// Writes the administrator's kubeconfig, unless the file matches this server and is less than a day old.
     pub(super) async fn refresh(&self, file: &Path) -> Result<()> {
         let age = std::fs::metadata(file).and_then(|file| file.modified()).ok().and_then(|time| time.elapsed().ok());
         let is_new = age.is_some_and(|age| age < DAY);
-        if is_new && kubeconfig::is_for(file, &self.workspace_url(), &self.logical_clusters.certificate_authority()) {
+        if is_new
+            && kubeconfig::matches_server(file, &self.workspace_url(), &self.logical_clusters.certificate_authority())
+        {
             return Ok(());
         }
         write_private(file, &self.issue().await?)
@@ -54,13 +56,13 @@ impl Admin {
             .issue_credential(workspace, "admin", &groups, ADMIN_LIFETIME)
             .await
             .context("cannot issue the administrator's credential")?;
-        let authority = self.logical_clusters.certificate_authority();
-        Ok(kubeconfig::render("socialweb-computer", &self.workspace_url(), &authority, "admin", &credential))
+        let ca_pem = self.logical_clusters.certificate_authority();
+        Ok(kubeconfig::render("socialweb-computer", &self.workspace_url(), &ca_pem, "admin", &credential))
     }
 }
 
-/// Writes the administrator's kubeconfig anew every day, long before it expires.
-pub(super) fn keep_fresh(tasks: &mut TaskSet, admin: Admin, file: PathBuf) {
+/// Spawns a task that renews the administrator's kubeconfig daily, long before it expires.
+pub(super) fn spawn_renewal(tasks: &mut TaskSet, admin: Admin, file: PathBuf) {
     let shutdown = tasks.shutdown().clone();
     tasks.spawn("administrator's credential", TaskPolicy::Restart(BackoffOptions::default()), move || {
         let (admin, file, shutdown) = (admin.clone(), file.clone(), shutdown.clone());
@@ -75,7 +77,7 @@ pub(super) fn keep_fresh(tasks: &mut TaskSet, admin: Admin, file: PathBuf) {
     });
 }
 
-/// The subresource `kubeconfig` of a `Cluster`: a client certificate for its administrator.
+/// Handles the `kubeconfig` subresource of a `Cluster`, which issues an administrator's client certificate.
 pub(super) struct Kubeconfig {
     pub(super) logical_clusters: Arc<dyn LogicalClusters>,
     /// The server's current URL. A Cluster's `status.url` can be stale just after a restart.
@@ -95,7 +97,7 @@ impl ConnectHandler for Kubeconfig {
             return Err(ApiError::unavailable(format!("cluster {name:?} is not Ready yet; try again")));
         };
         let url = format!("{}/clusters/{logical}", self.url);
-        let body = read(request.into_body()).await?;
+        let body = read_body(request.into_body()).await?;
         let seconds = lifetime(&body)?;
         let groups = [apimachinery::auth::GROUP_MASTERS.to_owned()];
         let credential = self
@@ -103,19 +105,19 @@ impl ConnectHandler for Kubeconfig {
             .issue_credential(logical, "admin", &groups, Duration::from_secs(seconds))
             .await
             .map_err(|error| ApiError::internal(error_chain(&error)))?;
-        let authority = self.logical_clusters.certificate_authority();
+        let ca_pem = self.logical_clusters.certificate_authority();
         let expires = jiff::Timestamp::now() + Duration::from_secs(seconds);
-        let answer = json!({
+        let response = json!({
             "apiVersion": api::API_VERSION,
             "kind": "Kubeconfig",
             "metadata": {"name": name, "creationTimestamp": null},
             "spec": {"expirationSeconds": seconds},
             "status": {
-                "kubeconfig": kubeconfig::render(name, &url, &authority, "admin", &credential),
+                "kubeconfig": kubeconfig::render(name, &url, &ca_pem, "admin", &credential),
                 "expirationTimestamp": format!("{expires:.0}"),
             },
         });
-        let body = Full::new(Bytes::from(answer.to_string())).map_err(|never| match never {}).boxed_unsync();
+        let body = Full::new(Bytes::from(response.to_string())).map_err(|never| match never {}).boxed_unsync();
         http::Response::builder()
             .status(http::StatusCode::CREATED)
             .header(http::header::CONTENT_TYPE, "application/json")
@@ -124,30 +126,30 @@ impl ConnectHandler for Kubeconfig {
     }
 }
 
-/// A small body, whole.
-async fn read(mut body: Body) -> Result<Vec<u8>, ApiError> {
+/// Reads a request body of at most [`MAX_BODY_BYTES`].
+async fn read_body(mut body: Body) -> Result<Vec<u8>, ApiError> {
     let mut bytes = Vec::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| ApiError::bad_request(error.to_string()))?;
         bytes.extend_from_slice(frame.data_ref().map_or(&[][..], |data| &data[..]));
-        if bytes.len() > MAX_BODY {
-            return Err(ApiError::too_large(MAX_BODY));
+        if bytes.len() > MAX_BODY_BYTES {
+            return Err(ApiError::too_large(MAX_BODY_BYTES));
         }
     }
     Ok(bytes)
 }
 
-/// The lifetime that a request asks for, seconds.
+/// Parses the requested certificate lifetime, in seconds.
 fn lifetime(body: &[u8]) -> Result<u64, ApiError> {
     if body.iter().all(u8::is_ascii_whitespace) {
-        return Ok(DEFAULT_LIFETIME);
+        return Ok(DEFAULT_LIFETIME_SECS);
     }
     let value: Value = serde_json::from_slice(body).map_err(|error| ApiError::bad_request(format!("body: {error}")))?;
     match &value["spec"]["expirationSeconds"] {
-        Value::Null => Ok(DEFAULT_LIFETIME),
-        seconds => seconds.as_u64().filter(|s| (MIN_LIFETIME..=MAX_LIFETIME).contains(s)).ok_or_else(|| {
+        Value::Null => Ok(DEFAULT_LIFETIME_SECS),
+        seconds => seconds.as_u64().filter(|s| (MIN_LIFETIME_SECS..=MAX_LIFETIME_SECS).contains(s)).ok_or_else(|| {
             ApiError::bad_request(format!(
-                "spec.expirationSeconds: must be between {MIN_LIFETIME} and {MAX_LIFETIME}, not {seconds}"
+                "spec.expirationSeconds: must be between {MIN_LIFETIME_SECS} and {MAX_LIFETIME_SECS}, not {seconds}"
             ))
         }),
     }

@@ -1,4 +1,4 @@
-//! Putting the components together.
+//! Creates the components of the control plane and connects them.
 
 use super::cluster_files::WithFiles;
 use super::credential::{Admin, Kubeconfig};
@@ -23,12 +23,12 @@ use std::time::Duration;
 use store::Embedded;
 use tokio::net::TcpListener;
 
-/// The host as a guest on QEMU's user network reaches it.
+/// The host's address on QEMU's user network.
 const HOST_FROM_GUEST: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 2);
 /// Watches and tunnels never end by themselves, so waiting longer for them gains nothing.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
-/// Between two times at which unused memory is given back, each of which costs less than a millisecond when there is little.
-const MEMORY_PAUSE: Duration = Duration::from_secs(5);
+/// How often free heap pages are returned to the kernel. With few free pages, this takes less than a millisecond.
+const HEAP_TRIM_INTERVAL: Duration = Duration::from_secs(5);
 const KUBERNETES_SERVICE: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 1);
 const DNS_SERVICE: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
 
@@ -38,7 +38,7 @@ pub(super) struct ControlPlane {
     pub(super) admin: Admin,
 }
 
-/// Starts everything on an open store and a bound socket.
+/// Starts the API server, the controllers and the VM provider.
 pub(super) async fn start(
     store: Embedded,
     listener: TcpListener,
@@ -83,19 +83,19 @@ pub(super) async fn start(
 
     tasks.spawn("memory", TaskPolicy::Restart(BackoffOptions::default()), {
         let stop = shutdown.clone();
-        move || give_memory_back(stop.clone())
+        move || trim_heap_periodically(stop.clone())
     });
 
     machines.egress = options.machines.egress.options();
     machines.insecure_registries.clone_from(&options.insecure_registries);
-    let provider = Arc::new(HostProvider::open(machines).await.context("cannot open this host's machines")?);
+    let provider = Arc::new(HostProvider::open(machines).await.context("cannot start the VM provider")?);
     if !options.no_prepare {
         let (prepare, stop) = (provider.clone(), shutdown.clone());
         tasks.spawn("guest image", TaskPolicy::Restart(BackoffOptions::default()), move || {
             let (prepare, stop) = (prepare.clone(), stop.clone());
             async move {
-                // What is missing is said again, to the cluster, when a machine is asked for.
-                if let Some(Err(error)) = stop.unless_triggered(prepare.prepare(super::usual_size())).await {
+                // Only a warning: a cluster gets the same error when it requests a node.
+                if let Some(Err(error)) = stop.unless_triggered(prepare.prepare(super::default_node_size())).await {
                     tracing::warn!(error = runtime::error_chain(&error), "nodes cannot start on this host yet");
                 }
                 Ok(())
@@ -137,9 +137,9 @@ pub(super) async fn start(
     Ok(ControlPlane { tasks, admin: Admin { logical_clusters, url } })
 }
 
-/// Gives the memory of deleted clusters back to the kernel, again and again.
-async fn give_memory_back(stop: Shutdown) -> Result<(), runtime::BoxError> {
-    while stop.unless_triggered(tokio::time::sleep(MEMORY_PAUSE)).await.is_some() {
+/// Periodically returns free heap pages, such as those of deleted clusters, to the kernel.
+async fn trim_heap_periodically(stop: Shutdown) -> Result<(), runtime::BoxError> {
+    while stop.unless_triggered(tokio::time::sleep(HEAP_TRIM_INTERVAL)).await.is_some() {
         runtime::spawn_blocking(os_linux::memory::give_back).await?;
     }
     Ok(())
@@ -179,9 +179,9 @@ async fn build_server(
         ..apiserver::registry::Options::default()
     };
     let service_network = registry_options.service_network;
-    let base = |authority: &str| {
+    let base = |ca_pem: &str| {
         base::objects(&BaseParams {
-            root_ca_pem: authority.to_owned(),
+            root_ca_pem: ca_pem.to_owned(),
             kubernetes_ip: KUBERNETES_SERVICE,
             dns_ip: DNS_SERVICE,
             api_server: from_guest(address),
@@ -224,7 +224,7 @@ fn definitions() -> Vec<ResourceDefinition> {
     definitions
 }
 
-/// The identity of everything that runs in this process.
+/// The identity of the in-process controllers.
 fn controller_user() -> UserInfo {
     UserInfo {
         name: "system:socialweb:controller".to_owned(),
@@ -233,14 +233,14 @@ fn controller_user() -> UserInfo {
     }
 }
 
-/// The server as clients on this host and as guests reach it.
+/// Returns the server's URLs for local clients and for guests.
 fn urls(address: SocketAddr) -> (String, String) {
     let ip = address.ip();
     let host = if ip.is_unspecified() { IpAddr::from(Ipv4Addr::LOCALHOST) } else { ip };
     (format!("https://{}", SocketAddr::new(host, address.port())), format!("https://{}", from_guest(address)))
 }
 
-/// Where nodes and their Pods reach what listens here.
+/// Translates a listen address to the address that nodes and Pods connect to.
 fn from_guest(address: SocketAddr) -> SocketAddr {
     let ip = address.ip();
     let guest = if ip.is_unspecified() || ip.is_loopback() { IpAddr::from(HOST_FROM_GUEST) } else { ip };

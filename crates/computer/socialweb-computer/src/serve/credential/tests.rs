@@ -1,4 +1,4 @@
-//! Lifetimes that a kubeconfig may be asked for with, and when the administrator's is written.
+//! Tests of certificate lifetimes and of the renewal of `admin.kubeconfig`.
 
 use super::{Admin, DAY, lifetime};
 use async_trait::async_trait;
@@ -19,12 +19,12 @@ fn a_lifetime_is_within_bounds_or_the_default() {
     assert_eq!(lifetime(b"{").unwrap_err().code, 400);
 }
 
-/// Hands out a credential that says how many there were before.
+/// A fake that counts the credentials it issues.
 #[derive(Default)]
-struct Counting(AtomicUsize);
+struct CountingIssuer(AtomicUsize);
 
 #[async_trait]
-impl LogicalClusters for Counting {
+impl LogicalClusters for CountingIssuer {
     async fn ready(&self, _: &str) -> Result<bool, LogicalClusterError> {
         Ok(true)
     }
@@ -50,10 +50,10 @@ impl LogicalClusters for Counting {
 }
 
 #[tokio::test]
-async fn a_kubeconfig_is_written_when_it_is_old_or_of_another_server() {
+async fn the_kubeconfig_is_renewed_after_a_day_or_a_url_change() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("admin.kubeconfig");
-    let issued = Arc::new(Counting::default());
+    let issued = Arc::new(CountingIssuer::default());
     let admin = |url: &str| Admin { logical_clusters: issued.clone(), url: url.into() };
     for (url, expected) in [("https://a", 1), ("https://a", 1), ("https://b", 2), ("https://b", 2)] {
         admin(url).refresh(&file).await.unwrap();

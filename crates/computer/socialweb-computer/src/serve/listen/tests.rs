@@ -1,9 +1,9 @@
-//! The remembered port.
+//! Tests of the choice of the listen address.
 
 use super::bind;
 
 #[tokio::test]
-async fn the_port_of_the_last_run_is_taken_again() {
+async fn the_previous_port_is_reused() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("address");
     let first = bind(&file, None).await.unwrap().local_addr().unwrap();

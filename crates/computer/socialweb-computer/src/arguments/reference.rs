@@ -1,0 +1,76 @@
+//! Generates `docs/cli.md` from the clap definitions, and tests that the committed file is up to date.
+
+use super::Arguments;
+use clap::{Arg, Command, CommandFactory};
+use std::fs;
+
+const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/cli.md");
+const UPDATE_COMMAND: &str = "UPDATE_DOCS=1 cargo test -p socialweb-computer cli_reference";
+
+#[test]
+fn cli_reference_is_up_to_date() {
+    let mut command = Arguments::command().disable_help_subcommand(true).disable_help_flag(true);
+    command.build();
+    let mut page = format!(
+        "# CLI reference\n\n<!-- Generated. Update with: {UPDATE_COMMAND} -->\n\n\
+         Every command accepts `--help`, `--state`, `--cache` and `--output`. [Configuration](configuration.md) describes \
+         units and exit codes.\n"
+    );
+    render_command(&mut command, &mut page);
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        fs::write(FILE, &page).unwrap();
+    }
+    assert!(fs::read_to_string(FILE).unwrap_or_default() == page, "docs/cli.md is stale; run `{UPDATE_COMMAND}`");
+}
+
+/// Appends a section for `command` and for each of its subcommands.
+fn render_command(command: &mut Command, page: &mut String) {
+    let usage = command.render_usage().to_string();
+    let name = command.get_bin_name().unwrap_or(command.get_name());
+    let is_root = name == command.get_name();
+    let about = command.get_long_about().or(command.get_about()).expect("every command has a description");
+    page.push_str(&format!("\n## {name}\n\n{}\n\n```text\n{usage}\n```\n", sentence(&about.to_string())));
+    for alias in command.get_all_aliases() {
+        page.push_str(&format!("\nAlias: `{alias}`.\n"));
+    }
+    let is_listed = |argument: &&Arg| !argument.is_hide_set() && (is_root || !argument.is_global_set());
+    let rows: String = command.get_arguments().filter(is_listed).map(render_argument).collect();
+    if !rows.is_empty() {
+        page.push_str(&format!("\n| Argument | Description |\n| --- | --- |\n{rows}"));
+    }
+    for subcommand in command.get_subcommands_mut().filter(|subcommand| !subcommand.is_hide_set()) {
+        render_command(subcommand, page);
+    }
+}
+
+/// Returns the table row of an argument.
+fn render_argument(argument: &Arg) -> String {
+    let help = argument.get_long_help().or(argument.get_help()).unwrap_or_else(|| panic!("{argument} has no help"));
+    let mut text = sentence(&help.to_string()).replace('\n', " ");
+    if argument.get_action().takes_values() {
+        let values: Vec<_> = argument.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect();
+        if !values.is_empty() {
+            text.push_str(&format!(" Values: `{}`.", values.join("`, `")));
+        }
+        for default in argument.get_default_values() {
+            text.push_str(&format!(" Default: `{}`.", default.display()));
+        }
+    }
+    if matches!(argument.get_action(), clap::ArgAction::Append) {
+        text.push_str(" Repeatable.");
+    }
+    if let Some(variable) = argument.get_env() {
+        text.push_str(&format!(" Environment: `{}`.", variable.display()));
+    }
+    let short = argument.get_short().map(|short| format!("-{short}, ")).unwrap_or_default();
+    let [name, text] = [format!("{short}{argument}"), text].map(|cell| cell.replace('|', "\\|"));
+    format!("| `{name}` | {text} |\n")
+}
+
+/// Adds the final period that clap omits, and formats a `[default: ...]` suffix like other defaults.
+fn sentence(help: &str) -> String {
+    match help.strip_suffix(']').and_then(|help| help.rsplit_once(" [default")) {
+        Some((text, default)) => format!("{text}. Default{default}."),
+        None => format!("{}.", help.trim_end_matches('.')),
+    }
+}
