@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: the numbers that the specification promises, from a release build.
+//! `cargo xtask bench`: runs the benchmarks of `docs/performance.md`.
 
 mod wake;
 
@@ -10,15 +10,15 @@ use std::process::Command;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Which benchmark (`api`, `density`, `fairness`, `idunn`, `wake`), and its options
+    /// The benchmark (`api`, `density`, `fairness`, `idunn` or `wake`), followed by its options
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, default_values_t = ["density".to_owned()])]
     arguments: Vec<String>,
 }
 
-/// How many targets Idunn is measured with.
-const TARGETS: &str = "100";
+/// The number of services in the Idunn benchmark.
+const IDUNN_TARGETS: &str = "100";
 
-/// Builds what is measured and what measures, then measures.
+/// Builds and runs a benchmark.
 pub(crate) fn run(options: &Options) -> Result<()> {
     if options.arguments.first().is_some_and(|benchmark| benchmark == "idunn") {
         return idunn();
@@ -40,7 +40,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             "socialweb-computer/jemalloc",
         ])
         .env(crate::artifacts::EMBED_AGENT, "off"),
-        "Mend what the compiler reports.",
+        "Fix the compiler errors.",
     )?;
     let release = target_directory().join("release");
     let mut command = Command::new(release.join("benchmarks"));
@@ -51,10 +51,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             Err(error) => eprintln!("==> no comparison with etcd: {error:#}"),
         }
     }
-    step("benchmark", &mut command, "See what it printed above.")
+    step("benchmark", &mut command, "See the output above.")
 }
 
-/// Idunn's own tests know how to set up a host, so they measure, too.
+/// Runs the Idunn benchmark. It is part of Idunn's integration tests, because they have the host fixtures.
 fn idunn() -> Result<()> {
     let (service, test) = (["build", "--example", "staged-ledger"], ["test", "--test", "it"]);
     let release = |arguments: &[&str]| {
@@ -62,16 +62,16 @@ fn idunn() -> Result<()> {
         command.args(["--quiet", "--release", "--package", "idunn"]);
         command
     };
-    let hint = "Mend what the compiler reports.";
+    let hint = "Fix the compiler errors.";
     step("building a service", &mut release(&service), hint)?;
     step("building Idunn with optimisations", release(&test).arg("--no-run"), hint)?;
     let mut command = release(&test);
-    command.args(["--", "promises::", "--nocapture", "--test-threads", "1"]).env("IDUNN_TARGETS", TARGETS);
-    step("benchmark", &mut command, "See what it printed above. Nothing else may run on this machine.")
+    command.args(["--", "promises::", "--nocapture", "--test-threads", "1"]).env("IDUNN_TARGETS", IDUNN_TARGETS);
+    step("benchmark", &mut command, "See the output above. The machine must be otherwise idle.")
 }
 
-/// The etcd of this machine, or that of Debian's package `etcd-server`. The package is unpacked rather
-/// than installed, which would start a service; so nobody has to be root.
+/// Returns the installed etcd, or downloads Debian's `etcd-server`. The package is only unpacked, because installing it
+/// needs root and starts a service.
 fn etcd(directory: &Path) -> Result<PathBuf> {
     let installed = Path::new("/usr/bin/etcd");
     if installed.exists() {

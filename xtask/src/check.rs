@@ -1,40 +1,41 @@
-//! `cargo xtask check`: what a machine can say about the tree without running it.
+//! `cargo xtask check`: static checks of the workspace.
 
-use crate::step::{cargo, lint_while_compiling, root, step};
-use crate::{layers, licences};
+use crate::step::{cargo, root, step};
+use crate::{layers, licences, links};
 use anyhow::{Context, Result};
 
-/// What crates are asked for by tests, so that documentation needs nothing that lint has not checked.
-const FEATURES_OF_TESTS: &str = "controller-runtime/test-util,idunn/failpoints";
+/// Features that dev-dependencies enable. Passing them to rustdoc lets it reuse the dependencies that clippy checked.
+const TEST_FEATURES: &str = "controller-runtime/test-util,idunn/failpoints";
 
 /// Runs every check, the quickest first.
 pub(crate) fn run() -> Result<()> {
-    rules()?;
+    source_checks()?;
     step(
         "lint",
         &mut cargo(&["clippy", "--workspace", "--all-targets", "--test", "e2e", "--quiet", "--", "-D", "warnings"]),
-        "Mend what clippy reports.",
+        "Fix clippy's findings.",
     )?;
     documentation()
 }
 
-/// Checks what takes no compiler.
-pub(crate) fn rules() -> Result<()> {
+/// Runs the checks that need no compilation.
+fn source_checks() -> Result<()> {
     step("format", &mut cargo(&["fmt", "--all", "--check"]), "Run `cargo fmt --all`.")?;
     let metadata = metadata()?;
     eprintln!("==> layers");
     layers::check(&metadata, &std::fs::read_to_string(root().join("layers.toml")).context("layers.toml")?)?;
+    eprintln!("==> Markdown links");
+    links::check(&root())?;
     eprintln!("==> licences");
     licences::check(&metadata)
 }
 
-/// Checks the documentation. It is made from what a compiler has checked, and takes that from lint if it names the same
-/// compiler and the same arguments; if it does not, everything is only checked again.
-pub(crate) fn documentation() -> Result<()> {
+/// Runs rustdoc with warnings denied.
+fn documentation() -> Result<()> {
     let mut command = cargo(&["doc", "--workspace", "--no-deps", "--document-private-items", "--quiet"]);
-    command.args(["--features", FEATURES_OF_TESTS]);
+    command.args(["--features", TEST_FEATURES]);
     command.env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private-intra-doc-links");
-    step("documentation", lint_while_compiling(&mut command)?, "Mend the documentation comments.")
+    step("documentation", &mut command, "Fix the doc comments.")
 }
 
 /// `cargo metadata` of the workspace and all its dependencies.

@@ -1,6 +1,6 @@
-//! `cargo xtask e2e systemd`: Idunn on a Debian that systemd runs, in a machine of its own.
+//! `cargo xtask e2e systemd`: tests Idunn in a Debian VM that runs systemd.
 
-use crate::clients::once;
+use crate::clients::create_if_missing;
 use crate::host;
 use crate::step::{cache_directory, cargo, step, target_directory};
 use anyhow::{Context, Result};
@@ -8,77 +8,76 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// What the machine has beside Debian's essential packages.
+/// Packages to install in addition to Debian's essential set.
 const PACKAGES: &str = "bubblewrap,curl,dbus,git,nginx,passwd,systemd";
 
-const ROOT: &str = "root.cpio";
+const ROOT_ARCHIVE: &str = "root.cpio";
 
-/// Packs the root, which is `$1`, without what nobody reads in the machine.
-const PACK: &str = "set -e
+/// Packs the root file system at `$1`, without caches, documentation and locales.
+const PACK_SCRIPT: &str = "set -e
 cd \"$1\"
 find . -xdev \\( -path './dev/*' -o -path './proc/*' -o -path './sys/*' -o -path './tmp/*' -o -path './var/cache/*' \\
     -o -path './var/lib/apt/lists/*' -o -path './usr/share/doc/*' -o -path './usr/share/man/*' \\
     -o -path './usr/share/locale/*' \\) -prune -o -print > tmp/list
 cpio --quiet --create --format=newc < tmp/list > tmp/root.cpio";
 
-/// Makes what is not there yet, boots it and has it tested from inside.
+/// Builds the root file system, boots it and runs the test inside the VM.
 ///
-/// `release` is a codename, or this host's own.
+/// `release` is a Debian codename, and defaults to the host's.
 pub(crate) fn run(release: Option<&str>) -> Result<()> {
     host::packages_for_debian()?;
-    let root = root(release)?;
-    // Fewer packages than for all tests, for a clone that may be fresh.
+    let root_archive = root_archive(release)?;
+    // Selects only the necessary packages, which is faster in a fresh clone.
     let packages = ["--package", "idunn", "--package", "idunn-runtime", "--package", "e2e", "--test", "e2e"];
     step(
         "building Idunn and its test",
         cargo(&["build", "--bins", "--example", "ledger"]).args(packages),
-        "Mend what the compiler reports.",
+        "Fix the compiler errors.",
     )?;
     step(
         "Idunn on Debian",
         cargo(&["test", "--quiet"])
             .args(packages)
             .args(["--", "--nocapture", "systemd::"])
-            .env("E2E_DEBIAN", root)
+            .env("E2E_DEBIAN", root_archive)
             .env("E2E_PROGRAMS", target_directory().join("debug"))
             .env("E2E_CACHE", cache_directory())
             .env("RUST_LIB_BACKTRACE", "0"),
-        "What the machine said last is above.",
+        "The VM's last console output is above.",
     )
 }
 
-/// Debian's root in the user's cache, as the archive that a kernel unpacks. It is made anew when it would be made from
-/// something else.
-fn root(release: Option<&str>) -> Result<PathBuf> {
-    let own = fs::read_to_string("/etc/os-release").context("/etc/os-release")?;
-    let own = own.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
-    let name = release.or(own).context("/etc/os-release has no VERSION_CODENAME: say `--debian CODENAME`")?;
-    // Of another release, mmdebstrap knows the sources itself.
-    let sources = if Some(name) == own { e2e::debian_sources()? } else { String::new() };
-    let made = [
+/// Returns the cached root file system as an initramfs archive. It is rebuilt when the mmdebstrap arguments change.
+fn root_archive(release: Option<&str>) -> Result<PathBuf> {
+    let host_release = fs::read_to_string("/etc/os-release").context("/etc/os-release")?;
+    let host_release = host_release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
+    let name = release.or(host_release).context("/etc/os-release has no VERSION_CODENAME: pass `--debian CODENAME`")?;
+    // For any other release, mmdebstrap uses its default sources.
+    let sources = if Some(name) == host_release { e2e::debian_sources()? } else { String::new() };
+    let options = [
         "--variant=essential",
         "--format=null",
         "--quiet",
         &format!("--include={PACKAGES}"),
-        &format!("--customize-hook={PACK}"),
-        &format!("--customize-hook=download /tmp/{ROOT} {ROOT}"),
+        &format!("--customize-hook={PACK_SCRIPT}"),
+        &format!("--customize-hook=download /tmp/{ROOT_ARCHIVE} {ROOT_ARCHIVE}"),
         name,
         "/dev/null",
     ];
-    let arguments: Vec<&str> = made.into_iter().chain(sources.lines()).collect();
+    let arguments: Vec<&str> = options.into_iter().chain(sources.lines()).collect();
     let directory = cache_directory().join("debian").join(name);
-    let (source, wanted) = ("source", arguments.join("\n"));
-    if fs::read_to_string(directory.join(source)).is_ok_and(|found| found != wanted) {
+    let (key_file, cache_key) = ("source", arguments.join("\n"));
+    if fs::read_to_string(directory.join(key_file)).is_ok_and(|found| found != cache_key) {
         fs::remove_dir_all(&directory).with_context(|| format!("cannot remove {}", directory.display()))?;
     }
-    once(&directory, |partial| {
+    create_if_missing(&directory, |partial| {
         fs::create_dir_all(partial)?;
         step(
-            &format!("making a Debian ({name}) from its packages"),
+            &format!("building a Debian {name} root file system"),
             Command::new("mmdebstrap").args(&arguments).current_dir(partial),
-            "It says above what it lacks.",
+            "See mmdebstrap's output above.",
         )?;
-        Ok(fs::write(partial.join(source), &wanted)?)
+        Ok(fs::write(partial.join(key_file), &cache_key)?)
     })?;
-    Ok(directory.join(ROOT))
+    Ok(directory.join(ROOT_ARCHIVE))
 }

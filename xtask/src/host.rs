@@ -1,59 +1,59 @@
-//! What the commands need of this machine, and how it gets there.
+//! Installs the Debian packages that the xtask commands need.
 
 use anyhow::{Context, Result, bail};
 use std::path::Path;
 use std::process::Command;
 
-/// A Debian package, and a file that is there when it is installed.
+/// A Debian package. It counts as installed if any of `files` exists.
 struct Package {
     name: &'static str,
-    proof: &'static [&'static str],
+    files: &'static [&'static str],
 }
 
 const PACKAGES: &[Package] = &[
-    Package { name: "qemu-system-x86", proof: &["/usr/bin/qemu-system-x86_64"] },
-    Package { name: "e2fsprogs", proof: &["/usr/sbin/mke2fs", "/sbin/mke2fs"] },
-    Package { name: "make", proof: &["/usr/bin/make"] },
-    Package { name: "python3-pip", proof: &["/usr/bin/pip3", "/usr/local/bin/pip3"] },
-    Package { name: "bubblewrap", proof: &["/usr/bin/bwrap"] },
-    Package { name: "curl", proof: &["/usr/bin/curl"] },
-    Package { name: "gpg", proof: &["/usr/bin/gpg"] },
-    Package { name: "gpg-agent", proof: &["/usr/bin/gpg-agent"] },
-    Package { name: "gpgv", proof: &["/usr/bin/gpgv"] },
-    Package { name: "xz-utils", proof: &["/usr/bin/xz"] },
-    Package { name: "git", proof: &["/usr/bin/git", "/usr/local/bin/git"] },
-    Package { name: "openssh-client", proof: &["/usr/bin/ssh-keygen"] },
-    Package { name: "git-lfs", proof: &["/usr/bin/git-lfs", "/usr/local/bin/git-lfs"] },
-    Package { name: "nodejs", proof: &["/usr/bin/node", "/usr/local/bin/node"] },
-    Package { name: "python3-asyncssh", proof: &["/usr/lib/python3/dist-packages/asyncssh/__init__.py"] },
-    Package { name: "busybox-static", proof: &["/bin/busybox", "/usr/bin/busybox"] },
-    Package { name: "docker-registry", proof: &["/usr/bin/docker-registry"] },
-    Package { name: "skopeo", proof: &["/usr/bin/skopeo"] },
-    Package { name: "apache2-utils", proof: &["/usr/bin/htpasswd"] },
-    Package { name: "openssl", proof: &["/usr/bin/openssl"] },
-    Package { name: "zstd", proof: &["/usr/bin/zstd"] },
-    Package { name: "erofs-utils", proof: &["/usr/bin/fsck.erofs"] },
-    Package { name: "dbus", proof: &["/usr/bin/dbus-daemon"] },
-    Package { name: "systemd", proof: &["/lib/systemd/systemd"] },
-    Package { name: "nginx", proof: &["/usr/sbin/nginx"] },
-    Package { name: "libnginx-mod-stream", proof: &["/usr/lib/nginx/modules/ngx_stream_module.so"] },
-    Package { name: "nftables", proof: &["/usr/sbin/nft"] },
-    Package { name: "iproute2", proof: &["/usr/bin/ip", "/bin/ip"] },
-    Package { name: "mmdebstrap", proof: &["/usr/bin/mmdebstrap"] },
-    Package { name: "cpio", proof: &["/usr/bin/cpio", "/bin/cpio"] },
-    Package { name: "uidmap", proof: &["/usr/bin/newuidmap"] },
+    Package { name: "qemu-system-x86", files: &["/usr/bin/qemu-system-x86_64"] },
+    Package { name: "e2fsprogs", files: &["/usr/sbin/mke2fs", "/sbin/mke2fs"] },
+    Package { name: "make", files: &["/usr/bin/make"] },
+    Package { name: "python3-pip", files: &["/usr/bin/pip3", "/usr/local/bin/pip3"] },
+    Package { name: "bubblewrap", files: &["/usr/bin/bwrap"] },
+    Package { name: "curl", files: &["/usr/bin/curl"] },
+    Package { name: "gpg", files: &["/usr/bin/gpg"] },
+    Package { name: "gpg-agent", files: &["/usr/bin/gpg-agent"] },
+    Package { name: "gpgv", files: &["/usr/bin/gpgv"] },
+    Package { name: "xz-utils", files: &["/usr/bin/xz"] },
+    Package { name: "git", files: &["/usr/bin/git", "/usr/local/bin/git"] },
+    Package { name: "openssh-client", files: &["/usr/bin/ssh-keygen"] },
+    Package { name: "git-lfs", files: &["/usr/bin/git-lfs", "/usr/local/bin/git-lfs"] },
+    Package { name: "nodejs", files: &["/usr/bin/node", "/usr/local/bin/node"] },
+    Package { name: "python3-asyncssh", files: &["/usr/lib/python3/dist-packages/asyncssh/__init__.py"] },
+    Package { name: "busybox-static", files: &["/bin/busybox", "/usr/bin/busybox"] },
+    Package { name: "docker-registry", files: &["/usr/bin/docker-registry"] },
+    Package { name: "skopeo", files: &["/usr/bin/skopeo"] },
+    Package { name: "apache2-utils", files: &["/usr/bin/htpasswd"] },
+    Package { name: "openssl", files: &["/usr/bin/openssl"] },
+    Package { name: "zstd", files: &["/usr/bin/zstd"] },
+    Package { name: "erofs-utils", files: &["/usr/bin/fsck.erofs"] },
+    Package { name: "dbus", files: &["/usr/bin/dbus-daemon"] },
+    Package { name: "systemd", files: &["/lib/systemd/systemd"] },
+    Package { name: "nginx", files: &["/usr/sbin/nginx"] },
+    Package { name: "libnginx-mod-stream", files: &["/usr/lib/nginx/modules/ngx_stream_module.so"] },
+    Package { name: "nftables", files: &["/usr/sbin/nft"] },
+    Package { name: "iproute2", files: &["/usr/bin/ip", "/bin/ip"] },
+    Package { name: "mmdebstrap", files: &["/usr/bin/mmdebstrap"] },
+    Package { name: "cpio", files: &["/usr/bin/cpio", "/bin/cpio"] },
+    Package { name: "uidmap", files: &["/usr/bin/newuidmap"] },
 ];
 
 /// The packages that the cluster demo needs.
 const CLUSTERS: [&str; 6] = ["qemu-system-x86", "e2fsprogs", "make", "python3-pip", "busybox-static", "xz-utils"];
 
-/// Those that the story of Idunn needs.
+/// The packages that the Idunn demo needs.
 const IDUNN: [&str; 3] = ["bubblewrap", "git", "nginx"];
 
-/// Those that make a Debian; the last takes the place of root.
+/// The packages that build a Debian root file system. `uidmap` is needed only without root.
 const DEBIAN: [&str; 3] = ["mmdebstrap", "cpio", "uidmap"];
 
-/// Installs the packages that are missing, when this is root on Debian; else says which they are.
+/// Installs the packages that the tests need. Without root or apt, the error lists the missing ones.
 ///
 /// # Errors
 /// When packages are missing and cannot be installed.
@@ -69,7 +69,7 @@ pub(crate) fn packages_for_clusters() -> Result<()> {
     install(|package| CLUSTERS.contains(&package.name))
 }
 
-/// The same, of what the story of Idunn needs.
+/// Installs only the packages that the Idunn demo needs.
 ///
 /// # Errors
 /// As [`packages`].
@@ -77,7 +77,7 @@ pub(crate) fn packages_for_idunn() -> Result<()> {
     install(|package| IDUNN.contains(&package.name))
 }
 
-/// The same, of what makes a Debian and boots it.
+/// Installs only the packages that build and boot a Debian VM.
 ///
 /// # Errors
 /// As [`packages`].
@@ -92,7 +92,7 @@ fn install(wanted: fn(&Package) -> bool) -> Result<()> {
     let missing: Vec<&str> = PACKAGES
         .iter()
         .filter(|package| wanted(package))
-        .filter(|package| !package.proof.iter().any(|path| Path::new(path).exists()))
+        .filter(|package| !package.files.iter().any(|path| Path::new(path).exists()))
         .map(|package| package.name)
         .collect();
     if missing.is_empty() {
@@ -123,5 +123,5 @@ fn apt(arguments: &[&str]) -> Result<()> {
 
 fn is_root() -> bool {
     use std::os::unix::fs::MetadataExt;
-    std::fs::metadata("/proc/self").is_ok_and(|own| own.uid() == 0)
+    std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0)
 }

@@ -1,4 +1,4 @@
-//! The licence rule: every dependency may be used under a licence that suits Apache-2.0.
+//! Checks that the licence of every dependency is compatible with Apache-2.0.
 
 use anyhow::{Result, bail};
 use serde_json::Value;
@@ -18,8 +18,8 @@ const ALLOWED: [&str; 12] = [
     "CC0-1.0",
 ];
 
-/// Packages that say their licence in a file only, and what that file is.
-const IN_A_FILE: [(&str, &str); 1] = [("rust-criu", "MIT")];
+/// The licences of packages that have a licence file but no `license` field.
+const LICENCE_OVERRIDES: [(&str, &str); 1] = [("rust-criu", "MIT")];
 
 /// Checks the licence of every package in the lock file.
 ///
@@ -30,8 +30,9 @@ pub(crate) fn check(metadata: &Value) -> Result<()> {
     let bad: Vec<String> = packages
         .iter()
         .filter(|package| {
-            let in_a_file = IN_A_FILE.iter().find(|(name, _)| package["name"] == *name).map(|(_, licence)| *licence);
-            !package["license"].as_str().or(in_a_file).is_some_and(allowed)
+            let from_file =
+                LICENCE_OVERRIDES.iter().find(|(name, _)| package["name"] == *name).map(|(_, licence)| *licence);
+            !package["license"].as_str().or(from_file).is_some_and(allowed)
         })
         .map(|package| format!("{} {}: {}", package["name"], package["version"], package["license"]))
         .collect();

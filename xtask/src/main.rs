@@ -1,4 +1,4 @@
-//! The project's own commands: `cargo xtask check | test | e2e | demo | bench | dist`.
+//! Development tasks: `cargo xtask check | test | e2e | demo | bench | dist`.
 
 mod artifacts;
 mod bench;
@@ -10,6 +10,7 @@ mod dist;
 mod host;
 mod layers;
 mod licences;
+mod links;
 mod step;
 mod test;
 
@@ -17,7 +18,7 @@ use clap::{Parser, Subcommand};
 use std::process::ExitCode;
 
 #[derive(Parser)]
-#[command(name = "cargo xtask", bin_name = "cargo xtask", about = "The project's own commands", max_term_width = 100)]
+#[command(name = "cargo xtask", bin_name = "cargo xtask", about = "Development tasks", max_term_width = 100)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -25,17 +26,17 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Format, lint, documentation, layer and licence checks; warnings are errors
+    /// Check formatting, layers, licences, Markdown links, clippy and rustdoc; warnings are errors
     Check,
-    /// Set up what is missing, then run every check and every test
+    /// Install prerequisites, then run all checks and tests
     Test(test::Options),
-    /// Set up what is missing, then run the end-to-end tests: our programs and a stock kubectl on real machines
+    /// Install prerequisites, then run the end-to-end tests with kubectl and real VMs
     E2e(test::EndToEndOptions),
-    /// Set up what is missing, then run the story: from nothing to a running Pod and back to zero nodes
+    /// Install prerequisites, then scale a cluster from zero nodes to a running Pod and back
     Demo(demo::Options),
-    /// Measure what the specification promises: `cargo xtask bench density`, or `idunn`
+    /// Run a benchmark of docs/performance.md
     Bench(bench::Options),
-    /// Build or fetch what the demo and the end-to-end tests run, and print where it is
+    /// Build the programs, a busybox image and kubectl into target/bin, and print their paths
     Artifacts,
     /// Build the release tarball and Debian package into target/dist
     Dist,

@@ -1,13 +1,13 @@
-//! `cargo xtask test` and `cargo xtask e2e`: every check and every test, from a fresh clone.
+//! `cargo xtask test` and `cargo xtask e2e`: install prerequisites and run the tests.
 
-use crate::artifacts::For;
-use crate::step::{build_once, cargo, step};
+use crate::artifacts::BuildMode;
+use crate::step::{cargo, disable_incremental, step};
 use crate::{artifacts, check, clients, debian, dist, host};
 use anyhow::{Result, ensure};
 use clap::Args;
 use std::process::Command;
 
-/// Each end-to-end test has a control plane and machines of its own.
+/// Kept low, because each end-to-end test runs its own server and VMs.
 const E2E_THREADS: u32 = 3;
 
 #[derive(Args)]
@@ -21,28 +21,26 @@ pub(crate) struct Options {
 pub(crate) struct EndToEndOptions {
     /// Only the tests whose path contains this, such as `crashes` [default: all but `systemd`]
     ///
-    /// `systemd` boots a Debian in a machine of its own, and has Idunn deploy there with systemd. On a host without KVM it
-    /// takes several minutes, so it runs only when it is named.
+    /// `systemd` tests Idunn in a Debian VM. It takes several minutes without KVM, so it runs only when named.
     ///
     /// `install` runs `cargo install --git` and `cargo xtask dist`, then a Pod from each result. It needs a release build.
     filter: Option<String>,
-    /// The Debian that `systemd` boots [default: this host's]
+    /// The Debian release for the `systemd` test [default: this host's]
     #[arg(long, value_name = "CODENAME")]
     debian: Option<String>,
 }
 
-/// Runs everything.
+/// Runs all checks and tests.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    build_once()?;
+    disable_incremental();
     host::packages()?;
-    // The end-to-end tests need their clients and their machines' agent last, and the agent is built with optimisations: it
-    // takes the processor time that everything before leaves over.
+    // Only the last step needs the clients and the node agent. Preparing them in the background uses idle CPU time.
     let prepared = std::thread::spawn(|| {
         clients::fetch(&artifacts::kubectl()?)?;
         artifacts::agent(&["--quiet"])
     });
-    check::rules()?;
-    // The longest wait for processes that they have started.
+    check::run()?;
+    // More threads than CPUs, because the slowest tests mostly wait for child processes.
     let threads = 2 * std::thread::available_parallelism()?.get();
     let tests = |arguments: &[&str]| {
         let mut command = cargo(&["test", "--workspace", "--quiet"]);
@@ -50,15 +48,13 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         command.env("RUST_TEST_THREADS", threads.to_string());
         command
     };
-    let hint = "Mend what clippy and the compiler report.";
-    step("lint, and building the tests", &mut tests(&["--no-run"]), hint)?;
-    check::documentation()?;
+    step("building the tests", &mut tests(&["--no-run"]), "Fix the compiler errors.")?;
     step(
         "tests",
         &mut tests(&[]),
         "The failing test is named above; run it alone with `cargo test -p <crate> <name>`.",
     )?;
-    prepared.join().map_err(|_| anyhow::anyhow!("the preparation of end-to-end tests ended by a fault of xtask"))??;
+    prepared.join().map_err(|_| anyhow::anyhow!("the thread that prepares the end-to-end tests panicked"))??;
     suite(None)?;
     eprintln!("\nEverything passed. Next: `cargo xtask demo` shows the product at work.");
     Ok(())
@@ -69,7 +65,7 @@ pub(crate) fn end_to_end(options: &EndToEndOptions) -> Result<()> {
     if options.filter.as_deref() == Some("systemd") {
         return debian::run(options.debian.as_deref());
     }
-    ensure!(options.debian.is_none(), "`--debian` is for `systemd`");
+    ensure!(options.debian.is_none(), "`--debian` applies only to the `systemd` test");
     host::packages()?;
     if options.filter.as_deref() == Some("install") {
         return dist::test_installations();
@@ -87,10 +83,10 @@ fn suite(filter: Option<&str>) -> Result<()> {
 
 /// Builds the artifacts, and returns the command that runs the end-to-end tests.
 pub(crate) fn suite_command(filter: Option<&str>) -> Result<Command> {
-    let artifacts = artifacts::make(For::Tests)?;
+    let artifacts = artifacts::make(BuildMode::Tests)?;
     let clients = clients::fetch(&artifacts.kubectl)?;
     let (variable, artifacts) = artifacts.to_variable()?;
-    let idunn = artifacts::idunn(For::Tests)?;
+    let idunn = artifacts::idunn(BuildMode::Tests)?;
     let (idunn_variable, idunn) = idunn.to_variable();
     let mut command = cargo(&["test", "--workspace", "--test", "e2e", "--quiet", "--"]);
     command

@@ -1,11 +1,11 @@
 //! `cargo xtask bench wake`: the time from creating a Pod at zero nodes until its container runs.
 
-use crate::artifacts::{self, For};
+use crate::artifacts::{self, BuildMode};
 use crate::host;
 use crate::step::target_directory;
 use anyhow::{Context, Result};
 use clap::Parser;
-use e2e::{Artifacts, DebianImage, IMAGE, Kubectl, PATIENCE, Registry, Stage};
+use e2e::{Artifacts, DebianImage, IMAGE, Kubectl, Registry, TestEnv, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -26,7 +26,7 @@ pub(super) struct Options {
 
 struct Case<'a> {
     name: &'static str,
-    stage: &'a Stage,
+    env: &'a TestEnv,
     kubectl: Kubectl,
     pod: Value,
     times: Vec<Duration>,
@@ -34,18 +34,18 @@ struct Case<'a> {
 
 pub(super) fn run(options: &Options) -> Result<()> {
     host::packages()?;
-    let artifacts = artifacts::make(if options.release { For::Release } else { For::Tests })?;
+    let artifacts = artifacts::make(if options.release { BuildMode::Release } else { BuildMode::Tests })?;
     let registry = Registry::start()?;
     let postgres = DebianImage::POSTGRES.push(&registry, &target_directory().join("tmp"))?;
-    let stage = Stage::set(artifacts.clone(), &[&registry.serve_flag()])?;
+    let env = TestEnv::new(artifacts.clone(), &[&registry.serve_flag()])?;
     let baseline_cache = format!("--cache={}", target_directory().join("tmp/baseline-cache").display());
     let baseline = options.baseline.as_ref().map(|directory| {
         let (program, agent) = (directory.join("socialweb-computer"), directory.join("socialweb-node"));
-        Stage::set(Artifacts { program, agent, ..artifacts }, &[&baseline_cache])
+        TestEnv::new(Artifacts { program, agent, ..artifacts }, &[&baseline_cache])
     });
     let baseline = baseline.transpose().context("cannot start the baseline")?;
 
-    let mut large = Case::new("postgres-and-volume", &stage, &postgres)?;
+    let mut large = Case::new("postgres-and-volume", &env, &postgres)?;
     registry.create_secret(&large.kubectl, "registry")?;
     let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "8Gi"}}}});
@@ -54,8 +54,8 @@ pub(super) fn run(options: &Options) -> Result<()> {
     spec["imagePullSecrets"] = json!([{"name": "registry"}]);
     spec["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
     spec["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
-    let mut cases = vec![Case::new("busybox", &stage, IMAGE)?, large];
-    cases.extend(baseline.as_ref().map(|stage| Case::new("baseline-busybox", stage, IMAGE)).transpose()?);
+    let mut cases = vec![Case::new("busybox", &env, IMAGE)?, large];
+    cases.extend(baseline.as_ref().map(|env| Case::new("baseline-busybox", env, IMAGE)).transpose()?);
 
     // The cases alternate, so that a change in the host's load affects all of them.
     for round in 0..=options.runs {
@@ -76,15 +76,15 @@ pub(super) fn run(options: &Options) -> Result<()> {
     if let Some(baseline) = medians.get(2) {
         println!("busybox / baseline-busybox: {:.2} (target: at most 1.3)", medians[0] / baseline);
     }
-    baseline.into_iter().chain([stage]).try_for_each(Stage::strike)
+    baseline.into_iter().chain([env]).try_for_each(TestEnv::teardown)
 }
 
 impl<'a> Case<'a> {
-    fn new(name: &'static str, stage: &'a Stage, image: &str) -> Result<Self> {
+    fn new(name: &'static str, env: &'a TestEnv, image: &str) -> Result<Self> {
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "wake"}, "spec": {
             "terminationGracePeriodSeconds": 1,
             "containers": [{"name": "main", "image": image, "command": ["sleep", "9999"]}]}});
-        Ok(Self { name, stage, kubectl: stage.cluster(name, &["--hold=1"])?, pod, times: Vec::new() })
+        Ok(Self { name, env, kubectl: env.cluster(name, &["--hold=1"])?, pod, times: Vec::new() })
     }
 
     /// Measures from the response to the create request until a watch shows the Pod as Running.
@@ -92,11 +92,11 @@ impl<'a> Case<'a> {
         let watch = self.kubectl.stream(&["get", "pods", "--watch"])?;
         self.kubectl.run_with(&["create", "--validate=false", "-f", "-"], self.pod.to_string())?.ok()?;
         let created = Instant::now();
-        watch.hear("Running", PATIENCE)?;
+        watch.wait_for_output("Running", WAIT_TIMEOUT)?;
         let time = created.elapsed();
-        self.kubectl.quiet(&["delete", "pod/wake"])?;
-        self.stage.no_machine()?;
-        e2e::until("zero nodes", PATIENCE, || Ok(self.kubectl.names(&["nodes"])?.is_empty()))?;
+        self.kubectl.run_ok(&["delete", "pod/wake"])?;
+        self.env.wait_for_no_machines()?;
+        e2e::until("zero nodes", WAIT_TIMEOUT, || Ok(self.kubectl.names(&["nodes"])?.is_empty()))?;
         Ok(time)
     }
 }

@@ -1,4 +1,4 @@
-//! `cargo xtask demo idunn`: a service with state from its repository to its clients, and everything that can happen to it.
+//! `cargo xtask demo idunn`: deploys a stateful service, upgrades it and injects failures.
 
 use super::Options;
 use crate::artifacts::{self, BIN};
@@ -7,25 +7,25 @@ use anyhow::{Result, ensure};
 use e2e::idunn::{Host, Interruption, story};
 use std::time::Instant;
 
-/// Tells the story once, on a host of its own in a directory.
+/// Runs the demo in a temporary directory.
 pub(super) fn run(options: &Options) -> Result<()> {
-    ensure!(options.runs == 1, "`--runs` is for the story of clusters, whose times it compares");
+    ensure!(options.runs == 1, "`--runs` applies only to the clusters demo");
     host::packages_for_idunn()?;
-    let programs = artifacts::idunn(options.purpose())?;
+    let programs = artifacts::idunn(options.build_mode())?;
     let interruption = Interruption::catch()?;
-    let begin = Instant::now();
+    let start_time = Instant::now();
     let host = Host::set(programs)?;
     interruption.clears(&host);
     story(&host)?;
     host.strike()?;
-    println!("\neverything ended; nothing is left");
-    println!("\nThe story took {:.0} s. Next:", begin.elapsed().as_secs_f32());
-    for (what, why) in [
-        (format!("{BIN}/idunn --help"), "the README shows how to deploy a service of your own"),
-        ("crates/idunn/idunn/examples".to_owned(), "recipes and bindings to begin with"),
-        ("crates/idunn/idunn-runtime/examples".to_owned(), "services to begin with"),
+    println!("\nall processes have stopped and their files are deleted");
+    println!("\nThe demo took {:.0} s. Next:", start_time.elapsed().as_secs_f32());
+    for (location, description) in [
+        (format!("{BIN}/idunn --help"), "deploy your own service; see docs/idunn/README.md"),
+        ("crates/idunn/idunn/examples".to_owned(), "example recipes and bindings"),
+        ("crates/idunn/idunn-runtime/examples".to_owned(), "example services"),
     ] {
-        println!("  {what:<32}{why}");
+        println!("  {location:<32}{description}");
     }
     Ok(())
 }

@@ -1,9 +1,9 @@
-//! Licence expressions, as a table.
+//! Tests of the evaluation of SPDX expressions.
 
 use super::allowed;
 
 #[test]
-fn expressions_are_judged_by_what_may_be_chosen() {
+fn an_expression_is_allowed_if_any_alternative_is() {
     for good in ["MIT", "MIT/Apache-2.0", "GPL-3.0 OR MIT", "(MIT OR Apache-2.0) AND Unicode-3.0", "MIT AND (ISC)"] {
         assert!(allowed(good), "{good}");
     }
