@@ -1,0 +1,353 @@
+//! An HTTP client for untrusted URLs, with an address guard and limits on size and time.
+
+use address_guard::Network;
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use rustls::pki_types::CertificateDer;
+use serde::de::DeserializeOwned;
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use url::{Host, Url};
+
+/// Shorter than the keep-alive timeout of common servers, so that a request does not race with a close.
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Configuration of an [`HttpClient`].
+#[derive(Clone, Debug)]
+pub struct HttpOptions {
+    /// Networks that may be reached in addition to the internet. Plain HTTP is limited to these.
+    pub allowed_networks: Vec<Network>,
+    /// CAs to trust in addition to the system's and Mozilla's.
+    pub extra_roots: Vec<CertificateDer<'static>>,
+    /// Addresses to use instead of DNS. The port applies to URLs without one. The guard still checks them.
+    pub host_overrides: HashMap<String, SocketAddr>,
+    /// The time limit of a request, including redirects and the body.
+    pub timeout: Duration,
+    /// The size limit of a response body, unless the request sets its own.
+    pub max_response_bytes: usize,
+    /// The redirect limit of requests that follow redirects.
+    pub max_redirects: usize,
+}
+
+impl Default for HttpOptions {
+    fn default() -> Self {
+        Self {
+            allowed_networks: Vec::new(),
+            extra_roots: Vec::new(),
+            host_overrides: HashMap::new(),
+            timeout: Duration::from_secs(15),
+            max_response_bytes: 4 << 20,
+            max_redirects: 3,
+        }
+    }
+}
+
+impl HttpOptions {
+    /// The defaults with the loopback networks allowed, for local networks and tests.
+    pub fn loopback() -> Self {
+        Self { allowed_networks: Network::LOOPBACK.into(), ..Self::default() }
+    }
+}
+
+/// A request failed. The error names only the origin, because paths and queries can contain secrets.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("request to {origin} failed: {kind}")]
+pub struct Error {
+    /// The scheme, host and port.
+    pub origin: String,
+    /// The cause.
+    pub kind: ErrorKind,
+}
+
+impl Error {
+    pub(crate) fn new(url: &Url, kind: ErrorKind) -> Self {
+        Self { origin: origin(url), kind }
+    }
+}
+
+/// The cause of an [`Error`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// The address guard refused the destination.
+    #[error("private addresses and plain HTTP are refused unless the operator allows the network")]
+    Forbidden,
+    /// The URL has another scheme or contains credentials.
+    #[error("the URL must use http or https and must not contain credentials")]
+    UnsupportedUrl,
+    /// The time limit passed.
+    #[error("timed out")]
+    Timeout,
+    /// The body exceeds this number of bytes.
+    #[error("the response is larger than {0} bytes")]
+    TooLarge(usize),
+    /// The redirect limit was exceeded.
+    #[error("too many redirects")]
+    TooManyRedirects,
+    /// DNS, TCP, TLS or HTTP failed.
+    #[error("{0}")]
+    Transport(String),
+}
+
+fn classify(error: reqwest::Error) -> ErrorKind {
+    let error = error.without_url();
+    let mut cause: &dyn std::error::Error = &error;
+    while let Some(source) = cause.source() {
+        cause = source;
+    }
+    cause.downcast_ref().cloned().unwrap_or_else(|| ErrorKind::Transport(cause.to_string()))
+}
+
+/// Returns the scheme, host and port of a URL, without a trailing slash.
+pub fn origin(url: &Url) -> String {
+    url.origin().ascii_serialization()
+}
+
+/// Appends `path`, which starts with a slash, to the path of `base`.
+pub fn append_path(base: &Url, path: &str) -> Url {
+    let mut url = base.clone();
+    url.set_path(&format!("{}{path}", base.path().trim_end_matches('/')));
+    url.set_query(None);
+    url.set_fragment(None);
+    url
+}
+
+/// An HTTP request.
+#[derive(Clone)]
+pub struct Request {
+    pub(crate) method: Method,
+    pub(crate) url: Url,
+    headers: Vec<(HeaderName, String)>,
+    body: Option<Bytes>,
+    follow_redirects: bool,
+    max_response_bytes: Option<usize>,
+}
+
+impl Request {
+    /// Creates a request without a body.
+    pub fn new(method: Method, url: Url) -> Self {
+        Self { method, url, headers: Vec::new(), body: None, follow_redirects: false, max_response_bytes: None }
+    }
+
+    /// Creates a GET request.
+    pub fn get(url: Url) -> Self {
+        Self::new(Method::GET, url)
+    }
+
+    /// Creates a POST request.
+    pub fn post(url: Url, content_type: &str, body: impl Into<Bytes>) -> Self {
+        Self { body: Some(body.into()), ..Self::new(Method::POST, url) }.header(header::CONTENT_TYPE, content_type)
+    }
+
+    /// Creates a POST request with a URL-encoded form.
+    pub fn form(url: Url, fields: &[(&str, &str)]) -> Self {
+        let body = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
+        Self::post(url, "application/x-www-form-urlencoded", body)
+    }
+
+    /// Adds a header. An invalid value fails the request when it is sent.
+    pub fn header(mut self, name: HeaderName, value: impl Into<String>) -> Self {
+        self.headers.push((name, value.into()));
+        self
+    }
+
+    /// Follows redirects, each with a GET request that has none of this request's headers.
+    pub fn follow_redirects(self) -> Self {
+        Self { follow_redirects: true, ..self }
+    }
+
+    /// Overrides the size limit of the response.
+    pub fn max_response_bytes(self, limit: usize) -> Self {
+        Self { max_response_bytes: Some(limit), ..self }
+    }
+}
+
+/// A complete HTTP response. `Debug` shows only the status.
+#[derive(Clone)]
+pub struct Response {
+    /// The status.
+    pub status: StatusCode,
+    /// The headers.
+    pub headers: HeaderMap,
+    /// The body.
+    pub body: Bytes,
+}
+
+impl Response {
+    /// Returns a header's value if it is ASCII.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    /// Parses the body. The parser's error is discarded because it can quote a token.
+    pub fn json<T: DeserializeOwned>(&self) -> Option<T> {
+        serde_json::from_slice(&self.body).ok()
+    }
+
+    /// Returns a string field of a JSON error body, shortened and without control characters.
+    pub(crate) fn error_field(&self, name: &str) -> String {
+        let body: serde_json::Value = self.json().unwrap_or_default();
+        printable(body[name].as_str().unwrap_or_default())
+    }
+}
+
+impl std::fmt::Debug for Response {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Response").field("status", &self.status).finish_non_exhaustive()
+    }
+}
+
+/// Makes a peer's text safe for logs and terminals.
+pub(crate) fn printable(text: &str) -> String {
+    text.chars().filter(|c| !c.is_control()).take(500).collect()
+}
+
+/// An HTTP client that checks every address after DNS resolution. Clones share connections.
+#[derive(Clone, Debug)]
+pub struct HttpClient {
+    pub(crate) options: Arc<HttpOptions>,
+    // One client per scheme, because reqwest does not tell the DNS resolver the scheme. Built on first use.
+    plain: Arc<OnceLock<reqwest::Client>>,
+    tls: Arc<OnceLock<reqwest::Client>>,
+}
+
+impl HttpClient {
+    /// Creates a client. It ignores proxy variables, because a proxy would bypass the guard.
+    pub fn new(options: HttpOptions) -> Self {
+        Self { options: Arc::new(options), plain: Arc::default(), tls: Arc::default() }
+    }
+
+    /// Sends a request and reads the response. An error status is not an error here.
+    pub async fn send(&self, request: Request) -> Result<Response, Error> {
+        let timed_out = Error::new(&request.url, ErrorKind::Timeout);
+        tokio::time::timeout(self.options.timeout, Box::pin(self.send_and_follow(request)))
+            .await
+            .unwrap_or(Err(timed_out))
+    }
+
+    async fn send_and_follow(&self, mut request: Request) -> Result<Response, Error> {
+        let limit = request.max_response_bytes.unwrap_or(self.options.max_response_bytes);
+        for _ in 0..=self.options.max_redirects {
+            let response = read_body(self.start(&request).await?, limit).await?;
+            match response.header("location").and_then(|location| request.url.join(location).ok()) {
+                Some(url) if request.follow_redirects && response.status.is_redirection() => {
+                    request = Request::get(url).follow_redirects()
+                }
+                _ => return Ok(response),
+            }
+        }
+        Err(Error::new(&request.url, ErrorKind::TooManyRedirects))
+    }
+
+    /// Sends a request and waits for the response headers. The caller applies the timeout.
+    pub(crate) async fn start(&self, request: &Request) -> Result<reqwest::Response, Error> {
+        let failed = |kind| Error::new(&request.url, kind);
+        let mut builder =
+            self.client_for(&request.url).map_err(failed)?.request(request.method.clone(), request.url.clone());
+        for (name, value) in &request.headers {
+            let mut value = HeaderValue::from_str(value)
+                .map_err(|_| failed(ErrorKind::Transport(format!("invalid {name} header"))))?;
+            value.set_sensitive(true);
+            builder = builder.header(name, value);
+        }
+        if let Some(body) = &request.body {
+            builder = builder.body(body.clone());
+        }
+        builder.send().await.map_err(|error| failed(classify(error)))
+    }
+
+    fn client_for(&self, url: &Url) -> Result<&reqwest::Client, ErrorKind> {
+        if !matches!(url.scheme(), "http" | "https") || !url.username().is_empty() || url.password().is_some() {
+            return Err(ErrorKind::UnsupportedUrl);
+        }
+        let guard = Guard { options: self.options.clone(), tls: url.scheme() == "https" };
+        // IP literals never reach the DNS resolver.
+        let port = url.port_or_known_default().unwrap_or_default();
+        match url.host() {
+            Some(Host::Ipv4(ip)) if !guard.permits((ip, port).into()) => return Err(ErrorKind::Forbidden),
+            Some(Host::Ipv6(ip)) if !guard.permits((ip, port).into()) => return Err(ErrorKind::Forbidden),
+            _ => {}
+        }
+        let client = if guard.tls { &self.tls } else { &self.plain };
+        Ok(client.get_or_init(|| build_client(guard)))
+    }
+}
+
+fn build_client(guard: Guard) -> reqwest::Client {
+    let mut roots = rustls::RootCertStore::empty();
+    if guard.tls {
+        roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        roots.add_parsable_certificates(guard.options.extra_roots.iter().cloned());
+    }
+    let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default TLS versions")
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    reqwest::Client::builder()
+        .user_agent(concat!("socialweb-computer/", env!("CARGO_PKG_VERSION")))
+        .tls_backend_preconfigured(tls)
+        .redirect(reqwest::redirect::Policy::none())
+        .pool_idle_timeout(POOL_IDLE_TIMEOUT)
+        .dns_resolver(Arc::new(guard))
+        .no_proxy()
+        .build()
+        .expect("the client configuration is constant and valid")
+}
+
+pub(crate) async fn read_body(mut response: reqwest::Response, limit: usize) -> Result<Response, Error> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(|error| Error::new(response.url(), classify(error)))? {
+        if body.len() + chunk.len() > limit {
+            return Err(Error::new(response.url(), ErrorKind::TooLarge(limit)));
+        }
+        body.extend_from_slice(&chunk);
+    }
+    Ok(Response { status: response.status(), headers: std::mem::take(response.headers_mut()), body: body.into() })
+}
+
+/// A DNS resolver that returns only permitted addresses, so that the checked address is the one connected to.
+#[derive(Clone)]
+struct Guard {
+    options: Arc<HttpOptions>,
+    tls: bool,
+}
+
+impl Guard {
+    fn permits(&self, address: SocketAddr) -> bool {
+        address_guard::is_listed(address.ip(), &self.options.allowed_networks)
+            || (self.tls && address_guard::is_public(address.ip()) && !address_guard::is_local(address))
+    }
+}
+
+impl Resolve for Guard {
+    fn resolve(&self, name: Name) -> Resolving {
+        let guard = self.clone();
+        Box::pin(async move {
+            let mut addresses = match guard.options.host_overrides.get(name.as_str()) {
+                Some(address) => vec![*address],
+                None => tokio::net::lookup_host((name.as_str(), 0)).await?.collect(),
+            };
+            addresses.retain(|address| guard.permits(*address));
+            if addresses.is_empty() {
+                return Err(ErrorKind::Forbidden.into());
+            }
+            Ok(Box::new(addresses.into_iter()) as Addrs)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn public_addresses_need_tls() {
+        let permits = |tls| Guard { options: Arc::default(), tls }.permits(([203, 0, 113, 1], 80).into());
+        assert_eq!([true, false].map(permits), [true, false]);
+    }
+}
