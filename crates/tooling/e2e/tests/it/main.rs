@@ -11,6 +11,7 @@ mod database;
 mod debugging;
 mod draining;
 mod finished_pods;
+mod getting_started;
 mod idunn;
 mod images;
 mod in_cluster;
