@@ -66,7 +66,7 @@ fn idunn() -> Result<()> {
     step("building a service", &mut release(&service), hint)?;
     step("building Idunn with optimisations", release(&test).arg("--no-run"), hint)?;
     let mut command = release(&test);
-    command.args(["--", "promises::", "--nocapture", "--test-threads", "1"]).env("IDUNN_TARGETS", IDUNN_TARGETS);
+    command.args(["--", "performance::", "--nocapture", "--test-threads", "1"]).env("IDUNN_TARGETS", IDUNN_TARGETS);
     step("benchmark", &mut command, "See the output above. The machine must be otherwise idle.")
 }
 
