@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::sync::Arc;
 
-/// A client for one logical cluster, or for every one (list and watch only). Cheap to clone.
+/// A client for one logical cluster, or for all of them (list and watch only). Cheap to clone.
 #[derive(Clone)]
 pub struct Client {
     transport: Arc<dyn Transport>,
@@ -34,11 +34,11 @@ impl std::fmt::Debug for Client {
     }
 }
 
-/// What a client sends, before it is addressed to its logical cluster.
+/// A request whose path does not include the cluster prefix yet.
 #[derive(Debug)]
 pub(crate) struct Call<'a> {
     pub(crate) method: Method,
-    /// Below `/clusters/<name>`, with query.
+    /// Path and query, relative to `/clusters/<name>`.
     pub(crate) path: String,
     pub(crate) content_type: &'a str,
     pub(crate) accept: &'a str,
@@ -52,34 +52,34 @@ impl Call<'_> {
 }
 
 impl Client {
-    /// A client for the logical cluster of that name.
+    /// Creates a client for a logical cluster.
     pub fn new(transport: Arc<dyn Transport>, cluster: impl Into<Arc<str>>) -> Self {
         Self::with_options(transport, cluster, ClientOptions::default())
     }
 
-    /// [`Client::new`] with other limits.
+    /// Like [`Client::new`], with custom options.
     pub fn with_options(transport: Arc<dyn Transport>, cluster: impl Into<Arc<str>>, options: ClientOptions) -> Self {
         Self { transport, cluster: cluster.into(), options }
     }
 
-    /// A client that lists and watches every logical cluster at once.
+    /// Creates a wildcard client, which lists and watches across all logical clusters.
     pub fn every(transport: Arc<dyn Transport>) -> Self {
         Self::new(transport, "*")
     }
 
-    /// The same transport and limits for another logical cluster.
+    /// Returns a client for another logical cluster with the same transport and options.
     #[must_use]
     pub fn cluster(&self, cluster: impl Into<Arc<str>>) -> Self {
         Self { transport: self.transport.clone(), cluster: cluster.into(), options: self.options }
     }
 
-    /// The same with other limits.
+    /// Returns a copy of this client with different options.
     #[must_use]
     pub fn limited(&self, options: ClientOptions) -> Self {
         Self { options, ..self.clone() }
     }
 
-    /// The logical cluster; `*` is every one.
+    /// The name of the logical cluster, or `*` for a wildcard client.
     #[must_use]
     pub fn cluster_name(&self) -> &Arc<str> {
         &self.cluster
@@ -91,13 +91,13 @@ impl Client {
         &self.options
     }
 
-    /// The objects of a kind known at compile time.
+    /// Returns a typed client for `K`.
     #[must_use]
     pub fn resource<K: ApiResource>(&self) -> ResourceClient<'_, K> {
         ResourceClient::new(self, ApiKind::of::<K>(), |_, _| ())
     }
 
-    /// The objects of a kind known at run time, as JSON values.
+    /// Returns a client that handles objects of `kind` as JSON values.
     #[must_use]
     pub fn dynamic(&self, kind: ApiKind) -> ResourceClient<'_, Value> {
         ResourceClient::new(self, kind, |kind, object: &mut Value| {
@@ -108,10 +108,10 @@ impl Client {
         })
     }
 
-    /// Sends a request as it is, below `/clusters/<name>`, and returns whatever the answer is.
+    /// Sends a request to a path below `/clusters/<name>` and returns the response, regardless of its status.
     ///
     /// # Errors
-    /// When there was no answer in time.
+    /// If the transport fails or the request times out.
     pub async fn raw(
         &self,
         method: Method,
@@ -122,7 +122,7 @@ impl Client {
         self.send(&Call { method, path: path.to_owned(), content_type, accept: "application/json", body }).await
     }
 
-    /// Gets a path below `/clusters/<name>` and decodes its JSON answer.
+    /// Gets a path below `/clusters/<name>` and decodes its JSON response.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -152,7 +152,7 @@ impl Client {
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    /// Sends a call and returns the head of the answer, of any status.
+    /// Sends a request and returns when the response headers arrive, regardless of the status.
     pub(crate) async fn send(&self, call: &Call<'_>) -> Result<Response<Body>, ClientError> {
         let cluster = if &*self.cluster == "*" { "*".into() } else { encode(&self.cluster) };
         let uri = format!("/clusters/{cluster}{}", call.path);
@@ -166,7 +166,7 @@ impl Client {
             .body(call.body.clone())
             .map_err(|error| failed(error.into()))?;
         match tokio::time::timeout(self.options.request_timeout, self.transport.send(request)).await {
-            Ok(answer) => answer.map_err(failed),
+            Ok(response) => response.map_err(failed),
             Err(_) => Err(ClientError::Timeout {
                 method: call.method.clone(),
                 path: uri,
@@ -175,11 +175,11 @@ impl Client {
         }
     }
 
-    /// Sends a call and returns the body of a successful answer.
+    /// Sends a request and returns the body of a successful response.
     pub(crate) async fn bytes(&self, call: &Call<'_>) -> Result<Bytes, ClientError> {
         let response = self.send(call).await?;
         let status = response.status();
-        let read = read_whole(response.into_body(), self.options.max_response_bytes);
+        let read = read_body(response.into_body(), self.options.max_response_bytes);
         let bytes = match tokio::time::timeout(self.options.request_timeout, read).await {
             Ok(Ok(body)) => body,
             Ok(Err(source)) => {
@@ -196,7 +196,7 @@ impl Client {
         if status.is_success() { Ok(bytes) } else { Err(ClientError::Api(api_error(status, &bytes))) }
     }
 
-    /// Sends a call and decodes the body of a successful answer.
+    /// Sends a request and decodes the body of a successful response.
     pub(crate) async fn call<T: DeserializeOwned>(&self, call: &Call<'_>) -> Result<T, ClientError> {
         let bytes = self.bytes(call).await?;
         serde_json::from_slice(&bytes).map_err(|source| ClientError::Decode {
@@ -209,28 +209,28 @@ impl Client {
 
 /// Reads a body of at most `max_bytes`. (`http_body_util::Limited` would do, but the compiler cannot
 /// show that it is `Send` for every lifetime, which every future that uses a client would inherit.)
-async fn read_whole(mut body: Body, max_bytes: usize) -> Result<Bytes, crate::BoxError> {
-    let mut whole = BytesMut::new();
+async fn read_body(mut body: Body, max_bytes: usize) -> Result<Bytes, crate::BoxError> {
+    let mut buffer = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame?.into_data() else { continue };
-        if whole.len() + data.len() > max_bytes {
-            return Err(format!("the answer is longer than {max_bytes} bytes").into());
+        if buffer.len() + data.len() > max_bytes {
+            return Err(format!("the response is longer than {max_bytes} bytes").into());
         }
-        whole.extend_from_slice(&data);
+        buffer.extend_from_slice(&data);
     }
-    Ok(whole.freeze())
+    Ok(buffer.freeze())
 }
 
-/// Reads an unsuccessful answer: a `Status`, or whatever a proxy in between said.
+/// Parses an error response, which is either a `Status` or arbitrary text from a proxy.
 pub(crate) fn api_error(status: http::StatusCode, body: &[u8]) -> ApiError {
-    const SHOWN: usize = 200;
+    const MAX_MESSAGE_CHARS: usize = 200;
     serde_json::from_slice::<Value>(body).ok().and_then(|value| ApiError::from_status(&value)).unwrap_or_else(|| {
-        let text: String = String::from_utf8_lossy(body).trim().chars().take(SHOWN).collect();
+        let text: String = String::from_utf8_lossy(body).trim().chars().take(MAX_MESSAGE_CHARS).collect();
         let reason = status.canonical_reason().unwrap_or("Unknown").replace(' ', "");
         ApiError::new(
             status.as_u16(),
             &reason,
-            if text.is_empty() { format!("the server answered {status}") } else { text },
+            if text.is_empty() { format!("the server responded with {status}") } else { text },
         )
     })
 }

@@ -18,35 +18,35 @@ const DETACH_AFTER: Duration = Duration::from_millis(100);
 /// Limit on detached reconciles, as a multiple of [`ControllerOptions::workers`].
 const MAX_DETACHED_PER_WORKER: usize = 128;
 
-/// What a reconciler wants next for its key.
+/// Whether to requeue a key after a successful reconcile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Nothing until something changes.
+    /// Wait for the next change.
     Done,
-    /// To look again after that long at the latest.
+    /// Requeue after this delay, or earlier if something changes.
     After(Duration),
 }
 
-/// Brings what is closer to what is wanted, for one key at a time. It is told nothing but the key
-/// and must be right whatever happened before.
+/// Moves the actual state toward the desired state, one key at a time. A reconciler is level-triggered: it receives
+/// only the key and must not depend on which events occurred.
 #[async_trait]
 pub trait Reconciler<K = ObjectKey>: Send + Sync + 'static {
-    /// One step. No two run for the same key at once; a failed one is repeated after a backoff.
-    /// Dropped when it takes longer than [`ControllerOptions::timeout`], or [`ControllerOptions::grace`].
+    /// Reconciles one key. Calls for the same key never overlap, and errors are retried with backoff. The future is
+    /// dropped after [`ControllerOptions::timeout`], or after [`ControllerOptions::grace`] during shutdown.
     async fn reconcile(&self, key: &K) -> Result<Action, BoxError>;
 }
 
 /// Limits of a controller.
 #[derive(Clone, Copy, Debug)]
 pub struct ControllerOptions {
-    /// Keys worked on at a time, of all clusters; see also [`QueueOptions::per_cluster`].
+    /// Maximum concurrent reconciles across all clusters. See also [`QueueOptions::per_cluster`].
     ///
     /// A reconcile stops counting after 100 ms, so that blocked clusters do not delay the others. Up to 128 such
     /// reconciles per worker continue in the background. They still count toward their cluster's limit.
     pub workers: usize,
-    /// How long one step may take.
+    /// Timeout of one reconcile.
     pub timeout: Duration,
-    /// How long a step may still take after the signal to shut down. Who makes it wait shall not keep everybody.
+    /// How long a reconcile may continue after the shutdown signal, so that a blocked tenant cannot delay shutdown.
     pub grace: Duration,
     /// Limits of its queue.
     pub queue: QueueOptions,
@@ -63,18 +63,18 @@ impl Default for ControllerOptions {
     }
 }
 
-/// Offers keys of everything a source knows, from a cursor on, until the queue is full. Returns
-/// whether the end was reached.
-type Sweep = Box<dyn Fn(&mut Option<ObjectKey>) -> bool + Send + Sync>;
-type Synced = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
+/// Enqueues the keys for an informer's cached objects, starting at a cursor, until the queue is full. Returns whether
+/// it reached the end.
+type ResyncSource = Box<dyn Fn(&mut Option<ObjectKey>) -> bool + Send + Sync>;
+type WaitForSync = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// A controller that is being put together.
+/// A builder for a controller.
 pub struct Controller<K = ObjectKey> {
     name: &'static str,
     options: ControllerOptions,
     queue: Queue<K>,
-    sources: Vec<Sweep>,
-    synced: Vec<Synced>,
+    sources: Vec<ResyncSource>,
+    synced: Vec<WaitForSync>,
 }
 
 impl<K> fmt::Debug for Controller<K> {
@@ -84,27 +84,26 @@ impl<K> fmt::Debug for Controller<K> {
 }
 
 impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
-    /// A controller without sources.
+    /// Creates a controller that watches nothing yet.
     #[must_use]
     pub fn new(name: &'static str, options: ControllerOptions) -> Self {
         Self { name, options, queue: Queue::new(options.queue), sources: Vec::new(), synced: Vec::new() }
     }
 
-    /// Its queue, for keys that come from elsewhere.
+    /// The work queue, for adding keys that do not come from an informer.
     #[must_use]
     pub fn queue(&self) -> &Queue<K> {
         &self.queue
     }
 
-    /// Adds the keys that `map` makes of every change that the informer tells, and starts working
-    /// only when the informer has synced.
+    /// Enqueues the keys that `map` returns for each change. Workers wait until the informer has synced.
     #[must_use]
     pub fn watch<O: ApiResource>(
         mut self,
         informer: &Informer<O>,
         map: impl Fn(&Change<O>) -> Vec<K> + Send + Sync + 'static,
     ) -> Self {
-        const BATCH: usize = 256;
+        const BATCH_SIZE: usize = 256;
         let map = Arc::new(map);
         let (queue, on_change) = (self.queue.clone(), map.clone());
         informer.store().on_change(move |change| {
@@ -115,13 +114,13 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
         let (queue, store) = (self.queue.clone(), informer.store().clone());
         self.sources.push(Box::new(move |cursor| {
             loop {
-                let batch = store.after(cursor.as_ref(), queue.room().min(BATCH));
+                let batch = store.after(cursor.as_ref(), queue.remaining_capacity().min(BATCH_SIZE));
                 if batch.is_empty() {
-                    return queue.room() > 0;
+                    return queue.remaining_capacity() > 0;
                 }
                 for (key, object) in batch {
-                    for wanted in map(&Change { key: key.clone(), before: None, after: Some(object) }) {
-                        if !queue.add(wanted) {
+                    for mapped in map(&Change { key: key.clone(), before: None, after: Some(object) }) {
+                        if !queue.add(mapped) {
                             return false;
                         }
                     }
@@ -132,7 +131,7 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
         self.require(informer)
     }
 
-    /// [`watch`](Self::watch) where each object is its own key.
+    /// Like [`watch`](Self::watch), but enqueues the key of the changed object itself.
     #[must_use]
     pub fn primary<O: ApiResource>(self, informer: &Informer<O>) -> Self
     where
@@ -141,7 +140,7 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
         self.watch(informer, |change| vec![change.key.clone().into()])
     }
 
-    /// Starts working only when the informer has synced.
+    /// Makes the workers wait until the informer has synced.
     #[must_use]
     pub fn require<O: ApiResource>(mut self, informer: &Informer<O>) -> Self {
         let informer = informer.clone();
@@ -161,7 +160,7 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
             queue: self.queue,
             sources: self.sources,
             synced: self.synced,
-            sweep: Mutex::default(),
+            resync: Mutex::default(),
             reconciler,
             grace: self.options.grace,
             shutdown: tasks.shutdown().clone(),
@@ -178,20 +177,20 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Controller<K> {
 }
 
 #[derive(Default)]
-struct Sweeping {
-    /// The source that is being offered, and how far it is.
-    at: Option<(usize, Option<ObjectKey>)>,
-    /// Whether to begin again afterwards.
-    again: bool,
+struct ResyncState {
+    /// The index of the source being resynced, and its cursor.
+    position: Option<(usize, Option<ObjectKey>)>,
+    /// Whether the queue overflowed again, which requires another pass.
+    restart: bool,
 }
 
 struct Runner<K> {
     name: &'static str,
     timeout: Duration,
     queue: Queue<K>,
-    sources: Vec<Sweep>,
-    synced: Vec<Synced>,
-    sweep: Mutex<Sweeping>,
+    sources: Vec<ResyncSource>,
+    synced: Vec<WaitForSync>,
+    resync: Mutex<ResyncState>,
     reconciler: Arc<dyn Reconciler<K>>,
     grace: Duration,
     shutdown: Shutdown,
@@ -212,7 +211,7 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Runner<K> {
         }
         let mut detached = JoinSet::new();
         while let Some(Some(key)) = self.shutdown.unless_triggered(self.queue.next()).await {
-            let mut reconcile = self.clone().work_until_shutdown(key).boxed();
+            let mut reconcile = self.clone().process_until_shutdown(key).boxed();
             let detach = async {
                 tokio::time::sleep(DETACH_AFTER).await;
                 self.detach_permits.clone().acquire_owned().await
@@ -229,24 +228,34 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Runner<K> {
         while detached.join_next().await.is_some() {}
     }
 
-    async fn work_until_shutdown(self: Arc<Self>, key: K) {
+    async fn process_until_shutdown(self: Arc<Self>, key: K) {
         tokio::select! {
-            () = self.work(key) => {}
+            () = self.process(key) => {}
             () = async { self.shutdown.triggered().await; tokio::time::sleep(self.grace).await } => {}
         }
     }
 
-    async fn work(&self, key: K) {
-        let step = AssertUnwindSafe(self.reconciler.reconcile(&key)).catch_unwind();
-        let outcome = match tokio::time::timeout(self.timeout, step).await {
+    async fn process(&self, key: K) {
+        let reconcile = AssertUnwindSafe(self.reconciler.reconcile(&key)).catch_unwind();
+        let outcome = match tokio::time::timeout(self.timeout, reconcile).await {
             Ok(Ok(Ok(Action::Done))) => Outcome::Done,
             Ok(Ok(Ok(Action::After(delay)))) => Outcome::After(delay),
             Ok(Ok(Err(error))) => {
                 let conflict = error.downcast_ref::<crate::ClientError>().is_some_and(crate::ClientError::is_conflict);
                 if conflict {
-                    tracing::debug!(controller = self.name, ?key, error = error_chain(&*error), "will try again");
+                    tracing::debug!(
+                        controller = self.name,
+                        ?key,
+                        error = error_chain(&*error),
+                        "reconcile failed; retrying"
+                    );
                 } else {
-                    tracing::warn!(controller = self.name, ?key, error = error_chain(&*error), "will try again");
+                    tracing::warn!(
+                        controller = self.name,
+                        ?key,
+                        error = error_chain(&*error),
+                        "reconcile failed; retrying"
+                    );
                 }
                 Outcome::Failed
             }
@@ -255,32 +264,32 @@ impl<K: Key + fmt::Debug + Send + Sync + 'static> Runner<K> {
                 Outcome::Failed
             }
             Err(_) => {
-                tracing::warn!(controller = self.name, ?key, timeout = ?self.timeout, "took too long; will try again");
+                tracing::warn!(controller = self.name, ?key, timeout = ?self.timeout, "reconcile timed out; retrying");
                 Outcome::Failed
             }
         };
         self.queue.done(key, outcome);
-        self.offer_again();
+        self.resync_after_overflow();
     }
 
-    /// After an overflow: offers what the sources know, as far as there is room.
-    fn offer_again(&self) {
-        let Ok(mut sweep) = self.sweep.try_lock().or_else(|error| match error {
+    /// Re-enqueues cached objects after a queue overflow, as far as capacity allows.
+    fn resync_after_overflow(&self) {
+        let Ok(mut resync) = self.resync.try_lock().or_else(|error| match error {
             std::sync::TryLockError::Poisoned(poisoned) => Ok(PoisonError::into_inner(poisoned)),
             error @ std::sync::TryLockError::WouldBlock => Err(error),
         }) else {
             return;
         };
-        sweep.again |= self.queue.take_overflow();
-        if sweep.at.is_none() && sweep.again {
-            *sweep = Sweeping { at: Some((0, None)), again: false };
+        resync.restart |= self.queue.take_overflow();
+        if resync.position.is_none() && resync.restart {
+            *resync = ResyncState { position: Some((0, None)), restart: false };
         }
-        while let Some((source, cursor)) = &mut sweep.at {
-            let Some(offer) = self.sources.get(*source) else {
-                sweep.at = None;
+        while let Some((source, cursor)) = &mut resync.position {
+            let Some(enqueue) = self.sources.get(*source) else {
+                resync.position = None;
                 return;
             };
-            if !offer(cursor) {
+            if !enqueue(cursor) {
                 return;
             }
             (*source, *cursor) = (*source + 1, None);

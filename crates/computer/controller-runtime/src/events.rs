@@ -1,4 +1,4 @@
-//! `EventRecorder`: Kubernetes Events about objects, counted instead of repeated.
+//! Records Kubernetes Events. A repeated event increments the count of the existing one.
 
 mod backlog;
 mod correlate;
@@ -18,17 +18,17 @@ use std::sync::Arc;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep};
 
-/// Whether an event is good or bad news.
+/// The severity of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum EventType {
-    /// As expected.
+    /// Informational.
     Normal,
-    /// Something that someone should look at.
+    /// A problem that may need attention.
     Warning,
 }
 
 impl EventType {
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Normal => "Normal",
             Self::Warning => "Warning",
@@ -36,38 +36,38 @@ impl EventType {
     }
 }
 
-/// What an event says.
+/// An event to record.
 #[derive(Clone, Debug)]
-pub struct Note {
+pub struct NewEvent {
     /// Logical cluster.
     pub cluster: Arc<str>,
-    /// The object it is about.
+    /// The involved object.
     pub about: ObjectReference,
-    /// Good or bad.
+    /// Severity.
     pub type_: EventType,
-    /// CamelCase, for machines.
+    /// Machine-readable reason, in CamelCase.
     pub reason: String,
-    /// For people.
+    /// Human-readable description.
     pub message: String,
     /// When it happened.
     pub at: jiff::Timestamp,
 }
 
-/// Records events from any thread, without waiting. Cheap to clone.
+/// Records events from any thread without blocking. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct EventRecorder {
-    notes: mpsc::Sender<Note>,
+    pending: mpsc::Sender<NewEvent>,
 }
 
 impl EventRecorder {
-    /// A recorder that writes to the API server from a task of its own, as `component`.
+    /// Starts a background task that writes events to the API server, with `component` as their source.
     #[must_use]
     pub fn start(client: &Client, component: &str, options: EventOptions, tasks: &mut TaskSet) -> Self {
-        let (recorder, notes) = Self::channel(options.max_pending);
+        let (recorder, pending) = Self::channel(options.max_pending);
         let writer = Arc::new(Mutex::new(Writer {
             sink: Sink { client: client.clone(), component: component.to_owned(), options },
             correlator: Correlator::new(options),
-            notes,
+            pending,
         }));
         let shutdown = tasks.shutdown().clone();
         tasks.spawn(format!("events of {component}"), TaskPolicy::Restart(options.backoff), move || {
@@ -81,32 +81,39 @@ impl EventRecorder {
         recorder
     }
 
-    /// A recorder whose notes the caller takes, at most `max_pending` at a time.
+    /// Creates a recorder that sends events to the returned channel, which buffers up to `max_pending`.
     #[must_use]
-    pub fn channel(max_pending: usize) -> (Self, mpsc::Receiver<Note>) {
-        let (notes, receiver) = mpsc::channel(max_pending.max(1));
-        (Self { notes }, receiver)
+    pub fn channel(max_pending: usize) -> (Self, mpsc::Receiver<NewEvent>) {
+        let (pending, receiver) = mpsc::channel(max_pending.max(1));
+        (Self { pending }, receiver)
     }
 
-    /// Records an event. Dropped when too many are pending: events are a courtesy.
-    pub fn record(&self, note: Note) {
-        if let Err(error) = self.notes.try_send(note) {
+    /// Records an event. Delivery is best effort: the event is dropped if too many are pending.
+    pub fn record(&self, event: NewEvent) {
+        if let Err(error) = self.pending.try_send(event) {
             tracing::debug!(error = error_chain(&error), "an event was dropped");
         }
     }
 
-    /// Records good news about an object.
+    /// Records a `Normal` event.
     pub fn normal<K: ApiResource>(&self, cluster: &Arc<str>, about: &K, reason: &str, message: impl Into<String>) {
-        self.about(cluster, about, EventType::Normal, reason, message.into());
+        self.record_for(cluster, about, EventType::Normal, reason, message.into());
     }
 
-    /// Records bad news about an object.
+    /// Records a `Warning` event.
     pub fn warning<K: ApiResource>(&self, cluster: &Arc<str>, about: &K, reason: &str, message: impl Into<String>) {
-        self.about(cluster, about, EventType::Warning, reason, message.into());
+        self.record_for(cluster, about, EventType::Warning, reason, message.into());
     }
 
-    fn about<K: ApiResource>(&self, cluster: &Arc<str>, about: &K, type_: EventType, reason: &str, message: String) {
-        self.record(Note {
+    fn record_for<K: ApiResource>(
+        &self,
+        cluster: &Arc<str>,
+        about: &K,
+        type_: EventType,
+        reason: &str,
+        message: String,
+    ) {
+        self.record(NewEvent {
             cluster: cluster.clone(),
             about: reference(about),
             type_,
@@ -117,7 +124,7 @@ impl EventRecorder {
     }
 }
 
-/// The reference to an object that events carry.
+/// Builds the `involvedObject` reference to an object.
 #[must_use]
 pub fn reference<K: ApiResource>(object: &K) -> ObjectReference {
     let metadata = object.metadata();
@@ -135,7 +142,7 @@ pub fn reference<K: ApiResource>(object: &K) -> ObjectReference {
 struct Writer {
     sink: Sink,
     correlator: Correlator,
-    notes: mpsc::Receiver<Note>,
+    pending: mpsc::Receiver<NewEvent>,
 }
 
 impl Writer {
@@ -144,32 +151,32 @@ impl Writer {
     async fn run(&mut self) {
         let options = self.sink.options;
         let mut backlog = Backlog::new(options.max_pending);
-        let mut writes = FuturesUnordered::<BoxFuture<'_, (Note, bool)>>::new();
+        let mut writes = FuturesUnordered::<BoxFuture<'_, (NewEvent, bool)>>::new();
         let mut open = true;
         while open || !writes.is_empty() {
             let next = tokio::select! {
-                note = self.notes.recv(), if open => {
-                    open = note.is_some();
-                    note.and_then(|note| backlog.push(note))
+                event = self.pending.recv(), if open => {
+                    open = event.is_some();
+                    event.and_then(|event| backlog.push(event))
                 }
-                Some((note, written)) = writes.next() => {
+                Some((event, written)) = writes.next() => {
                     if !written {
-                        self.correlator.forget(&note);
+                        self.correlator.invalidate(&event);
                     }
-                    backlog.finish(&note.cluster)
+                    backlog.finish(&event.cluster)
                 }
                 () = sleep(options.remembered_for), if !self.correlator.is_empty() => {
                     self.correlator.sweep(Instant::now());
                     None
                 }
             };
-            if let Some(mut note) = next {
-                truncate(&mut note.message, options.max_message_bytes);
-                let decision = self.correlator.decide(&note, Instant::now());
+            if let Some(mut event) = next {
+                truncate(&mut event.message, options.max_message_bytes);
+                let decision = self.correlator.decide(&event, Instant::now());
                 let sink = &self.sink;
                 writes.push(Box::pin(async move {
-                    let written = sink.write(&note, &decision).await;
-                    (note, written)
+                    let written = sink.write(&event, &decision).await;
+                    (event, written)
                 }));
             }
         }
@@ -185,18 +192,18 @@ struct Sink {
 
 impl Sink {
     /// Writes one event, with retries. Returns whether it succeeded.
-    async fn write(&self, note: &Note, decision: &Decision) -> bool {
+    async fn write(&self, event: &NewEvent, decision: &Decision) -> bool {
         let mut backoff = Backoff::new(self.options.backoff);
         while backoff.attempts() < self.options.max_attempts {
-            match self.send(note, decision).await {
+            match self.send(event, decision).await {
                 Ok(()) => return true,
                 Err(error) if error.api().is_some_and(|error| error.code < 500 && error.code != 429) => {
                     // The namespace is gone, or the event is invalid.
-                    tracing::debug!(error = error_chain(&error), "an event was refused");
+                    tracing::debug!(error = error_chain(&error), "event was rejected");
                     return false;
                 }
                 Err(error) => {
-                    tracing::debug!(error = error_chain(&error), "an event was not written");
+                    tracing::debug!(error = error_chain(&error), "failed to write event");
                     sleep(backoff.next_delay()).await;
                 }
             }
@@ -204,55 +211,59 @@ impl Sink {
         false
     }
 
-    async fn send(&self, note: &Note, decision: &Decision) -> Result<(), ClientError> {
-        let client = self.client.cluster(note.cluster.clone());
-        let namespace = namespace_of(note);
+    async fn send(&self, event: &NewEvent, decision: &Decision) -> Result<(), ClientError> {
+        let client = self.client.cluster(event.cluster.clone());
+        let namespace = namespace_of(event);
         match decision {
             Decision::Drop => Ok(()),
-            Decision::Create { name } => {
-                client.create(&self.event(note, name, 1, note.at)).await.map(drop).or_else(already_there)
-            }
+            Decision::Create { name } => client
+                .create(&self.build_event(event, name, 1, event.at))
+                .await
+                .map(drop)
+                .or_else(ignore_already_exists),
             Decision::Count { name, count, first } => {
-                let patch = json!({"count": count, "lastTimestamp": Time(note.at), "message": note.message});
+                let patch = json!({"count": count, "lastTimestamp": Time(event.at), "message": event.message});
                 match client.patch::<Event>(namespace, name, &Patch::Merge(patch)).await {
-                    // It has expired meanwhile.
-                    Err(error) if error.is_not_found() => {
-                        client.create(&self.event(note, name, *count, *first)).await.map(drop).or_else(already_there)
-                    }
-                    answer => answer.map(drop),
+                    // The existing event has expired.
+                    Err(error) if error.is_not_found() => client
+                        .create(&self.build_event(event, name, *count, *first))
+                        .await
+                        .map(drop)
+                        .or_else(ignore_already_exists),
+                    result => result.map(drop),
                 }
             }
         }
     }
 
-    fn event(&self, note: &Note, name: &str, count: i32, first: jiff::Timestamp) -> Event {
+    fn build_event(&self, event: &NewEvent, name: &str, count: i32, first: jiff::Timestamp) -> Event {
         Event {
             metadata: ObjectMeta {
                 name: Some(name.to_owned()),
-                namespace: Some(namespace_of(note).to_owned()),
+                namespace: Some(namespace_of(event).to_owned()),
                 ..ObjectMeta::default()
             },
-            involved_object: note.about.clone(),
-            reason: Some(note.reason.clone()),
-            message: Some(note.message.clone()),
+            involved_object: event.about.clone(),
+            reason: Some(event.reason.clone()),
+            message: Some(event.message.clone()),
             source: Some(EventSource { component: Some(self.component.clone()), host: None }),
             reporting_component: Some(self.component.clone()),
             first_timestamp: Some(Time(first)),
-            last_timestamp: Some(Time(note.at)),
+            last_timestamp: Some(Time(event.at)),
             count: Some(count),
-            type_: Some(note.type_.word().to_owned()),
+            type_: Some(event.type_.as_str().to_owned()),
             ..Event::default()
         }
     }
 }
 
-fn already_there(error: ClientError) -> Result<(), ClientError> {
+fn ignore_already_exists(error: ClientError) -> Result<(), ClientError> {
     if error.is_already_exists() { Ok(()) } else { Err(error) }
 }
 
 /// Events about cluster-scoped objects live in `default`.
-fn namespace_of(note: &Note) -> &str {
-    note.about.namespace.as_deref().filter(|namespace| !namespace.is_empty()).unwrap_or("default")
+fn namespace_of(event: &NewEvent) -> &str {
+    event.about.namespace.as_deref().filter(|namespace| !namespace.is_empty()).unwrap_or("default")
 }
 
 fn truncate(text: &mut String, max_bytes: usize) {

@@ -1,6 +1,6 @@
-//! `FakeApi`: a small API server in memory, for tests of controllers. It keeps no rules of any kind,
-//! only what controllers build on: versions, uids, preconditions, finalizers, status subresources,
-//! propagation policies, wildcard lists and watches.
+//! An in-memory API server for controller tests. It has no validation or defaulting, and implements only resource
+//! versions, uids, preconditions, finalizers, status subresources, propagation policies, and wildcard lists and
+//! watches.
 
 mod store;
 
@@ -13,13 +13,13 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use store::{At, Stored};
+use store::{FakeStore, StorageKey};
 use tokio::sync::watch;
 
-/// An API server in memory. Clones share it.
+/// An in-memory API server. Clones share state.
 #[derive(Clone)]
 pub struct FakeApi {
-    stored: Arc<Mutex<Stored>>,
+    state: Arc<Mutex<FakeStore>>,
     changed: Arc<watch::Sender<u64>>,
 }
 
@@ -31,11 +31,11 @@ impl std::fmt::Debug for FakeApi {
 
 impl Default for FakeApi {
     fn default() -> Self {
-        Self { stored: Arc::default(), changed: Arc::new(watch::channel(0).0) }
+        Self { state: Arc::default(), changed: Arc::new(watch::channel(0).0) }
     }
 }
 
-/// A path that was taken apart.
+/// A parsed request URI.
 struct Path {
     cluster: String,
     /// `v1` or `apps/v1`.
@@ -57,12 +57,12 @@ impl Path {
         };
         let mut rest: Vec<&str> = segments.collect();
         let mut namespace = String::new();
-        let own = rest.len() <= 2 || matches!(rest.get(2), Some(&("status" | "finalize")));
-        if rest.first() == Some(&"namespaces") && !own {
+        let targets_namespace = rest.len() <= 2 || matches!(rest.get(2), Some(&("status" | "finalize")));
+        if rest.first() == Some(&"namespaces") && !targets_namespace {
             namespace = rest[1].to_owned();
             rest.drain(..2);
         }
-        let part = |at: usize| rest.get(at).map(|part| (*part).to_owned()).unwrap_or_default();
+        let part = |index: usize| rest.get(index).map(|part| (*part).to_owned()).unwrap_or_default();
         let pairs = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
         let query = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
         Some(Self { cluster, api_version, plural: part(0), namespace, name: part(1), subresource: part(2), query })
@@ -72,8 +72,8 @@ impl Path {
         format!("{}/{}", self.api_version, self.plural)
     }
 
-    fn at(&self) -> At {
-        At {
+    fn key(&self) -> StorageKey {
+        StorageKey {
             kind: self.kind(),
             cluster: self.cluster.clone(),
             namespace: self.namespace.clone(),
@@ -83,67 +83,68 @@ impl Path {
 }
 
 impl FakeApi {
-    fn lock(&self) -> MutexGuard<'_, Stored> {
-        self.stored.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, FakeStore> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Forgets the past: watches from any earlier version get 410.
+    /// Discards the event history, so that watches from earlier versions fail with 410 Gone.
     pub fn expire(&self) {
         self.lock().expire();
     }
 
-    fn answer(&self, method: &Method, path: &Path, content_type: &str, body: &[u8]) -> Result<Value, ApiError> {
+    fn handle(&self, method: &Method, path: &Path, content_type: &str, body: &[u8]) -> Result<Value, ApiError> {
         let body: Value = if body.is_empty() {
             Value::Null
         } else {
             serde_json::from_slice(body).map_err(|error| ApiError::bad_request(error.to_string()))?
         };
-        let at = path.at();
-        let mut stored = self.lock();
-        let answer = match (method.as_str(), path.name.is_empty()) {
-            ("GET", true) => Ok(stored.list(&path.kind(), &path.cluster, &path.namespace)),
-            ("GET", false) => stored.get(&at),
-            ("POST", true) => stored.create(at, &path.api_version, body),
-            ("PUT", false) => stored.update(&at, &path.subresource, body),
+        let key = path.key();
+        let mut state = self.lock();
+        let result = match (method.as_str(), path.name.is_empty()) {
+            ("GET", true) => Ok(state.list(&path.kind(), &path.cluster, &path.namespace)),
+            ("GET", false) => state.get(&key),
+            ("POST", true) => state.create(key, &path.api_version, body),
+            ("PUT", false) => state.update(&key, &path.subresource, body),
             ("PATCH", false) => {
-                let mut object = stored.get(&at)?;
+                let mut object = state.get(&key)?;
                 if content_type.starts_with("application/json-patch") {
-                    // Only what the controllers use: replacing a field of the root.
-                    for step in body.as_array().into_iter().flatten() {
-                        let field = step["path"].as_str().unwrap_or_default().trim_start_matches('/').to_owned();
-                        object[field] = step["value"].clone();
+                    // Supports only the operation that the controllers use: replacing a top-level field.
+                    for operation in body.as_array().into_iter().flatten() {
+                        let field = operation["path"].as_str().unwrap_or_default().trim_start_matches('/').to_owned();
+                        object[field] = operation["value"].clone();
                     }
                 } else {
                     merge(&mut object, &body);
                 }
-                stored.update(&at, &path.subresource, object)
+                state.update(&key, &path.subresource, object)
             }
-            ("DELETE", false) => stored.delete(&at, &body),
+            ("DELETE", false) => state.delete(&key, &body),
             ("DELETE", true) => {
-                for at in stored.below(&path.kind(), &path.cluster, &path.namespace) {
-                    stored.delete(&at, &body)?;
+                for key in state.keys_in(&path.kind(), &path.cluster, &path.namespace) {
+                    state.delete(&key, &body)?;
                 }
                 Ok(json!({"kind": "Status", "status": "Success"}))
             }
             _ => Err(ApiError::method_not_supported("", &path.plural, method.as_str())),
         };
-        self.changed.send_replace(stored.version());
-        answer
+        self.changed.send_replace(state.version());
+        result
     }
 
     fn watch(&self, path: &Path) -> Body {
         let from: u64 = path.query.get("resourceVersion").and_then(|version| version.parse().ok()).unwrap_or(0);
-        let (stored, changed) = (self.stored.clone(), self.changed.subscribe());
+        let (state, changed) = (self.state.clone(), self.changed.subscribe());
         let (kind, cluster) = (path.kind(), path.cluster.clone());
-        let lines = futures_util::stream::unfold((from, changed, false), move |(from, mut changed, over)| {
-            let (stored, kind, cluster) = (stored.clone(), kind.clone(), cluster.clone());
+        let lines = futures_util::stream::unfold((from, changed, false), move |(from, mut changed, finished)| {
+            let (state, kind, cluster) = (state.clone(), kind.clone(), cluster.clone());
             async move {
-                if over {
+                if finished {
                     return None;
                 }
                 loop {
                     changed.borrow_and_update();
-                    let events = stored.lock().unwrap_or_else(PoisonError::into_inner).since(&kind, &cluster, from);
+                    let events =
+                        state.lock().unwrap_or_else(PoisonError::into_inner).events_since(&kind, &cluster, from);
                     match events {
                         Ok((next, lines)) if !lines.is_empty() => {
                             return Some((frame(&lines), (next, changed, false)));
@@ -167,7 +168,7 @@ fn frame(lines: &[Value]) -> Result<http_body::Frame<Bytes>, BoxError> {
     Ok(http_body::Frame::data(Bytes::from(text)))
 }
 
-/// RFC 7386.
+/// Applies a JSON Merge Patch (RFC 7386).
 fn merge(target: &mut Value, patch: &Value) {
     let Some(fields) = patch.as_object() else {
         *target = patch.clone();
@@ -196,7 +197,7 @@ impl Transport for FakeApi {
         }
         let content_type = request.headers().get(http::header::CONTENT_TYPE);
         let content_type = content_type.and_then(|value| value.to_str().ok()).unwrap_or_default();
-        let (status, body) = match self.answer(request.method(), &path, content_type, request.body()) {
+        let (status, body) = match self.handle(request.method(), &path, content_type, request.body()) {
             Ok(body) => (200, body),
             Err(error) => (error.code, error.to_status()),
         };

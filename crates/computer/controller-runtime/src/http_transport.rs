@@ -1,5 +1,5 @@
-//! `Transport` over TLS: one shared HTTP/2 connection, or a few HTTP/1.1 ones where the server
-//! speaks nothing newer.
+//! A `Transport` over TLS. Uses one multiplexed HTTP/2 connection, or a small pool if the server supports only
+//! HTTP/1.1.
 
 use crate::{Body, BoxError, Transport};
 use async_trait::async_trait;
@@ -14,19 +14,19 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-/// Bytes of one answer that a server may send before they are read.
-const STREAM_WINDOW: u32 = 2 << 20;
-/// The same for all answers on a connection.
-const CONNECTION_WINDOW: u32 = 8 << 20;
-/// Bytes in one piece: large lists come in few.
-const FRAME: u32 = 256 << 10;
+/// HTTP/2 flow control window of a stream.
+const STREAM_WINDOW_BYTES: u32 = 2 << 20;
+/// HTTP/2 flow control window of a connection.
+const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+/// Large frames reduce the overhead of large lists.
+const MAX_FRAME_BYTES: u32 = 256 << 10;
 
-/// Where an API server is and how to talk to it.
+/// The address, credentials and timeouts for an API server.
 #[derive(Clone)]
 pub struct HttpOptions {
     /// `https://host:port`.
     pub server: String,
-    /// Authorities that may have signed the server's certificate, PEM.
+    /// CA certificates that verify the server, PEM.
     pub certificate_authority: String,
     /// Name to expect in the server's certificate, if not the host of `server`.
     pub server_name: Option<String>,
@@ -34,18 +34,18 @@ pub struct HttpOptions {
     pub client_certificate: Option<(String, String)>,
     /// Bearer token.
     pub token: Option<String>,
-    /// Longest wait for a connection with TLS.
+    /// Timeout for connecting, including the TLS handshake.
     pub connect_timeout: Duration,
-    /// How often an otherwise silent HTTP/2 connection is checked.
+    /// Interval between HTTP/2 keep-alive pings.
     pub keep_alive_interval: Duration,
-    /// How long an answer to such a check may take before the connection counts as broken.
+    /// The connection is closed if a ping is not acknowledged within this time.
     pub keep_alive_timeout: Duration,
-    /// Idle HTTP/1.1 connections kept.
+    /// Maximum number of idle HTTP/1.1 connections.
     pub max_idle_connections: usize,
 }
 
 impl HttpOptions {
-    /// Options with the usual limits and no credential.
+    /// Creates options with default limits and no credentials.
     pub fn new(server: impl Into<String>, certificate_authority: impl Into<String>) -> Self {
         Self {
             server: server.into(),
@@ -67,40 +67,40 @@ impl std::fmt::Debug for HttpOptions {
     }
 }
 
-/// Why a transport cannot be made, or a connection not be had.
+/// A configuration or connection error.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpTransportError {
-    /// The URL is not usable.
+    /// The server URL is invalid.
     #[error("{0:?} is not a usable server address: expected https://host:port")]
     Server(String),
-    /// Unreadable PEM, or a certificate and key that do not fit.
+    /// A credential is malformed, or the certificate does not match the key.
     #[error("the {what} cannot be used: {reason}")]
     Credential {
-        /// Which.
+        /// The type of credential.
         what: &'static str,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// No connection.
+    /// The connection failed.
     #[error("cannot connect to {server}")]
     Connect {
         /// `host:port`.
         server: String,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
-    /// No connection in time.
+    /// The connection attempt timed out.
     #[error("cannot connect to {server} within {limit:?}")]
     ConnectTimeout {
         /// `host:port`.
         server: String,
-        /// How long was waited.
+        /// The timeout.
         limit: Duration,
     },
 }
 
-/// Carries requests over TLS. A broken connection is replaced by the next request.
+/// Sends requests over TLS. After a connection fails, the next request reconnects.
 pub struct HttpTransport {
     options: HttpOptions,
     authority: String,
@@ -120,22 +120,22 @@ impl std::fmt::Debug for HttpTransport {
 }
 
 enum Connection {
-    Shared(http2::SendRequest<Full<Bytes>>),
-    Own(http1::SendRequest<Full<Bytes>>),
+    Http2(http2::SendRequest<Full<Bytes>>),
+    Http1(http1::SendRequest<Full<Bytes>>),
 }
 
 impl HttpTransport {
-    /// Reads the options; connects on the first request.
+    /// Creates a transport, which connects on the first request.
     ///
     /// # Errors
-    /// When the address or a credential cannot be used.
+    /// If the address or a credential is invalid.
     pub fn new(options: HttpOptions) -> Result<Self, HttpTransportError> {
-        let bad = || HttpTransportError::Server(options.server.clone());
-        let uri: Uri = options.server.parse().map_err(|_| bad())?;
-        let host = uri.host().filter(|_| uri.scheme_str() == Some("https")).ok_or_else(bad)?;
+        let invalid = || HttpTransportError::Server(options.server.clone());
+        let uri: Uri = options.server.parse().map_err(|_| invalid())?;
+        let host = uri.host().filter(|_| uri.scheme_str() == Some("https")).ok_or_else(invalid)?;
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let name = options.server_name.clone().unwrap_or_else(|| host.clone());
-        let server_name = ServerName::try_from(name).map_err(|_| bad())?;
+        let server_name = ServerName::try_from(name).map_err(|_| invalid())?;
         let authorization = options.token.as_ref().map(|token| {
             let mut value = HeaderValue::try_from(format!("Bearer {token}"))
                 .map_err(|error| HttpTransportError::Credential { what: "bearer token", reason: error.to_string() })?;
@@ -155,18 +155,18 @@ impl HttpTransport {
         })
     }
 
-    /// A connection that is open, as far as is known.
+    /// Reuses an open connection or opens a new one.
     async fn connection(&self) -> Result<Connection, HttpTransportError> {
         let mut shared = self.shared.lock().await;
         if let Some(sender) = shared.as_ref().filter(|sender| !sender.is_closed()) {
-            return Ok(Connection::Shared(sender.clone()));
+            return Ok(Connection::Http2(sender.clone()));
         }
         *shared = None;
         {
             let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
             while let Some(sender) = idle.pop() {
                 if sender.is_ready() {
-                    return Ok(Connection::Own(sender));
+                    return Ok(Connection::Http1(sender));
                 }
             }
         }
@@ -182,7 +182,7 @@ impl HttpTransport {
                 });
             }
         };
-        if let Connection::Shared(sender) = &connection {
+        if let Connection::Http2(sender) = &connection {
             *shared = Some(sender.clone());
         }
         Ok(connection)
@@ -192,26 +192,26 @@ impl HttpTransport {
         let tcp = TcpStream::connect((self.host.as_str(), self.port)).await?;
         tcp.set_nodelay(true)?;
         let tls = self.tls.connect(self.server_name.clone(), tcp).await?;
-        let newer = tls.get_ref().1.alpn_protocol() == Some(b"h2");
+        let is_http2 = tls.get_ref().1.alpn_protocol() == Some(b"h2");
         let io = TokioIo::new(tls);
-        if newer {
+        if is_http2 {
             let (sender, connection) = http2::Builder::new(TokioExecutor::new())
                 .timer(TokioTimer::new())
-                .initial_stream_window_size(STREAM_WINDOW)
-                .initial_connection_window_size(CONNECTION_WINDOW)
-                .max_frame_size(FRAME)
+                .initial_stream_window_size(STREAM_WINDOW_BYTES)
+                .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+                .max_frame_size(MAX_FRAME_BYTES)
                 .keep_alive_interval(self.options.keep_alive_interval)
                 .keep_alive_timeout(self.options.keep_alive_timeout)
                 .handshake(io)
                 .await
                 .map_err(std::io::Error::other)?;
-            // Ends with the last sender and stream, or when the connection breaks.
+            // The task exits when all senders and streams are dropped, or the connection fails.
             runtime::spawn(async move {
                 if let Err(error) = connection.await {
                     tracing::debug!(error = runtime::error_chain(&error), "a connection to the API server ended");
                 }
             });
-            Ok(Connection::Shared(sender))
+            Ok(Connection::Http2(sender))
         } else {
             let (sender, connection) = http1::handshake(io).await.map_err(std::io::Error::other)?;
             runtime::spawn(async move {
@@ -219,13 +219,17 @@ impl HttpTransport {
                     tracing::debug!(error = runtime::error_chain(&error), "a connection to the API server ended");
                 }
             });
-            Ok(Connection::Own(sender))
+            Ok(Connection::Http1(sender))
         }
     }
 
-    /// The request as the protocol wants it: a full URI for HTTP/2, a Host header for HTTP/1.1.
-    fn addressed(&self, mut request: Request<Full<Bytes>>, full: bool) -> Result<Request<Full<Bytes>>, BoxError> {
-        if full {
+    /// Adds the server's authority to a request: in the URI for HTTP/2, or as the Host header for HTTP/1.1.
+    fn with_authority(
+        &self,
+        mut request: Request<Full<Bytes>>,
+        is_http2: bool,
+    ) -> Result<Request<Full<Bytes>>, BoxError> {
+        if is_http2 {
             let path =
                 request.uri().path_and_query().cloned().unwrap_or_else(|| http::uri::PathAndQuery::from_static("/"));
             *request.uri_mut() =
@@ -236,8 +240,8 @@ impl HttpTransport {
         Ok(request)
     }
 
-    /// Keeps an HTTP/1.1 connection for the next request once its answer has been read.
-    fn keep(&self, mut sender: http1::SendRequest<Full<Bytes>>) {
+    /// Returns an HTTP/1.1 connection to the pool once its response has been read.
+    fn return_to_pool(&self, mut sender: http1::SendRequest<Full<Bytes>>) {
         let (idle, max) = (Arc::downgrade(&self.idle), self.options.max_idle_connections);
         runtime::spawn(async move {
             if sender.ready().await.is_err() {
@@ -260,23 +264,27 @@ impl Transport for HttpTransport {
         if let Some(authorization) = &self.authorization {
             request.headers_mut().insert(header::AUTHORIZATION, authorization.clone());
         }
-        // A connection may turn out to be closed when it is used. A request that provably was not
-        // sent is tried on other connections; the bound is every idle one and then a new one.
+        // A pooled connection may have been closed. Retry a request that was never sent, often enough to try every idle
+        // connection and then a new one.
         let mut tries = self.options.max_idle_connections + 2;
         loop {
             tries -= 1;
             let failed = match self.connection().await? {
-                Connection::Shared(mut sender) => match sender.try_send_request(self.addressed(request, true)?).await {
-                    Ok(response) => return Ok(response.map(boxed)),
-                    Err(failed) => failed,
-                },
-                Connection::Own(mut sender) => match sender.try_send_request(self.addressed(request, false)?).await {
-                    Ok(response) => {
-                        self.keep(sender);
-                        return Ok(response.map(boxed));
+                Connection::Http2(mut sender) => {
+                    match sender.try_send_request(self.with_authority(request, true)?).await {
+                        Ok(response) => return Ok(response.map(boxed)),
+                        Err(failed) => failed,
                     }
-                    Err(failed) => failed,
-                },
+                }
+                Connection::Http1(mut sender) => {
+                    match sender.try_send_request(self.with_authority(request, false)?).await {
+                        Ok(response) => {
+                            self.return_to_pool(sender);
+                            return Ok(response.map(boxed));
+                        }
+                        Err(failed) => failed,
+                    }
+                }
             };
             let mut failed = failed;
             match failed.take_message() {
@@ -292,28 +300,28 @@ fn boxed(body: hyper::body::Incoming) -> Body {
 }
 
 fn tls_config(options: &HttpOptions) -> Result<rustls::ClientConfig, HttpTransportError> {
-    fn bad<E: std::fmt::Display>(what: &'static str) -> impl Fn(E) -> HttpTransportError {
+    fn invalid<E: std::fmt::Display>(what: &'static str) -> impl Fn(E) -> HttpTransportError {
         move |error| HttpTransportError::Credential { what, reason: error.to_string() }
     }
     let mut roots = rustls::RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(options.certificate_authority.as_bytes()) {
         let what = "certificate authority";
-        roots.add(certificate.map_err(bad(what))?).map_err(bad(what))?;
+        roots.add(certificate.map_err(invalid(what))?).map_err(invalid(what))?;
     }
     if roots.is_empty() {
-        return Err(bad("certificate authority")("it holds no certificate"));
+        return Err(invalid("certificate authority")("it holds no certificate"));
     }
     let builder = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
-        .map_err(bad("TLS configuration"))?
+        .map_err(invalid("TLS configuration"))?
         .with_root_certificates(roots);
     let mut config = match &options.client_certificate {
         None => builder.with_no_client_auth(),
         Some((chain, key)) => {
             let what = "client certificate";
             let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
-            let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(bad(what))?;
-            builder.with_client_auth_cert(chain.map_err(bad(what))?, key).map_err(bad(what))?
+            let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(invalid(what))?;
+            builder.with_client_auth_cert(chain.map_err(invalid(what))?, key).map_err(invalid(what))?
         }
     };
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];

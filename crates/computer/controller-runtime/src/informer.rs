@@ -21,13 +21,13 @@ use tokio::sync::watch;
 /// Limits of an informer.
 #[derive(Clone, Copy, Debug)]
 pub struct InformerOptions {
-    /// How long one watch may last before it is begun anew from where it was.
+    /// Duration of one watch request. The next one resumes from the last resource version.
     pub watch_timeout: Duration,
-    /// A watch that outlives its timeout by more than this is given up.
+    /// The client aborts a watch that exceeds its timeout by this much.
     pub watch_grace: Duration,
-    /// Largest event of a watch, bytes.
+    /// Maximum size of a watch event.
     pub max_event_bytes: usize,
-    /// Delays after failures.
+    /// Backoff after a failed list or watch.
     pub backoff: BackoffOptions,
 }
 
@@ -42,7 +42,7 @@ impl Default for InformerOptions {
     }
 }
 
-/// What is known of one kind, kept current by one watch. Clones share it.
+/// A cache of one kind, updated by a watch. Clones share the cache.
 #[derive(Debug)]
 pub struct Informer<K> {
     store: Store<K>,
@@ -56,32 +56,32 @@ impl<K> Clone for Informer<K> {
 }
 
 impl<K: ApiResource> Informer<K> {
-    /// What is known.
+    /// The cached objects.
     #[must_use]
     pub fn store(&self) -> &Store<K> {
         &self.store
     }
 
-    /// Whether the first list has been read whole.
+    /// Whether the initial list has completed.
     #[must_use]
     pub fn has_synced(&self) -> bool {
         *self.synced.borrow()
     }
 
-    /// Waits until the first list has been read whole. Never returns when that never happens.
+    /// Waits, without a timeout, until the initial list has completed.
     pub async fn synced(&self) {
-        true_at_last(self.synced.clone()).await;
+        wait_until_set(self.synced.clone()).await;
     }
 }
 
-/// Waits until it is true. Never returns when that never happens.
-async fn true_at_last(mut flag: watch::Receiver<bool>) {
+/// Never returns if the sender is dropped before it sets the flag.
+async fn wait_until_set(mut flag: watch::Receiver<bool>) {
     if flag.wait_for(|flag| *flag).await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
-/// The informers of one process: one per kind that someone asked for.
+/// A shared informer factory, which creates one informer per kind on demand.
 pub struct Informers {
     client: Client,
     options: InformerOptions,
@@ -90,8 +90,8 @@ pub struct Informers {
 
 #[derive(Default)]
 struct Kinds {
-    known: HashMap<TypeId, Box<dyn Any + Send>>,
-    waiting: Vec<Reflector>,
+    existing: HashMap<TypeId, Box<dyn Any + Send>>,
+    unstarted: Vec<Reflector>,
 }
 
 impl std::fmt::Debug for Informers {
@@ -101,7 +101,7 @@ impl std::fmt::Debug for Informers {
 }
 
 impl Informers {
-    /// No informers yet. `client` may be for any logical cluster.
+    /// Creates an empty factory. `client` may be for any logical cluster.
     #[must_use]
     pub fn new(client: &Client, options: InformerOptions) -> Self {
         Self { client: client.cluster("*"), options, kinds: Mutex::default() }
@@ -110,13 +110,15 @@ impl Informers {
     /// The informer of a kind. It is started by the next [`start`](Self::start).
     pub fn of<K: ApiResource>(&self) -> Informer<K> {
         let mut kinds = self.kinds.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = kinds.known.get(&TypeId::of::<K>()).and_then(|known| known.downcast_ref::<Informer<K>>()) {
-            return known.clone();
+        if let Some(existing) =
+            kinds.existing.get(&TypeId::of::<K>()).and_then(|existing| existing.downcast_ref::<Informer<K>>())
+        {
+            return existing.clone();
         }
         let (sender, synced) = watch::channel(false);
         let informer = Informer { store: Store::new(), synced };
-        kinds.known.insert(TypeId::of::<K>(), Box::new(informer.clone()));
-        kinds.waiting.push(Reflector {
+        kinds.existing.insert(TypeId::of::<K>(), Box::new(informer.clone()));
+        kinds.unstarted.push(Reflector {
             client: self.client.clone(),
             options: self.options,
             kind: ApiKind::of::<K>(),
@@ -127,10 +129,10 @@ impl Informers {
         informer
     }
 
-    /// Starts the informers that were asked for since the last call.
+    /// Starts the informers that were created since the last call.
     pub fn start(&self, tasks: &mut TaskSet) {
-        let waiting = std::mem::take(&mut self.kinds.lock().unwrap_or_else(PoisonError::into_inner).waiting);
-        for reflector in waiting {
+        let unstarted = std::mem::take(&mut self.kinds.lock().unwrap_or_else(PoisonError::into_inner).unstarted);
+        for reflector in unstarted {
             let (reflector, shutdown) = (Arc::new(reflector), tasks.shutdown().clone());
             let name = format!("informer {}", reflector.kind.qualified());
             tasks.spawn(name, TaskPolicy::Restart(self.options.backoff), move || {

@@ -1,14 +1,14 @@
-//! `ObjectKey`: which object of which logical cluster.
+//! Keys that identify objects across logical clusters.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use std::fmt;
 use std::hash::Hash;
 use std::sync::Arc;
 
-/// The annotation with which an object of a wildcard list or watch says its logical cluster.
+/// The annotation that holds an object's logical cluster in wildcard lists and watches.
 pub const CLUSTER_ANNOTATION: &str = "kcp.io/cluster";
 
-/// Names something in a logical cluster that a controller works on.
+/// A work queue key. Each key belongs to a logical cluster.
 pub trait Key: Clone + Eq + Hash {
     /// The logical cluster.
     fn cluster(&self) -> &Arc<str>;
@@ -26,7 +26,7 @@ pub struct ObjectKey {
 }
 
 impl ObjectKey {
-    /// The key of that object.
+    /// Creates a key.
     pub fn new(cluster: impl Into<Arc<str>>, namespace: impl Into<Arc<str>>, name: impl Into<Arc<str>>) -> Self {
         Self { cluster: cluster.into(), namespace: namespace.into(), name: name.into() }
     }
@@ -53,7 +53,7 @@ impl Key for ObjectKey {
     }
 }
 
-/// A cluster as a whole.
+/// The name of a logical cluster, for controllers that reconcile a whole cluster.
 impl Key for Arc<str> {
     fn cluster(&self) -> &Self {
         self

@@ -1,4 +1,4 @@
-//! `ApiKind` and `ApiResource`: which path serves a kind, known at compile time or at run time.
+//! Resource descriptions and their URL paths: `ApiResource` at compile time, `ApiKind` at run time.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::{ClusterResourceScope, Metadata, NamespaceResourceScope};
@@ -41,7 +41,7 @@ impl ApiKind {
     }
 
     /// The path of the kind below a logical cluster, such as `/apis/apps/v1/namespaces/x/deployments`.
-    /// An empty namespace is all of them.
+    /// An empty namespace means all namespaces.
     #[must_use]
     pub fn path(&self, namespace: &str) -> String {
         let mut path = if self.group.is_empty() {
@@ -58,14 +58,14 @@ impl ApiKind {
         path
     }
 
-    /// `pods`, `deployments.apps`: how messages name the kind.
+    /// The group-qualified resource name, such as `pods` or `deployments.apps`.
     #[must_use]
     pub fn qualified(&self) -> String {
         if self.group.is_empty() { self.plural.to_string() } else { format!("{}.{}", self.plural, self.group) }
     }
 }
 
-/// Whether a scope marker means "in a namespace".
+/// Exposes whether a `k8s_openapi` scope marker is namespaced.
 pub trait ScopeOf {
     /// True for namespaced kinds.
     const NAMESPACED: bool;
@@ -105,16 +105,16 @@ impl<K> ApiResource for K where
 {
 }
 
-/// Percent-encodes everything that a path segment or a query value cannot hold as it is (RFC 3986).
+/// Percent-encodes a path segment or query value (RFC 3986).
 #[must_use]
 pub fn encode(text: &str) -> Cow<'_, str> {
-    let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_' | b'~');
-    if text.bytes().all(plain) {
+    let is_unreserved = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_' | b'~');
+    if text.bytes().all(is_unreserved) {
         return Cow::Borrowed(text);
     }
     let mut encoded = String::with_capacity(text.len() + 8);
     for byte in text.bytes() {
-        if plain(byte) {
+        if is_unreserved(byte) {
             encoded.push(char::from(byte));
         } else {
             use std::fmt::Write;

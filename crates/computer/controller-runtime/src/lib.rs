@@ -1,5 +1,4 @@
-//! What every controller is built from: a client for many logical clusters, shared informers, keyed
-//! queues, workers, and a recorder of events.
+//! Building blocks for controllers: a multi-cluster client, shared informers, work queues and an event recorder.
 //!
 //! ```text
 //! let informers = Informers::new(&client, InformerOptions::default());
@@ -7,12 +6,13 @@
 //! Controller::new("pods", ControllerOptions::default())
 //!     .primary(&pods)                                     // key = the Pod itself
 //!     .watch(&nodes, |change| keys_of(change))            // other changes mapped to keys
-//!     .spawn(&mut tasks, Arc::new(reconciler));           // works when all informers have synced
+//!     .spawn(&mut tasks, Arc::new(reconciler));           // starts when all informers have synced
 //! informers.start(&mut tasks);
 //! ```
 
 mod client;
 mod controller;
+mod deprecated;
 mod events;
 #[cfg(feature = "test-util")]
 mod fake;
@@ -31,7 +31,9 @@ pub use client::{
     Client, ClientError, ClientOptions, DeleteOptions, ListOptions, Patch, Preconditions, Propagation, ResourceClient,
 };
 pub use controller::{Action, Controller, ControllerOptions, Reconciler};
-pub use events::{EventOptions, EventRecorder, EventType, Note, reference};
+#[allow(deprecated)]
+pub use deprecated::Note;
+pub use events::{EventOptions, EventRecorder, EventType, NewEvent, reference};
 #[cfg(feature = "test-util")]
 pub use fake::FakeApi;
 pub use http_transport::{HttpOptions, HttpTransport, HttpTransportError};

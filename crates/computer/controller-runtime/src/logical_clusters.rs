@@ -1,4 +1,4 @@
-//! The `LogicalClusters` seam: what cluster lifecycle asks of the API server beyond its API.
+//! Operations on logical clusters that the lifecycle controllers need and the Kubernetes API does not offer.
 
 use async_trait::async_trait;
 
@@ -23,12 +23,12 @@ pub enum LogicalClusterError {
     /// No such logical cluster.
     #[error("logical cluster {0:?} does not exist")]
     NotFound(String),
-    /// Anything else; retried by the caller.
+    /// Any other failure. The caller retries.
     #[error("logical cluster {cluster:?}: {reason}")]
     Failed {
-        /// Which.
+        /// The logical cluster.
         cluster: String,
-        /// Why.
+        /// The cause.
         reason: String,
     },
 }
@@ -36,14 +36,14 @@ pub enum LogicalClusterError {
 /// Administration of logical clusters. Implemented by the API server that stores them.
 #[async_trait]
 pub trait LogicalClusters: Send + Sync + 'static {
-    /// Whether the logical cluster exists and answers.
+    /// Whether the logical cluster exists and serves requests.
     async fn ready(&self, cluster: &str) -> Result<bool, LogicalClusterError>;
 
-    /// Refuses every further request to the cluster (a consultable deny record), then removes its
-    /// objects, its certificate authority and its record. Idempotent; an absent cluster is done.
+    /// Marks the cluster so that further requests are rejected, then deletes its objects, its CA and its record.
+    /// Succeeds if the cluster does not exist.
     async fn purge(&self, cluster: &str) -> Result<(), LogicalClusterError>;
 
-    /// Issues a short-lived client certificate signed by the cluster's own authority.
+    /// Issues a short-lived client certificate signed by the cluster's CA.
     async fn issue_credential(
         &self,
         cluster: &str,
@@ -52,7 +52,7 @@ pub trait LogicalClusters: Send + Sync + 'static {
         lifetime: std::time::Duration,
     ) -> Result<ClientCredential, LogicalClusterError>;
 
-    /// Mints a one-use token with which the named node may join the cluster.
+    /// Issues a single-use token with which `node` can join the cluster.
     async fn issue_join_token(
         &self,
         cluster: &str,

@@ -1,14 +1,13 @@
-//! `Queue`: keys that wait for work, each once, with a backoff per key.
+//! A deduplicating work queue with per-key backoff.
 //!
-//! A key is with one worker at a time; one that is added meanwhile comes again afterwards. The keys of
-//! one cluster have only a few workers, for a tenant may make them wait. The queue is bounded: what does
-//! not fit is counted as [`overflowed`](Queue::take_overflow), and whoever fills the queue then offers
-//! everything again.
+//! One worker processes a key at a time. A key that is added during processing is requeued afterwards. Concurrency per
+//! cluster is limited, because a tenant can block workers. When the queue is full, it drops new keys and reports an
+//! [overflow](Queue::take_overflow), after which the producer must add all keys again.
 
-mod line;
+mod ready;
 
 use crate::Key;
-use line::Line;
+use ready::ReadyQueue;
 use runtime::{BackoffOptions, Shrink};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,17 +15,17 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// Who asks for more comes earlier, and finds that there is nothing to do yet: a clock has an end.
-const LONGEST_DELAY: Duration = Duration::from_secs(30 * 24 * 3600);
+/// Caps delays so that `Instant` cannot overflow. Reconciling a key early is harmless.
+const MAX_DELAY: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Limits of a queue.
 #[derive(Clone, Copy, Debug)]
 pub struct QueueOptions {
-    /// Keys that wait or are worked on at a time.
+    /// Maximum number of keys that are queued or being processed.
     pub max_keys: usize,
-    /// Keys of one cluster that are worked on at a time.
+    /// Maximum number of keys of one cluster that are processed concurrently.
     pub per_cluster: usize,
-    /// Delays of a key that failed.
+    /// Backoff for failed keys.
     pub backoff: BackoffOptions,
 }
 
@@ -44,21 +43,21 @@ impl Default for QueueOptions {
     }
 }
 
-/// How the work on a key ended.
+/// The result of processing a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Nothing more to do until it is added again.
+    /// Do not requeue the key.
     Done,
-    /// It comes again after a while, or earlier when it is added.
+    /// Requeue the key after this delay, or earlier if it is added again.
     After(Duration),
-    /// It comes again after its backoff, or earlier when it is added.
+    /// Requeue the key after its backoff, or earlier if it is added again.
     Failed,
 }
 
 enum State {
     Ready,
     Delayed(Instant, u64),
-    Working { again: bool },
+    Processing { dirty: bool },
 }
 
 struct Entry {
@@ -68,7 +67,7 @@ struct Entry {
 
 struct Inner<K> {
     entries: HashMap<K, Entry>,
-    ready: Line<K>,
+    ready: ReadyQueue<K>,
     delayed: BTreeMap<(Instant, u64), K>,
     sequence: u64,
     overflowed: bool,
@@ -100,7 +99,7 @@ impl<K: Key> Queue<K> {
     pub fn new(options: QueueOptions) -> Self {
         let inner = Inner {
             entries: HashMap::new(),
-            ready: Line::new(options.per_cluster),
+            ready: ReadyQueue::new(options.per_cluster),
             delayed: BTreeMap::new(),
             sequence: 0,
             overflowed: false,
@@ -113,16 +112,16 @@ impl<K: Key> Queue<K> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a key; one that waits already stays where it is, one that waits for its time is due at
-    /// once. Returns whether there was room.
+    /// Adds a key. A ready key keeps its position, and a delayed key becomes ready. Returns `false` if the queue is
+    /// full.
     pub fn add(&self, key: K) -> bool {
         let mut guard = self.lock();
         let inner = &mut *guard;
-        let known = inner.entries.len();
+        let len = inner.entries.len();
         match inner.entries.get_mut(&key) {
             Some(Entry { state: State::Ready, .. }) => return true,
-            Some(Entry { state: State::Working { again }, .. }) => {
-                *again = true;
+            Some(Entry { state: State::Processing { dirty }, .. }) => {
+                *dirty = true;
                 return true;
             }
             Some(entry) => {
@@ -130,7 +129,7 @@ impl<K: Key> Queue<K> {
                     inner.delayed.remove(&(at, sequence));
                 }
             }
-            None if known >= self.options.max_keys => {
+            None if len >= self.options.max_keys => {
                 inner.overflowed = true;
                 return false;
             }
@@ -144,7 +143,7 @@ impl<K: Key> Queue<K> {
         true
     }
 
-    /// Adds a key that is due after `delay`, unless it waits already. Returns whether there was room.
+    /// Adds a key that becomes ready after `delay`, unless it is already queued. Returns `false` if the queue is full.
     pub fn add_after(&self, key: K, delay: Duration) -> bool {
         let mut inner = self.lock();
         if inner.entries.contains_key(&key) {
@@ -160,8 +159,8 @@ impl<K: Key> Queue<K> {
         true
     }
 
-    /// The next key that is due; it is the caller's until [`done`](Self::done). `None` when the
-    /// queue is closed. Cancel safe.
+    /// Waits for the next ready key, which the caller must pass to [`done`](Self::done). Returns `None` once the queue
+    /// is closed. Cancel safe.
     pub async fn next(&self) -> Option<K> {
         loop {
             let changed = self.changed.notified();
@@ -171,14 +170,14 @@ impl<K: Key> Queue<K> {
                     return None;
                 }
                 inner.promote(Instant::now());
-                if let Some(key) = inner.ready.take() {
+                if let Some(key) = inner.ready.pop() {
                     if let Some(entry) = inner.entries.get_mut(&key) {
-                        entry.state = State::Working { again: false };
+                        entry.state = State::Processing { dirty: false };
                     }
-                    let more = inner.ready.moves() || !inner.delayed.is_empty();
+                    let more = inner.ready.has_entries() || !inner.delayed.is_empty();
                     drop(inner);
                     if more {
-                        // Someone else takes the next key, or waits for the next that is due.
+                        // Wake another worker to take the next ready key or wait for a delayed one.
                         self.changed.notify_one();
                     }
                     return Some(key);
@@ -194,15 +193,15 @@ impl<K: Key> Queue<K> {
         }
     }
 
-    /// Gives a key back.
+    /// Marks a key as processed.
     pub fn done(&self, key: K, outcome: Outcome) {
         let mut guard = self.lock();
         let inner = &mut *guard;
         let Some(entry) = inner.entries.get_mut(&key) else { return };
-        let State::Working { again } = entry.state else { return };
+        let State::Processing { dirty } = entry.state else { return };
         inner.ready.done(&key);
         let failures = if outcome == Outcome::Failed { entry.failures.saturating_add(1) } else { 0 };
-        if again {
+        if dirty {
             entry.failures = failures;
             // A key that fails and is added over and over still backs off.
             if outcome == Outcome::Failed {
@@ -229,18 +228,18 @@ impl<K: Key> Queue<K> {
         self.changed.notify_one();
     }
 
-    /// Whether a key did not fit since the last call.
+    /// Whether a key was dropped since the last call because the queue was full.
     pub fn take_overflow(&self) -> bool {
         std::mem::take(&mut self.lock().overflowed)
     }
 
-    /// Keys that wait or are worked on.
+    /// The number of keys that are queued or being processed.
     #[must_use]
     pub fn len(&self) -> usize {
         self.lock().entries.len()
     }
 
-    /// Whether nothing waits and nothing is worked on.
+    /// Whether no key is queued or being processed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -248,11 +247,11 @@ impl<K: Key> Queue<K> {
 
     /// How many more keys fit.
     #[must_use]
-    pub fn room(&self) -> usize {
+    pub fn remaining_capacity(&self) -> usize {
         self.options.max_keys.saturating_sub(self.len())
     }
 
-    /// Lets every [`next`](Self::next) end.
+    /// Closes the queue. Pending and future calls to [`next`](Self::next) return `None`.
     pub fn close(&self) {
         self.lock().closed = true;
         self.changed.notify_waiters();
@@ -263,7 +262,7 @@ impl<K: Key> Queue<K> {
 impl<K: Key> Inner<K> {
     fn delay(&mut self, key: K, failures: u32, delay: Duration) {
         self.sequence += 1;
-        let at = Instant::now() + delay.min(LONGEST_DELAY);
+        let at = Instant::now() + delay.min(MAX_DELAY);
         self.delayed.insert((at, self.sequence), key.clone());
         self.entries.insert(key, Entry { state: State::Delayed(at, self.sequence), failures });
     }

@@ -1,8 +1,8 @@
-//! The code that reads, writes, compares and prints kinds, built here for all crates above.
+//! Instantiates the generic code of common kinds once, to speed up debug builds.
 //!
-//! A crate that reads a Pod needs code for each of its thousand fields. In builds for development the compiler takes it from
-//! a crate below, if that has it, and otherwise builds it anew in every crate and in the tests of every crate. It does not
-//! share in builds that optimise for speed, so this is not there.
+//! The serde code for a kind such as Pod is very large. In debug builds, rustc reuses instantiations from dependencies
+//! (`share-generics`); otherwise each crate and test binary would compile its own. Optimized builds do not share
+//! generics, so they omit this module.
 
 use crate::ApiResource;
 use crate::client::decode;
@@ -28,19 +28,19 @@ use std::any::Any;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-/// What crates do with a kind: read, write, compare and print it.
+/// The operations that are instantiated for a kind.
 pub struct Uses {
-    /// From its text.
+    /// Deserializes an object.
     pub read: fn(&RawValue) -> serde_json::Result<Arc<dyn Any + Send + Sync>>,
-    /// To its text; `None` for another kind.
+    /// Serializes an object. Returns `None` for another kind.
     pub write: fn(&dyn Any) -> Option<serde_json::Result<Vec<u8>>>,
-    /// Whether two are alike.
+    /// Compares two objects.
     pub equal: fn(&dyn Any, &dyn Any) -> bool,
-    /// For people who debug; `None` for another kind.
+    /// Formats an object with `Debug`. Returns `None` for another kind.
     pub print: fn(&dyn Any) -> Option<String>,
 }
 
-const fn uses<K: ApiResource + PartialEq + Debug>() -> Uses {
+const fn instantiate<K: ApiResource + PartialEq + Debug>() -> Uses {
     Uses {
         read: |text| {
             let object: Object = Arc::new(decode::<K>(text)?);
@@ -52,36 +52,36 @@ const fn uses<K: ApiResource + PartialEq + Debug>() -> Uses {
     }
 }
 
-/// Kinds that more than one crate or test reads. Nobody needs the table: that it is here has the code built.
+/// Kinds that several crates use. The table is never read; it exists to force the instantiations.
 pub static KINDS: &[Uses] = &[
-    uses::<ClusterRole>(),
-    uses::<ClusterRoleBinding>(),
-    uses::<ConfigMap>(),
-    uses::<ControllerRevision>(),
-    uses::<CronJob>(),
-    uses::<DaemonSet>(),
-    uses::<Deployment>(),
-    uses::<EndpointSlice>(),
-    uses::<Endpoints>(),
-    uses::<HorizontalPodAutoscaler>(),
-    uses::<Ingress>(),
-    uses::<Job>(),
-    uses::<Lease>(),
-    uses::<Namespace>(),
-    uses::<NetworkPolicy>(),
-    uses::<Node>(),
-    uses::<PersistentVolume>(),
-    uses::<PersistentVolumeClaim>(),
-    uses::<Pod>(),
-    uses::<PodDisruptionBudget>(),
-    uses::<PriorityClass>(),
-    uses::<ReplicaSet>(),
-    uses::<ReplicationController>(),
-    uses::<Role>(),
-    uses::<RoleBinding>(),
-    uses::<Secret>(),
-    uses::<Service>(),
-    uses::<ServiceAccount>(),
-    uses::<StatefulSet>(),
-    uses::<StorageClass>(),
+    instantiate::<ClusterRole>(),
+    instantiate::<ClusterRoleBinding>(),
+    instantiate::<ConfigMap>(),
+    instantiate::<ControllerRevision>(),
+    instantiate::<CronJob>(),
+    instantiate::<DaemonSet>(),
+    instantiate::<Deployment>(),
+    instantiate::<EndpointSlice>(),
+    instantiate::<Endpoints>(),
+    instantiate::<HorizontalPodAutoscaler>(),
+    instantiate::<Ingress>(),
+    instantiate::<Job>(),
+    instantiate::<Lease>(),
+    instantiate::<Namespace>(),
+    instantiate::<NetworkPolicy>(),
+    instantiate::<Node>(),
+    instantiate::<PersistentVolume>(),
+    instantiate::<PersistentVolumeClaim>(),
+    instantiate::<Pod>(),
+    instantiate::<PodDisruptionBudget>(),
+    instantiate::<PriorityClass>(),
+    instantiate::<ReplicaSet>(),
+    instantiate::<ReplicationController>(),
+    instantiate::<Role>(),
+    instantiate::<RoleBinding>(),
+    instantiate::<Secret>(),
+    instantiate::<Service>(),
+    instantiate::<ServiceAccount>(),
+    instantiate::<StatefulSet>(),
+    instantiate::<StorageClass>(),
 ];

@@ -4,22 +4,22 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use http_body_util::combinators::UnsyncBoxBody;
 
-/// Any error that a body or a connection ends with.
+/// A type-erased error.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// A response body: whole, or a stream of watch events or log lines.
+/// A response body, either buffered or streamed.
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
 
 /// Carries requests to an API server. Paths are absolute and name their logical cluster:
 /// `/clusters/<name>/api/v1/...`; `/clusters/*/...` lists or watches every cluster at once.
 ///
-/// An in-process transport acts with the identity it was made for; an HTTP transport with its
+/// An in-process transport has a fixed identity. An HTTP transport authenticates with its
 /// client certificate or token.
 #[async_trait]
 pub trait Transport: Send + Sync + 'static {
     /// Sends one request. A response of any status is `Ok`.
     ///
     /// # Errors
-    /// When no response was had; whether the request took effect is then unknown.
+    /// If no response arrives. The request may or may not have taken effect.
     async fn send(&self, request: http::Request<Bytes>) -> Result<http::Response<Body>, BoxError>;
 }

@@ -1,28 +1,28 @@
-//! Why a request failed.
+//! Client errors.
 
 use api_values::status::ApiError;
 use http::Method;
 use std::time::Duration;
 
-/// Why a request failed.
+/// The error of an API request.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The API server refused it.
+    /// The API server rejected the request.
     #[error(transparent)]
     Api(#[from] ApiError),
-    /// There was no answer. Whether the request took effect is unknown.
-    #[error("{method} {path}: no answer from the API server")]
+    /// The transport failed. The request may or may not have taken effect.
+    #[error("{method} {path}: no response from the API server")]
     Transport {
         /// HTTP method.
         method: Method,
         /// Path.
         path: String,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: crate::BoxError,
     },
-    /// There was no answer in time. Whether the request took effect is unknown.
-    #[error("{method} {path}: no answer from the API server within {limit:?}")]
+    /// The request timed out. It may or may not have taken effect.
+    #[error("{method} {path}: no response from the API server within {limit:?}")]
     Timeout {
         /// HTTP method.
         method: Method,
@@ -31,24 +31,24 @@ pub enum ClientError {
         /// How long the client waited.
         limit: Duration,
     },
-    /// The answer is not what the kind looks like.
-    #[error("{method} {path}: cannot read the answer")]
+    /// The response body could not be decoded.
+    #[error("{method} {path}: cannot decode the response")]
     Decode {
         /// HTTP method.
         method: Method,
         /// Path.
         path: String,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: serde_json::Error,
     },
-    /// The object cannot be written as JSON.
-    #[error("cannot write the request as JSON")]
+    /// The request body could not be encoded.
+    #[error("cannot encode the request as JSON")]
     Encode(#[source] serde_json::Error),
 }
 
 impl ClientError {
-    /// The API server's own error, if it gave one.
+    /// The error that the API server returned, if any.
     #[must_use]
     pub fn api(&self) -> Option<&ApiError> {
         match self {
@@ -79,13 +79,13 @@ impl ClientError {
         self.has_reason("AlreadyExists")
     }
 
-    /// The object breaks a rule of its kind; the same request will fail again.
+    /// The object failed validation, so a retry will fail too.
     #[must_use]
     pub fn is_invalid(&self) -> bool {
         self.has_reason("Invalid")
     }
 
-    /// The caller may not do it, or the namespace is being deleted.
+    /// The caller is not authorized, or the namespace is terminating.
     #[must_use]
     pub fn is_forbidden(&self) -> bool {
         self.has_reason("Forbidden")
@@ -97,14 +97,14 @@ impl ClientError {
         self.api().is_some_and(|error| error.code == 410)
     }
 
-    /// A disruption budget or a rate limit refuses it at the moment.
+    /// A disruption budget or rate limit rejected the request. A retry may succeed.
     #[must_use]
     pub fn is_too_many_requests(&self) -> bool {
         self.api().is_some_and(|error| error.code == 429)
     }
 
-    /// What the request is about is not there, or is going with its namespace or its whole cluster: for
-    /// a controller that is an end, not a failure. What remains is told by the watch.
+    /// The object does not exist, or its namespace or cluster is being deleted. A controller should not retry: the
+    /// watch delivers any further changes.
     #[must_use]
     pub fn is_gone(&self) -> bool {
         self.is_not_found() || self.is_namespace_terminating()

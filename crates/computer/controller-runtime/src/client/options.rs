@@ -1,4 +1,4 @@
-//! What a caller may say besides which object it means.
+//! Options for clients and for list, delete and patch requests.
 
 use crate::kind::encode;
 use serde::Serialize;
@@ -8,13 +8,13 @@ use std::time::Duration;
 /// Limits of a client.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientOptions {
-    /// Longest wait for the head of an answer, and again for its body.
+    /// Timeout for the response headers and, separately, for the body.
     pub request_timeout: Duration,
-    /// Largest answer that is read whole, bytes.
+    /// Maximum size of a buffered response.
     pub max_response_bytes: usize,
-    /// Objects asked for in one page of a list.
+    /// Number of objects per page of a list.
     pub page_size: u32,
-    /// The program that sends, under whose name it manages fields.
+    /// The `User-Agent` header, which is also the field manager name.
     pub user_agent: &'static str,
 }
 
@@ -29,7 +29,7 @@ impl Default for ClientOptions {
     }
 }
 
-/// Which objects of a list. Empty selects everything.
+/// Selectors of a list request. The default selects all objects.
 #[derive(Clone, Debug, Default)]
 pub struct ListOptions {
     /// Label selector such as `app=web,tier!=db`.
@@ -68,13 +68,13 @@ impl ListOptions {
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DeleteOptions {
-    /// Seconds that the object may take to stop; zero is at once.
+    /// Seconds that the object has to terminate. Zero deletes it immediately.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub grace_period_seconds: Option<i64>,
-    /// What happens to dependents.
+    /// How dependents are garbage collected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub propagation_policy: Option<Propagation>,
-    /// What must hold for the delete to happen.
+    /// Conditions that the object must meet to be deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub preconditions: Option<Preconditions>,
 }
@@ -100,14 +100,14 @@ impl DeleteOptions {
         self
     }
 
-    /// Says what happens to dependents.
+    /// Sets the propagation policy.
     #[must_use]
     pub fn with_propagation(mut self, propagation: Propagation) -> Self {
         self.propagation_policy = Some(propagation);
         self
     }
 
-    /// Says how long the object may take to stop, seconds.
+    /// Sets the grace period.
     #[must_use]
     pub fn with_grace_period(mut self, seconds: i64) -> Self {
         self.grace_period_seconds = Some(seconds);
@@ -115,37 +115,37 @@ impl DeleteOptions {
     }
 }
 
-/// What must hold for a delete to happen.
+/// Conditions that an object must meet to be deleted.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Preconditions {
-    /// The object still has that uid.
+    /// The expected uid.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uid: Option<String>,
-    /// The object is still at that version.
+    /// The expected resource version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resource_version: Option<String>,
 }
 
-/// What happens to the dependents of a deleted object.
+/// How the dependents of a deleted object are garbage collected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum Propagation {
-    /// The garbage collector deletes them afterwards.
+    /// The owner is deleted immediately, and its dependents afterwards.
     Background,
-    /// The object stays until they are gone.
+    /// The owner remains until its dependents are deleted.
     Foreground,
-    /// They stay and lose the reference.
+    /// The dependents remain, and their owner reference is removed.
     Orphan,
 }
 
-/// A patch of one of the kinds that Kubernetes knows.
+/// A patch document and its format.
 #[derive(Clone, Debug)]
 pub enum Patch {
-    /// RFC 7386: fields are replaced, null removes.
+    /// JSON Merge Patch (RFC 7386).
     Merge(Value),
-    /// RFC 6902: a list of operations.
+    /// JSON Patch (RFC 6902).
     Json(Value),
-    /// Kubernetes' own: lists with merge keys are merged.
+    /// Strategic merge patch, which merges lists by their merge keys.
     Strategic(Value),
 }
 

@@ -1,4 +1,4 @@
-//! The verbs on one kind, for typed objects and for JSON values alike.
+//! API operations on one resource, for typed objects and JSON values.
 
 use super::{Call, Client, ClientError, DeleteOptions, ListOptions, Patch};
 use crate::ApiKind;
@@ -11,17 +11,16 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-/// The verbs on one kind. `namespace` is empty for cluster-scoped kinds, and for lists of every
-/// namespace. Errors are as [`ClientError`] says.
+/// A client for one resource. Pass an empty `namespace` for cluster-scoped kinds, or to list across all namespaces.
 #[derive(Debug)]
 pub struct ResourceClient<'a, T> {
     client: &'a Client,
     kind: ApiKind,
-    /// Adds to an item of a list what only the list says.
-    complete: fn(&ApiKind, &mut T),
+    /// Sets `apiVersion` and `kind`, which list items omit.
+    set_type_meta: fn(&ApiKind, &mut T),
 }
 
-/// A page of a list, whose items are read one by one from its text.
+/// One page of a list. The items are decoded individually.
 #[derive(Deserialize)]
 struct Page<'a> {
     #[serde(default)]
@@ -31,8 +30,8 @@ struct Page<'a> {
 }
 
 impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
-    pub(super) fn new(client: &'a Client, kind: ApiKind, complete: fn(&ApiKind, &mut T)) -> Self {
-        Self { client, kind, complete }
+    pub(super) fn new(client: &'a Client, kind: ApiKind, set_type_meta: fn(&ApiKind, &mut T)) -> Self {
+        Self { client, kind, set_type_meta }
     }
 
     /// The kind.
@@ -54,7 +53,7 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
         self.client.call(&Call::new(method, path, to_bytes(body)?)).await
     }
 
-    /// Gets an object; `None` when there is none of that name.
+    /// Gets an object, or `None` if it does not exist.
     pub async fn get(&self, namespace: &str, name: &str) -> Result<Option<T>, ClientError> {
         match self.client.call(&Call::new(Method::GET, self.path(namespace, name, ""), Bytes::new())).await {
             Ok(object) => Ok(Some(object)),
@@ -63,12 +62,12 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
         }
     }
 
-    /// Lists objects, page by page, all from one version.
+    /// Lists objects, following pagination. All pages are from the same resource version.
     pub async fn list(&self, namespace: &str, options: &ListOptions) -> Result<Vec<T>, ClientError> {
         Ok(self.list_versioned(namespace, options).await?.0)
     }
 
-    /// [`list`](Self::list) with the version that the list is of, from which a watch can start.
+    /// Like [`list`](Self::list), but also returns the resource version from which to start a watch.
     pub async fn list_versioned(
         &self,
         namespace: &str,
@@ -78,7 +77,7 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
         let version = self
             .for_each(namespace, options, &mut |item| {
                 let mut object = decode(item)?;
-                (self.complete)(&self.kind, &mut object);
+                (self.set_type_meta)(&self.kind, &mut object);
                 objects.push(object);
                 Ok(())
             })
@@ -86,12 +85,12 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
         Ok((objects, version))
     }
 
-    /// Hands the text of every object of a list to `take`, page by page, and returns the list's version.
+    /// Calls `visit` with the raw JSON of each listed object. Returns the list's resource version.
     pub(crate) async fn for_each(
         &self,
         namespace: &str,
         options: &ListOptions,
-        take: &mut (dyn FnMut(&RawValue) -> Result<(), serde_json::Error> + Send),
+        visit: &mut (dyn FnMut(&RawValue) -> Result<(), serde_json::Error> + Send),
     ) -> Result<String, ClientError> {
         let base = self.kind.path(namespace);
         let mut token = String::new();
@@ -103,9 +102,9 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
             }
             let call = Call::new(Method::GET, format!("{base}?{}", parameters.join("&")), Bytes::new());
             let bytes = self.client.bytes(&call).await?;
-            let unreadable = |source| ClientError::Decode { method: Method::GET, path: call.path.clone(), source };
-            let page: Page<'_> = serde_json::from_slice(&bytes).map_err(unreadable)?;
-            page.items.unwrap_or_default().into_iter().try_for_each(&mut *take).map_err(unreadable)?;
+            let decode_error = |source| ClientError::Decode { method: Method::GET, path: call.path.clone(), source };
+            let page: Page<'_> = serde_json::from_slice(&bytes).map_err(decode_error)?;
+            page.items.unwrap_or_default().into_iter().try_for_each(&mut *visit).map_err(decode_error)?;
             match page.metadata.continue_ {
                 Some(next) if !next.is_empty() => token = next,
                 _ => return Ok(page.metadata.resource_version.unwrap_or_default()),
@@ -158,14 +157,14 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
         self.client.bytes(&call).await.map(drop)
     }
 
-    /// Deletes every object that `which` selects.
+    /// Deletes every object that `selectors` selects.
     pub async fn delete_collection(
         &self,
         namespace: &str,
-        which: &ListOptions,
+        selectors: &ListOptions,
         options: &DeleteOptions,
     ) -> Result<(), ClientError> {
-        let parameters = which.parameters();
+        let parameters = selectors.parameters();
         let mut path = self.kind.path(namespace);
         if !parameters.is_empty() {
             path.push('?');
@@ -174,7 +173,7 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
         self.client.bytes(&Call::new(Method::DELETE, path, to_bytes(&with_kind(options)?)?)).await.map(drop)
     }
 
-    /// Creates a subresource such as `binding`, `eviction` or `token` and returns the answer.
+    /// Creates a subresource such as `binding`, `eviction` or `token` and returns the response.
     pub async fn create_subresource(
         &self,
         namespace: &str,
@@ -186,7 +185,8 @@ impl<'a, T: Serialize + DeserializeOwned + Send> ResourceClient<'a, T> {
     }
 }
 
-/// Reads an object. Everybody does it from bytes: each other way would build the code for all of a kind's fields anew.
+/// Decodes an object. Always uses `from_slice`, because each additional deserializer type would instantiate the kind's
+/// large `Deserialize` implementation again.
 pub(crate) fn decode<T: DeserializeOwned>(text: &RawValue) -> Result<T, serde_json::Error> {
     serde_json::from_slice(text.get().as_bytes())
 }

@@ -6,47 +6,47 @@ use serde_json::json;
 use std::collections::VecDeque;
 use std::sync::Mutex;
 
-type Sent = (String, String, String, Value);
+type RecordedRequest = (String, String, String, Value);
 
-/// Answers from a list and remembers what it was asked: method, path, content type and body.
+/// Returns canned responses, and records each request's method, path, content type and body.
 #[derive(Default)]
-struct Scripted {
-    answers: Mutex<VecDeque<(u16, Value)>>,
-    sent: Mutex<Vec<Sent>>,
+struct MockTransport {
+    responses: Mutex<VecDeque<(u16, Value)>>,
+    sent: Mutex<Vec<RecordedRequest>>,
 }
 
-impl Scripted {
-    fn client(answers: impl IntoIterator<Item = (u16, Value)>) -> (Arc<Self>, Client) {
-        let server = Arc::new(Self { answers: Mutex::new(answers.into_iter().collect()), sent: Mutex::default() });
+impl MockTransport {
+    fn client(responses: impl IntoIterator<Item = (u16, Value)>) -> (Arc<Self>, Client) {
+        let server = Arc::new(Self { responses: Mutex::new(responses.into_iter().collect()), sent: Mutex::default() });
         (server.clone(), Client::new(server, "c1"))
     }
 
-    fn sent(&self) -> Vec<Sent> {
+    fn sent(&self) -> Vec<RecordedRequest> {
         self.sent.lock().unwrap().clone()
     }
 }
 
 #[async_trait]
-impl Transport for Scripted {
+impl Transport for MockTransport {
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Body>, crate::BoxError> {
         let content_type = request.headers()[header::CONTENT_TYPE].to_str()?.to_owned();
         let body = serde_json::from_slice(request.body()).unwrap_or(Value::Null);
         self.sent.lock().unwrap().push((request.method().to_string(), request.uri().to_string(), content_type, body));
-        let (status, answer) = self.answers.lock().unwrap().pop_front().ok_or("nothing left to say")?;
-        let body = Full::new(Bytes::from(answer.to_string())).map_err(|never| match never {});
+        let (status, response) = self.responses.lock().unwrap().pop_front().ok_or("no more responses")?;
+        let body = Full::new(Bytes::from(response.to_string())).map_err(|never| match never {});
         Ok(Response::builder().status(status).body(Body::new(body))?)
     }
 }
 
 #[tokio::test]
 async fn a_missing_object_is_none_and_other_errors_keep_their_reason() {
-    let (_, client) = Scripted::client([
+    let (_, client) = MockTransport::client([
         (404, ApiError::not_found("", "pods", "web").to_status()),
         (409, ApiError::modified("", "pods", "web").to_status()),
         (409, ApiError::already_exists("", "pods", "web").to_status()),
         (502, json!("bad gateway")),
     ]);
-    assert!(client.get::<Pod>("default", "web").await.expect("absence is an answer").is_none());
+    assert!(client.get::<Pod>("default", "web").await.expect("404 maps to None").is_none());
     let pod: Pod = test_support::from_value(json!({"metadata": {"name": "web", "namespace": "default"}})).unwrap();
     assert!(client.update(&pod).await.unwrap_err().is_conflict());
     let exists = client.create(&pod).await.unwrap_err();
@@ -58,7 +58,7 @@ async fn a_missing_object_is_none_and_other_errors_keep_their_reason() {
 #[tokio::test]
 async fn lists_follow_the_continue_token() {
     let item = |name: &str| json!({"metadata": {"name": name}});
-    let (server, client) = Scripted::client([
+    let (server, client) = MockTransport::client([
         (200, json!({"metadata": {"continue": "a/b", "resourceVersion": "7"}, "items": [item("one")]})),
         (200, json!({"metadata": {"resourceVersion": "7"}, "items": [item("two")]})),
     ]);
@@ -71,9 +71,9 @@ async fn lists_follow_the_continue_token() {
 }
 
 #[tokio::test]
-async fn verbs_have_their_paths_and_content_types() {
+async fn requests_use_expected_paths_and_content_types() {
     let ok = || (200, json!({"metadata": {"name": "web"}}));
-    let (server, client) = Scripted::client([ok(), ok(), ok(), ok()]);
+    let (server, client) = MockTransport::client([ok(), ok(), ok(), ok()]);
     client.patch_status::<Pod>("default", "web", &Patch::Strategic(json!({"status": {}}))).await.unwrap();
     client.delete::<Pod>("default", "web", &DeleteOptions::of_uid("u").with_grace_period(0)).await.unwrap();
     client.bind_pod("default", "web", "u", "n1").await.unwrap();
@@ -89,12 +89,12 @@ async fn verbs_have_their_paths_and_content_types() {
 }
 
 #[tokio::test]
-async fn no_answer_is_its_own_error() {
-    let (_, client) = Scripted::client([]);
+async fn transport_error_names_the_request() {
+    let (_, client) = MockTransport::client([]);
     let error = client.get::<Pod>("default", "web").await.unwrap_err();
     assert!(matches!(error, ClientError::Transport { .. }));
     assert_eq!(
         runtime::error_chain(&error),
-        "GET /clusters/c1/api/v1/namespaces/default/pods/web: no answer from the API server: nothing left to say"
+        "GET /clusters/c1/api/v1/namespaces/default/pods/web: no response from the API server: no more responses"
     );
 }

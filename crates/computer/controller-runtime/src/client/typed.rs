@@ -1,33 +1,33 @@
-//! Short forms on `Client` for kinds known at compile time.
+//! Shorthand methods on `Client` for typed objects.
 
 use super::{Client, ClientError, DeleteOptions, ListOptions, Patch};
 use crate::ApiResource;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
-/// Every method's errors are as [`ClientError`] says; `namespace` is empty for cluster-scoped kinds.
+/// Pass an empty `namespace` for cluster-scoped kinds.
 impl Client {
-    /// Gets an object; `None` when there is none of that name.
+    /// Gets an object, or `None` if it does not exist.
     pub async fn get<K: ApiResource>(&self, namespace: &str, name: &str) -> Result<Option<K>, ClientError> {
         self.resource().get(namespace, name).await
     }
 
-    /// Lists objects; an empty namespace is all of them.
+    /// Lists objects. An empty `namespace` lists across all namespaces.
     pub async fn list<K: ApiResource>(&self, namespace: &str, options: &ListOptions) -> Result<Vec<K>, ClientError> {
         self.resource().list(namespace, options).await
     }
 
-    /// Creates an object in the namespace that its metadata names.
+    /// Creates an object in its `metadata.namespace`.
     pub async fn create<K: ApiResource>(&self, object: &K) -> Result<K, ClientError> {
         self.resource().create(namespace_of(object), object).await
     }
 
-    /// Replaces an object, if it is still at the version that its metadata names.
+    /// Replaces an object. Fails with a conflict if its `resourceVersion` is stale.
     pub async fn update<K: ApiResource>(&self, object: &K) -> Result<K, ClientError> {
         self.resource().update(namespace_of(object), name_of(object), object).await
     }
 
-    /// Replaces an object's status, if it is still at the version that its metadata names.
+    /// Replaces an object's status. Fails with a conflict if its `resourceVersion` is stale.
     pub async fn update_status<K: ApiResource>(&self, object: &K) -> Result<K, ClientError> {
         self.resource().update_subresource(namespace_of(object), name_of(object), "status", object).await
     }
@@ -57,17 +57,17 @@ impl Client {
         self.resource::<K>().delete(namespace, name, options).await
     }
 
-    /// Deletes every object that `which` selects.
+    /// Deletes every object that `selectors` selects.
     pub async fn delete_collection<K: ApiResource>(
         &self,
         namespace: &str,
-        which: &ListOptions,
+        selectors: &ListOptions,
         options: &DeleteOptions,
     ) -> Result<(), ClientError> {
-        self.resource::<K>().delete_collection(namespace, which, options).await
+        self.resource::<K>().delete_collection(namespace, selectors, options).await
     }
 
-    /// Binds a Pod to a node, if it is still the Pod with that uid.
+    /// Binds a Pod to a node, with `uid` as a precondition.
     pub async fn bind_pod(&self, namespace: &str, name: &str, uid: &str, node: &str) -> Result<(), ClientError> {
         let binding = json!({
             "apiVersion": "v1", "kind": "Binding",

@@ -7,11 +7,11 @@ use runtime::Shutdown;
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// Lists `count` ConfigMaps; its watches tell nothing.
-struct Many(usize);
+/// Lists the given number of ConfigMaps. Watches never respond.
+struct ConfigMapList(usize);
 
 #[async_trait]
-impl Transport for Many {
+impl Transport for ConfigMapList {
     async fn send(&self, request: http::Request<Bytes>) -> Result<http::Response<Body>, BoxError> {
         if request.uri().query().is_some_and(|query| query.contains("watch=true")) {
             return std::future::pending().await;
@@ -27,25 +27,25 @@ impl Transport for Many {
     }
 }
 
-/// Fails and panics on the first steps of every key, and remembers who succeeded.
+/// For each key: fails, then panics, then hangs, then succeeds.
 #[derive(Default)]
 struct Flaky {
-    steps: Mutex<BTreeMap<ObjectKey, u32>>,
+    attempts: Mutex<BTreeMap<ObjectKey, u32>>,
     succeeded: Mutex<BTreeMap<ObjectKey, u32>>,
 }
 
 #[async_trait]
 impl Reconciler for Flaky {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
-        let step = {
-            let mut steps = self.steps.lock().unwrap_or_else(PoisonError::into_inner);
-            let step = steps.entry(key.clone()).or_default();
-            *step += 1;
-            *step
+        let attempt = {
+            let mut attempts = self.attempts.lock().unwrap_or_else(PoisonError::into_inner);
+            let attempt = attempts.entry(key.clone()).or_default();
+            *attempt += 1;
+            *attempt
         };
-        match step {
-            1 => Err("not yet".into()),
-            2 => panic!("worse"),
+        match attempt {
+            1 => Err("injected error".into()),
+            2 => panic!("injected panic"),
             3 => std::future::pending().await,
             _ => {
                 *self.succeeded.lock().unwrap().entry(key.clone()).or_default() += 1;
@@ -56,9 +56,9 @@ impl Reconciler for Flaky {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_key_succeeds_though_the_queue_is_small_and_steps_fail() {
+async fn all_keys_succeed_despite_overflow_and_failures() {
     const OBJECTS: usize = 50;
-    let informers = Informers::new(&Client::new(Arc::new(Many(OBJECTS)), "root"), InformerOptions::default());
+    let informers = Informers::new(&Client::new(Arc::new(ConfigMapList(OBJECTS)), "root"), InformerOptions::default());
     let maps = informers.of::<ConfigMap>();
     let flaky = Arc::new(Flaky::default());
     let options = ControllerOptions {
@@ -84,12 +84,12 @@ async fn every_key_succeeds_though_the_queue_is_small_and_steps_fail() {
     tasks.join(Duration::from_secs(5)).await.unwrap();
 }
 
-/// Waits for ever in the cluster `slow`, as for a webhook that does not answer; tells of any other.
+/// Hangs in the cluster `slow`, as if on an unresponsive webhook. Notifies when it reconciles any other cluster.
 #[derive(Default)]
-struct Waiting(tokio::sync::Notify);
+struct OneSlowCluster(tokio::sync::Notify);
 
 #[async_trait]
-impl Reconciler for Waiting {
+impl Reconciler for OneSlowCluster {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         if &*key.cluster == "slow" {
             std::future::pending::<()>().await;
@@ -100,16 +100,16 @@ impl Reconciler for Waiting {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_whose_steps_do_not_end_leaves_workers_to_others() {
+async fn blocked_cluster_does_not_starve_others() {
     let mut tasks = TaskSet::new(Shutdown::new());
     let controller = Controller::<ObjectKey>::new("waiting", ControllerOptions::default());
     let keys = (0..1000).map(|number| ObjectKey::new("slow", "n", number.to_string()));
     assert!(keys.chain([ObjectKey::new("other", "n", "1")]).all(|key| controller.queue().add(key)));
-    let waiting = Arc::new(Waiting::default());
+    let waiting = Arc::new(OneSlowCluster::default());
     controller.spawn(&mut tasks, waiting.clone());
-    tokio::time::timeout(Duration::from_secs(1), waiting.0.notified()).await.expect("the other cluster has its turn");
+    tokio::time::timeout(Duration::from_secs(1), waiting.0.notified()).await.expect("the other cluster is reconciled");
     tasks.shutdown().trigger();
-    tasks.join(Duration::from_secs(10)).await.expect("they do not keep it from stopping either");
+    tasks.join(Duration::from_secs(10)).await.expect("blocked reconciles do not prevent shutdown");
 }
 
 /// Never finishes, and counts the reconciles that started in each cluster.

@@ -1,6 +1,6 @@
-//! Which events become new objects, which only count, and which are too many. Without I/O.
+//! Deduplicates and rate-limits events. Performs no I/O.
 
-use super::{EventType, Note};
+use super::{EventType, NewEvent};
 use runtime::{BackoffOptions, Shrink};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,21 +10,21 @@ use tokio::time::Instant;
 /// Limits of an event recorder.
 #[derive(Clone, Copy, Debug)]
 pub struct EventOptions {
-    /// Events that wait to be written.
+    /// Maximum number of events waiting to be written.
     pub max_pending: usize,
-    /// Events, and objects with events, that are remembered in order to count them.
+    /// Maximum entries in the deduplication cache, and in the rate limiter.
     pub max_remembered: usize,
-    /// For how long an event that does not recur is remembered.
+    /// Time to live of a deduplication cache entry.
     pub remembered_for: Duration,
-    /// Events that one object may have at once.
+    /// Size of each object's token bucket.
     pub burst: u32,
-    /// After how long an object may have one more.
+    /// Time to refill one token.
     pub refill: Duration,
-    /// Longest message, bytes.
+    /// Longer messages are truncated.
     pub max_message_bytes: usize,
-    /// How often writing one event is tried.
+    /// Maximum attempts to write one event.
     pub max_attempts: u32,
-    /// Delays between those.
+    /// Backoff between attempts.
     pub backoff: BackoffOptions,
 }
 
@@ -43,119 +43,118 @@ impl Default for EventOptions {
     }
 }
 
-/// What becomes of a note.
+/// How to write an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
-    /// A new event.
+    /// Create a new Event.
     Create { name: String },
-    /// An event that was written before is counted up.
+    /// Increment the count of an existing Event.
     Count { name: String, count: i32, first: jiff::Timestamp },
-    /// Nothing: its object has too many.
+    /// Drop the event, because its object exceeded the rate limit.
     Drop,
 }
 
-type About = (Arc<str>, String, String, String);
+type ObjectId = (Arc<str>, String, String, String);
 
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct Same {
-    about: About,
+struct EventKey {
+    object_id: ObjectId,
     type_: EventType,
     reason: String,
     message: String,
 }
 
-struct Seen {
+struct CachedEvent {
     name: String,
     count: i32,
     first: jiff::Timestamp,
     last: Instant,
 }
 
-struct Bucket {
+struct TokenBucket {
     used: f64,
     last: Instant,
 }
 
 pub(super) struct Correlator {
     options: EventOptions,
-    seen: HashMap<Same, Seen>,
-    buckets: HashMap<About, Bucket>,
-    /// When what is too old was last dropped.
-    swept: Instant,
+    seen: HashMap<EventKey, CachedEvent>,
+    buckets: HashMap<ObjectId, TokenBucket>,
+    /// When expired entries were last removed.
+    last_sweep: Instant,
 }
 
 impl Correlator {
     pub(super) fn new(options: EventOptions) -> Self {
-        Self { options, seen: HashMap::new(), buckets: HashMap::new(), swept: Instant::now() }
+        Self { options, seen: HashMap::new(), buckets: HashMap::new(), last_sweep: Instant::now() }
     }
 
-    pub(super) fn decide(&mut self, note: &Note, now: Instant) -> Decision {
-        if now.saturating_duration_since(self.swept) >= self.options.remembered_for {
+    pub(super) fn decide(&mut self, event: &NewEvent, now: Instant) -> Decision {
+        if now.saturating_duration_since(self.last_sweep) >= self.options.remembered_for {
             self.sweep(now);
         }
-        let about = about(note);
-        if !self.allow(&about, now) {
+        let object_id = object_id(event);
+        if !self.allow(&object_id, now) {
             return Decision::Drop;
         }
-        let same = same(note, about);
-        let fresh = |seen: &Seen| now.saturating_duration_since(seen.last) < self.options.remembered_for;
-        if let Some(seen) = self.seen.get_mut(&same)
+        let event_key = event_key(event, object_id);
+        let fresh = |seen: &CachedEvent| now.saturating_duration_since(seen.last) < self.options.remembered_for;
+        if let Some(seen) = self.seen.get_mut(&event_key)
             && fresh(seen)
         {
             seen.count = seen.count.saturating_add(1);
             seen.last = now;
             return Decision::Count { name: seen.name.clone(), count: seen.count, first: seen.first };
         }
-        let of = note.about.name.as_deref().unwrap_or("unknown");
-        let of: String = of.chars().take(200).collect();
-        let name = format!("{}.{:016x}", of.trim_end_matches(['.', '-']), note.at.as_nanosecond());
+        let prefix = event.about.name.as_deref().unwrap_or("unknown");
+        let prefix: String = prefix.chars().take(200).collect();
+        let name = format!("{}.{:016x}", prefix.trim_end_matches(['.', '-']), event.at.as_nanosecond());
         evict(&mut self.seen, self.options.max_remembered, now, self.options.remembered_for, |seen| seen.last);
-        self.seen.insert(same, Seen { name: name.clone(), count: 1, first: note.at, last: now });
+        self.seen.insert(event_key, CachedEvent { name: name.clone(), count: 1, first: event.at, last: now });
         Decision::Create { name }
     }
 
-    /// Whether nothing is remembered.
     pub(super) fn is_empty(&self) -> bool {
         self.seen.is_empty() && self.buckets.is_empty()
     }
 
-    /// Drops what no longer changes a decision: its objects, or whole clusters, may be gone.
+    /// Removes expired entries, so that deleted objects and clusters use no memory.
     pub(super) fn sweep(&mut self, now: Instant) {
         let EventOptions { remembered_for, refill, .. } = self.options;
-        let passed = |last: Instant| now.saturating_duration_since(last);
-        self.seen.retain(|_, seen| passed(seen.last) < remembered_for);
-        self.buckets.retain(|_, bucket| passed(bucket.last).as_secs_f64() < bucket.used * refill.as_secs_f64());
+        let elapsed = |last: Instant| now.saturating_duration_since(last);
+        self.seen.retain(|_, seen| elapsed(seen.last) < remembered_for);
+        self.buckets.retain(|_, bucket| elapsed(bucket.last).as_secs_f64() < bucket.used * refill.as_secs_f64());
         self.seen.shrink_if_sparse();
         self.buckets.shrink_if_sparse();
-        self.swept = now;
+        self.last_sweep = now;
     }
 
-    /// The larger of how many events and how many objects are remembered.
+    /// The number of entries in the larger of the two maps.
     #[cfg(test)]
-    pub(super) fn remembered(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.seen.len().max(self.buckets.len())
     }
 
-    /// Room for entries, taken or not.
+    /// The allocated capacity of both maps.
     #[cfg(test)]
-    pub(super) fn room(&self) -> usize {
+    pub(super) fn capacity(&self) -> usize {
         self.seen.capacity() + self.buckets.capacity()
     }
 
-    /// Forgets an event that could not be written.
-    pub(super) fn forget(&mut self, note: &Note) {
-        self.seen.remove(&same(note, about(note)));
+    /// Removes the cache entry of an event that could not be written.
+    pub(super) fn invalidate(&mut self, event: &NewEvent) {
+        self.seen.remove(&event_key(event, object_id(event)));
     }
 
-    fn allow(&mut self, about: &About, now: Instant) -> bool {
+    fn allow(&mut self, object_id: &ObjectId, now: Instant) -> bool {
         let options = self.options;
         let full = options.refill * options.burst;
-        if !self.buckets.contains_key(about) {
+        if !self.buckets.contains_key(object_id) {
             evict(&mut self.buckets, options.max_remembered, now, full, |bucket| bucket.last);
         }
-        let bucket = self.buckets.entry(about.clone()).or_insert(Bucket { used: 0.0, last: now });
-        let passed = now.saturating_duration_since(bucket.last).as_secs_f64();
-        let refilled = passed / options.refill.as_secs_f64().max(f64::MIN_POSITIVE);
+        let bucket = self.buckets.entry(object_id.clone()).or_insert(TokenBucket { used: 0.0, last: now });
+        let elapsed = now.saturating_duration_since(bucket.last).as_secs_f64();
+        let refilled = elapsed / options.refill.as_secs_f64().max(f64::MIN_POSITIVE);
         bucket.used = (bucket.used - refilled).max(0.0);
         bucket.last = now;
         let allowed = bucket.used + 1.0 <= f64::from(options.burst);
@@ -166,7 +165,7 @@ impl Correlator {
     }
 }
 
-/// Makes room for one more entry: first by age, then by dropping the older half.
+/// If the map is full, evicts expired entries and then, if necessary, the older half.
 fn evict<K: std::hash::Hash + Eq, V>(
     map: &mut HashMap<K, V>,
     max: usize,
@@ -188,12 +187,12 @@ fn evict<K: std::hash::Hash + Eq, V>(
     map.retain(|_, value| last(value) > median);
 }
 
-fn about(note: &Note) -> About {
+fn object_id(event: &NewEvent) -> ObjectId {
     let text = |part: &Option<String>| part.clone().unwrap_or_default();
-    let kind = format!("{}/{}", text(&note.about.kind), text(&note.about.uid));
-    (note.cluster.clone(), kind, text(&note.about.namespace), text(&note.about.name))
+    let kind = format!("{}/{}", text(&event.about.kind), text(&event.about.uid));
+    (event.cluster.clone(), kind, text(&event.about.namespace), text(&event.about.name))
 }
 
-fn same(note: &Note, about: About) -> Same {
-    Same { about, type_: note.type_, reason: note.reason.clone(), message: note.message.clone() }
+fn event_key(event: &NewEvent, object_id: ObjectId) -> EventKey {
+    EventKey { object_id, type_: event.type_, reason: event.reason.clone(), message: event.message.clone() }
 }

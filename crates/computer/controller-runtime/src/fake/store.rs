@@ -5,9 +5,9 @@ use api_values::status::ApiError;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Where an object is.
+/// Identifies a stored object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct At {
+pub(super) struct StorageKey {
     pub(super) kind: String,
     pub(super) cluster: String,
     pub(super) namespace: String,
@@ -16,14 +16,14 @@ pub(super) struct At {
 
 struct Event {
     version: u64,
-    what: &'static str,
-    at: At,
+    type_: &'static str,
+    key: StorageKey,
     object: Value,
 }
 
 #[derive(Default)]
-pub(super) struct Stored {
-    objects: BTreeMap<At, Value>,
+pub(super) struct FakeStore {
+    objects: BTreeMap<StorageKey, Value>,
     events: Vec<Event>,
     version: u64,
     oldest: u64,
@@ -32,16 +32,16 @@ pub(super) struct Stored {
 const NAMESPACES: &str = "v1/namespaces";
 
 fn has_finalizers(object: &Value) -> bool {
-    let some = |list: &Value| list.as_array().is_some_and(|list| !list.is_empty());
-    some(&object["metadata"]["finalizers"]) || some(&object["spec"]["finalizers"])
+    let non_empty = |list: &Value| list.as_array().is_some_and(|list| !list.is_empty());
+    non_empty(&object["metadata"]["finalizers"]) || non_empty(&object["spec"]["finalizers"])
 }
 
-fn marked(mut object: Value, at: &At) -> Value {
-    object["metadata"]["annotations"][CLUSTER_ANNOTATION] = at.cluster.clone().into();
+fn with_cluster_annotation(mut object: Value, key: &StorageKey) -> Value {
+    object["metadata"]["annotations"][CLUSTER_ANNOTATION] = key.cluster.clone().into();
     object
 }
 
-impl Stored {
+impl FakeStore {
     pub(super) fn version(&self) -> u64 {
         self.version
     }
@@ -52,86 +52,91 @@ impl Stored {
         self.events.clear();
     }
 
-    fn missing(at: &At) -> ApiError {
-        ApiError::not_found("", &at.kind, &at.name)
+    fn not_found(key: &StorageKey) -> ApiError {
+        ApiError::not_found("", &key.kind, &key.name)
     }
 
-    fn put(&mut self, what: &'static str, at: At, mut object: Value) -> Value {
+    fn put(&mut self, type_: &'static str, key: StorageKey, mut object: Value) -> Value {
         self.version += 1;
         object["metadata"]["resourceVersion"] = self.version.to_string().into();
-        if what == "DELETED" {
-            self.objects.remove(&at);
+        if type_ == "DELETED" {
+            self.objects.remove(&key);
         } else {
-            self.objects.insert(at.clone(), object.clone());
+            self.objects.insert(key.clone(), object.clone());
         }
-        self.events.push(Event { version: self.version, what, at, object: object.clone() });
+        self.events.push(Event { version: self.version, type_, key, object: object.clone() });
         object
     }
 
-    pub(super) fn below(&self, kind: &str, cluster: &str, namespace: &str) -> Vec<At> {
-        let within = |at: &&At| {
-            at.kind == kind
-                && (cluster == "*" || at.cluster == cluster)
-                && (namespace.is_empty() || at.namespace == namespace)
+    pub(super) fn keys_in(&self, kind: &str, cluster: &str, namespace: &str) -> Vec<StorageKey> {
+        let within = |key: &&StorageKey| {
+            key.kind == kind
+                && (cluster == "*" || key.cluster == cluster)
+                && (namespace.is_empty() || key.namespace == namespace)
         };
         self.objects.keys().filter(within).cloned().collect()
     }
 
     pub(super) fn list(&self, kind: &str, cluster: &str, namespace: &str) -> Value {
-        let item = |at: &At| {
-            let object = self.objects.get(at).cloned().unwrap_or_default();
-            if cluster == "*" { marked(object, at) } else { object }
+        let item = |key: &StorageKey| {
+            let object = self.objects.get(key).cloned().unwrap_or_default();
+            if cluster == "*" { with_cluster_annotation(object, key) } else { object }
         };
-        let items: Vec<Value> = self.below(kind, cluster, namespace).iter().map(item).collect();
+        let items: Vec<Value> = self.keys_in(kind, cluster, namespace).iter().map(item).collect();
         json!({"metadata": {"resourceVersion": self.version.to_string()}, "items": items})
     }
 
-    pub(super) fn get(&self, at: &At) -> Result<Value, ApiError> {
-        self.objects.get(at).cloned().ok_or_else(|| Self::missing(at))
+    pub(super) fn get(&self, key: &StorageKey) -> Result<Value, ApiError> {
+        self.objects.get(key).cloned().ok_or_else(|| Self::not_found(key))
     }
 
-    pub(super) fn create(&mut self, mut at: At, api_version: &str, mut object: Value) -> Result<Value, ApiError> {
-        let of = At {
+    pub(super) fn create(
+        &mut self,
+        mut key: StorageKey,
+        api_version: &str,
+        mut object: Value,
+    ) -> Result<Value, ApiError> {
+        let namespace = StorageKey {
             kind: NAMESPACES.to_owned(),
-            cluster: at.cluster.clone(),
+            cluster: key.cluster.clone(),
             namespace: String::new(),
-            name: at.namespace.clone(),
+            name: key.namespace.clone(),
         };
-        if self.objects.get(&of).is_some_and(|of| !of["metadata"]["deletionTimestamp"].is_null()) {
+        if self.objects.get(&namespace).is_some_and(|namespace| !namespace["metadata"]["deletionTimestamp"].is_null()) {
             let cause = json!({"causes": [{"reason": "NamespaceTerminating"}]});
-            return Err(ApiError::forbidden("", &at.kind, &at.name, "being terminated").with_details(cause));
+            return Err(ApiError::forbidden("", &key.kind, &key.name, "being terminated").with_details(cause));
         }
         let number = self.version + 1;
         if object["metadata"]["name"].is_null() {
             let prefix = object["metadata"]["generateName"].as_str().unwrap_or_default();
             object["metadata"]["name"] = format!("{prefix}{number}").into();
         }
-        object["metadata"]["name"].as_str().unwrap_or_default().clone_into(&mut at.name);
-        if self.objects.contains_key(&at) {
-            return Err(ApiError::already_exists("", &at.kind, &at.name));
+        object["metadata"]["name"].as_str().unwrap_or_default().clone_into(&mut key.name);
+        if self.objects.contains_key(&key) {
+            return Err(ApiError::already_exists("", &key.kind, &key.name));
         }
-        if !at.namespace.is_empty() {
-            object["metadata"]["namespace"] = at.namespace.clone().into();
+        if !key.namespace.is_empty() {
+            object["metadata"]["namespace"] = key.namespace.clone().into();
         }
         object["apiVersion"] = api_version.into();
         object["metadata"]["uid"] = format!("uid-{number}").into();
         object["metadata"]["generation"] = 1.into();
         object["metadata"]["creationTimestamp"] = jiff::Timestamp::now().to_string().into();
-        if at.kind == NAMESPACES {
+        if key.kind == NAMESPACES {
             object["spec"]["finalizers"] = json!(["kubernetes"]);
         }
-        Ok(self.put("ADDED", at, object))
+        Ok(self.put("ADDED", key, object))
     }
 
-    pub(super) fn update(&mut self, at: &At, subresource: &str, new: Value) -> Result<Value, ApiError> {
-        let old = self.get(at)?;
+    pub(super) fn update(&mut self, key: &StorageKey, subresource: &str, new: Value) -> Result<Value, ApiError> {
+        let old = self.get(key)?;
         let version = &new["metadata"]["resourceVersion"];
         if !version.is_null() && *version != old["metadata"]["resourceVersion"] {
-            return Err(ApiError::modified("", &at.kind, &at.name));
+            return Err(ApiError::modified("", &key.kind, &key.name));
         }
         let uid = &new["metadata"]["uid"];
         if !uid.is_null() && *uid != old["metadata"]["uid"] {
-            return Err(ApiError::conflict("", &at.kind, &at.name, "another uid"));
+            return Err(ApiError::conflict("", &key.kind, &key.name, "uid mismatch"));
         }
         let mut object = old.clone();
         match subresource {
@@ -139,10 +144,10 @@ impl Stored {
             "finalize" => object["spec"]["finalizers"] = new["spec"]["finalizers"].clone(),
             _ => {
                 object = new;
-                for kept in ["uid", "creationTimestamp", "deletionTimestamp", "generation", "resourceVersion"] {
-                    object["metadata"][kept] = old["metadata"][kept].clone();
+                for field in ["uid", "creationTimestamp", "deletionTimestamp", "generation", "resourceVersion"] {
+                    object["metadata"][field] = old["metadata"][field].clone();
                 }
-                // A Pod's status is set by tests that play the node's part.
+                // Status changes only through the subresource, where tests set it in place of a node.
                 object["status"] = old["status"].clone();
                 if object["spec"] != old["spec"] {
                     object["metadata"]["generation"] = (old["metadata"]["generation"].as_i64().unwrap_or(0) + 1).into();
@@ -154,17 +159,17 @@ impl Stored {
             return Ok(old);
         }
         if !object["metadata"]["deletionTimestamp"].is_null() && !has_finalizers(&object) {
-            return Ok(self.put("DELETED", at.clone(), object));
+            return Ok(self.put("DELETED", key.clone(), object));
         }
-        Ok(self.put("MODIFIED", at.clone(), object))
+        Ok(self.put("MODIFIED", key.clone(), object))
     }
 
-    pub(super) fn delete(&mut self, at: &At, options: &Value) -> Result<Value, ApiError> {
-        let mut object = self.get(at)?;
-        for wanted in ["uid", "resourceVersion"] {
-            let value = &options["preconditions"][wanted];
-            if !value.is_null() && *value != object["metadata"][wanted] {
-                return Err(ApiError::conflict("", &at.kind, &at.name, "a precondition failed"));
+    pub(super) fn delete(&mut self, key: &StorageKey, options: &Value) -> Result<Value, ApiError> {
+        let mut object = self.get(key)?;
+        for field in ["uid", "resourceVersion"] {
+            let value = &options["preconditions"][field];
+            if !value.is_null() && *value != object["metadata"][field] {
+                return Err(ApiError::conflict("", &key.kind, &key.name, "a precondition failed"));
             }
         }
         let finalizer = match options["propagationPolicy"].as_str() {
@@ -181,25 +186,25 @@ impl Stored {
             }
         }
         if !has_finalizers(&object) {
-            return Ok(self.put("DELETED", at.clone(), object));
+            return Ok(self.put("DELETED", key.clone(), object));
         }
         if object["metadata"]["deletionTimestamp"].is_null() {
             object["metadata"]["deletionTimestamp"] = jiff::Timestamp::now().to_string().into();
-            return Ok(self.put("MODIFIED", at.clone(), object));
+            return Ok(self.put("MODIFIED", key.clone(), object));
         }
         Ok(object)
     }
 
     /// The events of a kind after a version, and the version they reach.
-    pub(super) fn since(&self, kind: &str, cluster: &str, from: u64) -> Result<(u64, Vec<Value>), ApiError> {
+    pub(super) fn events_since(&self, kind: &str, cluster: &str, from: u64) -> Result<(u64, Vec<Value>), ApiError> {
         if from < self.oldest {
             return Err(ApiError::expired("too old resource version"));
         }
-        let of = |event: &&Event| {
-            event.version > from && event.at.kind == kind && (cluster == "*" || event.at.cluster == cluster)
+        let matches = |event: &&Event| {
+            event.version > from && event.key.kind == kind && (cluster == "*" || event.key.cluster == cluster)
         };
-        let line = |event: &Event| json!({"type": event.what, "object": marked(event.object.clone(), &event.at)});
-        Ok((self.version, self.events.iter().filter(of).map(line).collect()))
+        let line = |event: &Event| json!({"type": event.type_, "object": with_cluster_annotation(event.object.clone(), &event.key)});
+        Ok((self.version, self.events.iter().filter(matches).map(line).collect()))
     }
 }
 

@@ -1,5 +1,4 @@
-//! `Objects`: what is known of one kind, whatever its type. A store of every type stands on it, so that
-//! its rules are built once and not once for every kind.
+//! The type-erased cache behind `Store<K>`. It is not generic, so it is compiled once instead of once per kind.
 
 use crate::{ApiResource, ObjectKey};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
@@ -9,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-/// An object whose type only its store knows.
+/// A type-erased API object.
 pub(crate) trait AnyObject: Any + Send + Sync {
     fn meta(&self) -> &ObjectMeta;
     fn meta_mut(&mut self) -> &mut ObjectMeta;
-    fn copy(&self) -> Object;
+    fn clone_object(&self) -> Object;
 }
 
 impl<K: ApiResource> AnyObject for K {
@@ -25,7 +24,7 @@ impl<K: ApiResource> AnyObject for K {
         self.metadata_mut()
     }
 
-    fn copy(&self) -> Object {
+    fn clone_object(&self) -> Object {
         Arc::new(self.clone())
     }
 }
@@ -33,7 +32,7 @@ impl<K: ApiResource> AnyObject for K {
 pub(crate) type Object = Arc<dyn AnyObject>;
 type Indexer = Box<dyn Fn(&dyn AnyObject) -> Vec<String> + Send + Sync>;
 type Trim = Box<dyn Fn(&mut dyn AnyObject) + Send + Sync>;
-/// Is told the key, what was known before, and what is known now.
+/// Called with the key, the old object and the new object.
 type Handler = Box<dyn Fn(&ObjectKey, Option<&Object>, Option<&Object>) + Send + Sync>;
 
 #[derive(Default)]
@@ -42,9 +41,9 @@ struct State {
     indexers: Vec<(&'static str, Indexer)>,
     index: HashMap<(&'static str, Arc<str>, String), BTreeSet<ObjectKey>>,
     trim: Option<Trim>,
-    /// Deletions that were asked for and that the watch has not told of: uid and time.
-    doomed: HashMap<ObjectKey, (String, Time)>,
-    /// The version up to which the watch has told everything.
+    /// Uid and time of accepted deletions that the watch has not delivered yet.
+    pending_deletions: HashMap<ObjectKey, (String, Time)>,
+    /// The resource version up to which the watch has delivered all events.
     version: u64,
 }
 
@@ -52,7 +51,7 @@ struct State {
 #[derive(Default)]
 pub(super) struct Objects {
     state: RwLock<State>,
-    /// Held while a change is made and told, so that handlers see changes in their order.
+    /// Locked while a change is applied and dispatched, so that handlers see changes in order.
     handlers: Mutex<Vec<Handler>>,
 }
 
@@ -72,7 +71,7 @@ impl Objects {
     pub(super) fn add_index(&self, name: &'static str, indexer: Indexer) {
         let mut guard = self.write();
         let state = &mut *guard;
-        if state.indexers.iter().any(|(known, _)| *known == name) {
+        if state.indexers.iter().any(|(existing, _)| *existing == name) {
             return;
         }
         for (key, object) in &state.objects {
@@ -99,8 +98,8 @@ impl Objects {
         self.read().objects.get(key).cloned()
     }
 
-    /// The objects from `first` on, for as long as their keys are `within`.
-    pub(super) fn from(&self, first: ObjectKey, within: &dyn Fn(&ObjectKey) -> bool) -> Vec<Object> {
+    /// Returns the objects starting at `first`, while `within` accepts their keys.
+    pub(super) fn range_while(&self, first: ObjectKey, within: &dyn Fn(&ObjectKey) -> bool) -> Vec<Object> {
         let state = self.read();
         state.objects.range(first..).take_while(|(key, _)| within(key)).map(|(_, object)| object.clone()).collect()
     }
@@ -127,24 +126,24 @@ impl Objects {
         self.read().objects.len()
     }
 
-    /// How many objects are known, and the room of what is kept beside them, taken or not.
+    /// The number of objects, and the allocated capacity of the auxiliary maps.
     #[cfg(test)]
-    pub(super) fn room(&self) -> (usize, usize) {
+    pub(super) fn len_and_capacity(&self) -> (usize, usize) {
         let state = self.read();
-        (state.objects.len(), state.index.capacity() + state.doomed.capacity())
+        (state.objects.len(), state.index.capacity() + state.pending_deletions.capacity())
     }
 
     /// See [`super::Store::observe`].
     pub(super) fn observe(&self, cluster: &Arc<str>, object: &dyn AnyObject) {
         let handlers = self.handlers();
-        let seen = self.read().version;
-        if version_of(object).is_some_and(|version| version > seen) {
-            self.put(&handlers, cluster, object.copy());
+        let watch_version = self.read().version;
+        if version_of(object).is_some_and(|version| version > watch_version) {
+            self.put(&handlers, cluster, object.clone_object());
         }
     }
 
-    /// See [`super::Store::doom`].
-    pub(super) fn doom(&self, key: &ObjectKey, uid: &str) {
+    /// See [`super::Store::assume_deleting`].
+    pub(super) fn assume_deleting(&self, key: &ObjectKey, uid: &str) {
         let handlers = self.handlers();
         let Some(object) = self.get(key) else { return };
         let metadata = object.meta();
@@ -152,34 +151,34 @@ impl Objects {
             return;
         }
         let now = Time(jiff::Timestamp::now());
-        self.write().doomed.insert(key.clone(), (uid.to_owned(), now));
-        self.put(&handlers, &key.cluster, object.copy());
+        self.write().pending_deletions.insert(key.clone(), (uid.to_owned(), now));
+        self.put(&handlers, &key.cluster, object.clone_object());
     }
 
-    /// What a watch told: an object is there.
+    /// Applies an `ADDED` or `MODIFIED` event, unless the cached object is at least as new.
     pub(super) fn apply(&self, cluster: &Arc<str>, object: Object) {
         let handlers = self.handlers();
         self.advance(version_of(&*object));
-        let known = self.get(&ObjectKey::of(cluster.clone(), object.meta()));
-        if let (Some(known), Some(version)) = (known.as_deref().and_then(version_of), version_of(&*object))
-            && known >= version
+        let existing = self.get(&ObjectKey::of(cluster.clone(), object.meta()));
+        if let (Some(existing), Some(version)) = (existing.as_deref().and_then(version_of), version_of(&*object))
+            && existing >= version
         {
             return;
         }
         self.put(&handlers, cluster, object);
     }
 
-    /// What a watch told: an object is gone. A successor of the same name stays.
+    /// Applies a `DELETED` event, unless the cached object has a different uid.
     pub(super) fn remove(&self, cluster: &Arc<str>, object: &dyn AnyObject) {
         let handlers = self.handlers();
         self.advance(version_of(object));
         let key = ObjectKey::of(cluster.clone(), object.meta());
-        if self.get(&key).is_some_and(|known| known.meta().uid == object.meta().uid) {
-            self.take(&handlers, &key);
+        if self.get(&key).is_some_and(|existing| existing.meta().uid == object.meta().uid) {
+            self.evict(&handlers, &key);
         }
     }
 
-    /// What a list told: these are all objects at `version`.
+    /// Replaces the contents with the result of a list at `version`.
     pub(super) fn replace(&self, version: &str, objects: Vec<(Arc<str>, Object)>) {
         let handlers = self.handlers();
         let version: u64 = version.parse().unwrap_or(0);
@@ -188,21 +187,23 @@ impl Objects {
             objects.iter().map(|(cluster, object)| ObjectKey::of(cluster.clone(), object.meta())).collect();
         for (key, object) in self.after(None, usize::MAX) {
             // A newer object is one of our own writes after the list.
-            if !listed.contains(&key) && version_of(&*object).is_none_or(|own| own <= version) {
-                self.take(&handlers, &key);
+            if !listed.contains(&key) && version_of(&*object).is_none_or(|cached_version| cached_version <= version) {
+                self.evict(&handlers, &key);
             }
         }
         for (cluster, object) in objects {
-            let known = self.get(&ObjectKey::of(cluster.clone(), object.meta()));
-            if known.is_none_or(|known| {
-                version_of(&*known).is_none_or(|own| Some(own) != version_of(&*object) && own <= version)
+            let existing = self.get(&ObjectKey::of(cluster.clone(), object.meta()));
+            if existing.is_none_or(|existing| {
+                version_of(&*existing).is_none_or(|cached_version| {
+                    Some(cached_version) != version_of(&*object) && cached_version <= version
+                })
             }) {
                 self.put(&handlers, &cluster, object);
             }
         }
     }
 
-    /// What a bookmark told: everything up to that version was sent.
+    /// Records that the watch has delivered all events up to `version`.
     pub(super) fn advance_to(&self, version: &str) {
         self.advance(version.parse().ok());
     }
@@ -212,23 +213,23 @@ impl Objects {
         state.version = state.version.max(version.unwrap_or(0));
     }
 
-    /// Keeps an object that nobody else holds yet.
+    /// Inserts an object and notifies the handlers. The `Arc` must not be shared yet.
     fn put(&self, handlers: &[Handler], cluster: &Arc<str>, mut object: Object) {
         let key = ObjectKey::of(cluster.clone(), object.meta());
         let before = {
             let mut guard = self.write();
             let state = &mut *guard;
-            let own = Arc::get_mut(&mut object).expect("an object that was just read or copied has one holder");
-            own.meta_mut().managed_fields = None;
+            let mutable = Arc::get_mut(&mut object).expect("a new Arc is not shared");
+            mutable.meta_mut().managed_fields = None;
             if let Some(trim) = &state.trim {
-                trim(own);
+                trim(mutable);
             }
-            if let Some((uid, since)) = state.doomed.get(&key) {
-                let metadata = own.meta_mut();
+            if let Some((uid, since)) = state.pending_deletions.get(&key) {
+                let metadata = mutable.meta_mut();
                 if metadata.deletion_timestamp.is_none() && metadata.uid.as_ref() == Some(uid) {
                     metadata.deletion_timestamp = Some(since.clone());
                 } else {
-                    state.doomed.remove(&key);
+                    state.pending_deletions.remove(&key);
                 }
             }
             let before = state.objects.insert(key.clone(), object.clone());
@@ -247,11 +248,11 @@ impl Objects {
         }
     }
 
-    fn take(&self, handlers: &[Handler], key: &ObjectKey) {
+    fn evict(&self, handlers: &[Handler], key: &ObjectKey) {
         let before = {
             let mut state = self.write();
-            state.doomed.remove(key);
-            state.doomed.shrink_if_sparse();
+            state.pending_deletions.remove(key);
+            state.pending_deletions.shrink_if_sparse();
             let Some(before) = state.objects.remove(key) else { return };
             state.unindex(key, &*before);
             before
@@ -266,11 +267,11 @@ impl State {
     fn unindex(&mut self, key: &ObjectKey, object: &dyn AnyObject) {
         for (name, indexer) in &self.indexers {
             for value in indexer(object) {
-                let at = (*name, key.cluster.clone(), value);
-                if let Some(keys) = self.index.get_mut(&at) {
+                let index_key = (*name, key.cluster.clone(), value);
+                if let Some(keys) = self.index.get_mut(&index_key) {
                     keys.remove(key);
                     if keys.is_empty() {
-                        self.index.remove(&at);
+                        self.index.remove(&index_key);
                     }
                 }
             }

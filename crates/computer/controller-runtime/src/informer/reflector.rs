@@ -18,20 +18,20 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Keeps the objects of one kind current. It is told the kind at run time: a loop for every type would be built as often.
+/// Keeps the cache of one kind up to date. It is not generic, so it is compiled once instead of once per kind.
 pub(super) struct Reflector {
     pub(super) client: Client,
     pub(super) options: InformerOptions,
     pub(super) kind: ApiKind,
-    /// Reads an object of the kind.
+    /// Decodes an object of the kind.
     pub(super) decode: fn(&RawValue) -> Result<Object, serde_json::Error>,
     pub(super) objects: Arc<Objects>,
-    /// Is set once the first list has been read whole.
+    /// Set when the initial list has completed.
     pub(super) synced: watch::Sender<bool>,
 }
 
 impl Reflector {
-    /// Lists and watches for ever.
+    /// Lists and watches until cancelled.
     pub(super) async fn run(&self) {
         let resource = self.kind.qualified();
         let mut backoff = Backoff::new(self.options.backoff);
@@ -39,7 +39,7 @@ impl Reflector {
             let mut version = match self.list().await {
                 Ok(version) => version,
                 Err(error) => {
-                    // What is known stays: a failed list is no observation.
+                    // Keep the cache: a failed list does not mean that the objects are gone.
                     let delay = backoff.next_delay();
                     tracing::warn!(resource, error = error_chain(&error), ?delay, "cannot list");
                     tokio::time::sleep(delay).await;
@@ -48,21 +48,21 @@ impl Reflector {
             };
             self.synced.send_replace(true);
             loop {
-                let began = version.clone();
-                match self.follow(&mut version).await {
+                let start_version = version.clone();
+                match self.watch(&mut version).await {
                     Ok(()) => backoff.reset(),
                     Err(error) if error.is_expired() => {
                         tracing::debug!(resource, version, "the watch's version is too old");
-                        // A server that expires at once is not asked in a tight loop.
+                        // Avoid a tight loop if the server expires every watch immediately.
                         tokio::time::sleep(backoff.next_delay()).await;
                         break;
                     }
                     Err(error) => {
-                        if version != began {
+                        if version != start_version {
                             backoff.reset();
                         }
                         let delay = backoff.next_delay();
-                        tracing::debug!(resource, error = error_chain(&error), ?delay, "the watch broke off");
+                        tracing::debug!(resource, error = error_chain(&error), ?delay, "watch failed");
                         tokio::time::sleep(delay).await;
                     }
                 }
@@ -70,21 +70,21 @@ impl Reflector {
         }
     }
 
-    /// Replaces what is known by a whole list and returns its version.
+    /// Replaces the cache with a full list and returns its resource version.
     async fn list(&self) -> Result<String, ClientError> {
         let mut objects = Vec::new();
-        let mut take = |item: &RawValue| {
-            objects.extend(self.read(item));
+        let mut collect = |item: &RawValue| {
+            objects.extend(self.decode_object(item));
             Ok(())
         };
         let resource = self.client.dynamic(self.kind.clone());
-        let version = resource.for_each("", &ListOptions::default(), &mut take).await?;
+        let version = resource.for_each("", &ListOptions::default(), &mut collect).await?;
         self.objects.replace(&version, objects);
         Ok(version)
     }
 
     /// Watches until the server ends the watch.
-    async fn follow(&self, version: &mut String) -> Result<(), ClientError> {
+    async fn watch(&self, version: &mut String) -> Result<(), ClientError> {
         let options = &self.options;
         let path = format!(
             "{}?watch=true&allowWatchBookmarks=true&resourceVersion={version}&timeoutSeconds={}",
@@ -92,7 +92,7 @@ impl Reflector {
             options.watch_timeout.as_secs()
         );
         let call = Call::new(Method::GET, path.clone(), Bytes::new());
-        let broken =
+        let transport_error =
             |source: crate::BoxError| ClientError::Transport { method: Method::GET, path: path.clone(), source };
         let deadline = Instant::now() + options.watch_timeout + options.watch_grace;
         let response = self.client.send(&call).await?;
@@ -101,16 +101,16 @@ impl Reflector {
         let mut buffer = BytesMut::new();
         loop {
             let frame = match tokio::time::timeout_at(deadline, body.frame()).await {
-                Ok(Some(frame)) => frame.map_err(broken)?,
+                Ok(Some(frame)) => frame.map_err(transport_error)?,
                 Ok(None) => break,
-                Err(_) => return Err(broken("the watch outlived its time".into())),
+                Err(_) => return Err(transport_error("the watch exceeded its timeout".into())),
             };
             let Ok(data) = frame.into_data() else { continue };
             buffer.extend_from_slice(&data);
             if status.is_success() {
                 while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
                     let line = buffer.split_to(end + 1);
-                    self.take(version, &line).map_err(|error| match error {
+                    self.handle_event(version, &line).map_err(|error| match error {
                         EventError::Api(error) => ClientError::Api(error),
                         EventError::Decode(source) => {
                             ClientError::Decode { method: Method::GET, path: path.clone(), source }
@@ -119,64 +119,66 @@ impl Reflector {
                 }
             }
             if buffer.len() > options.max_event_bytes {
-                return Err(broken(format!("an event is longer than {} bytes", options.max_event_bytes).into()));
+                return Err(transport_error(
+                    format!("an event is longer than {} bytes", options.max_event_bytes).into(),
+                ));
             }
         }
         if status.is_success() { Ok(()) } else { Err(ClientError::Api(api_error(status, &buffer))) }
     }
 
-    /// Takes one event in.
-    fn take(&self, version: &mut String, line: &[u8]) -> Result<(), EventError> {
+    /// Applies one watch event and advances `version`.
+    fn handle_event(&self, version: &mut String, line: &[u8]) -> Result<(), EventError> {
         if line.trim_ascii().is_empty() {
             return Ok(());
         }
         let event: Event<'_> = serde_json::from_slice(line).map_err(EventError::Decode)?;
         let text = event.object.get();
-        if event.what == "ERROR" {
+        if event.type_ == "ERROR" {
             let status: Value = serde_json::from_str(text).map_err(EventError::Decode)?;
             return Err(EventError::Api(
                 ApiError::from_status(&status).unwrap_or_else(|| ApiError::internal("the watch failed")),
             ));
         }
-        let read = match &*event.what {
-            "ADDED" | "MODIFIED" | "DELETED" => self.read(event.object),
+        let decoded = match &*event.type_ {
+            "ADDED" | "MODIFIED" | "DELETED" => self.decode_object(event.object),
             _ => None,
         };
-        let told = match read {
+        let event_version = match decoded {
             Some((cluster, object)) => {
-                let told = object.meta().resource_version.clone();
-                match &*event.what {
+                let event_version = object.meta().resource_version.clone();
+                match &*event.type_ {
                     "DELETED" => self.objects.remove(&cluster, &*object),
                     _ => self.objects.apply(&cluster, object),
                 }
-                told
+                event_version
             }
-            // A bookmark, or an object that was left out.
+            // A bookmark, or an object that was skipped.
             None => serde_json::from_str::<Bookmark>(text).map_err(EventError::Decode)?.metadata.resource_version,
         };
-        if let Some(told) = told.filter(|told| !told.is_empty()) {
-            self.objects.advance_to(&told);
-            *version = told;
+        if let Some(event_version) = event_version.filter(|event_version| !event_version.is_empty()) {
+            self.objects.advance_to(&event_version);
+            *version = event_version;
         }
         Ok(())
     }
 
-    /// Reads an object and its logical cluster. An object that is not what its kind looks like is left
-    /// out: one tenant's object must not stop the others.
-    fn read(&self, text: &RawValue) -> Option<(Arc<str>, Object)> {
+    /// Decodes an object and its logical cluster. Skips malformed objects, so that one tenant cannot stall the
+    /// informer.
+    fn decode_object(&self, text: &RawValue) -> Option<(Arc<str>, Object)> {
         let mut object = match (self.decode)(text) {
             Ok(object) => object,
             Err(error) => {
                 tracing::error!(
                     resource = self.kind.qualified(),
                     error = error_chain(&error),
-                    "left out an unreadable object"
+                    "skipping an object that cannot be decoded"
                 );
                 return None;
             }
         };
-        // The annotation is the wildcard's, not the object's: it must not be written back.
-        let metadata = Arc::get_mut(&mut object).expect("an object that was just read has one holder").meta_mut();
+        // The server adds this annotation to wildcard responses. Remove it so that updates do not persist it.
+        let metadata = Arc::get_mut(&mut object).expect("a new Arc is not shared").meta_mut();
         let cluster = metadata.annotations.as_mut().and_then(|annotations| annotations.remove(CLUSTER_ANNOTATION));
         if metadata.annotations.as_ref().is_some_and(std::collections::BTreeMap::is_empty) {
             metadata.annotations = None;
@@ -184,7 +186,7 @@ impl Reflector {
         match cluster {
             Some(cluster) => Some((cluster.into(), object)),
             None => {
-                tracing::error!(resource = self.kind.qualified(), "left out an object that does not say its cluster");
+                tracing::error!(resource = self.kind.qualified(), "skipping an object without a cluster annotation");
                 None
             }
         }
@@ -194,7 +196,7 @@ impl Reflector {
 #[derive(Deserialize)]
 struct Event<'a> {
     #[serde(rename = "type", borrow)]
-    what: Cow<'a, str>,
+    type_: Cow<'a, str>,
     #[serde(borrow)]
     object: &'a RawValue,
 }

@@ -1,7 +1,7 @@
-//! `Store`: what is known of one kind in every logical cluster, with indexes.
+//! An indexed cache of one kind across all logical clusters.
 //!
-//! Besides the watch, a controller's own writes go in ([`Store::observe`], [`Store::doom`]), so that
-//! its next decision sees them although the watch has not told of them yet.
+//! A controller also records its own writes here ([`Store::observe`], [`Store::assume_deleting`]), so that the next
+//! reconcile sees them even if the watch lags.
 
 use super::objects::{AnyObject, Object, Objects};
 use crate::{ApiResource, ObjectKey};
@@ -9,35 +9,35 @@ use std::any::Any;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-/// The index of every store by the uids of an object's owners.
+/// The name of the built-in index by owner uid.
 pub const OWNER_INDEX: &str = "owner";
 
-/// How one object changed. At least one side is there.
+/// A change to a cached object. At least one of `before` and `after` is set.
 #[derive(Clone, Debug)]
 pub struct Change<K> {
-    /// Which object.
+    /// The object's key.
     pub key: ObjectKey,
-    /// What was known before; `None` when it is new.
+    /// The old object, or `None` if it was added.
     pub before: Option<Arc<K>>,
-    /// What is known now; `None` when it is gone.
+    /// The new object, or `None` if it was deleted.
     pub after: Option<Arc<K>>,
 }
 
 impl<K> Change<K> {
-    /// The object as last known.
+    /// The last known state of the object.
     ///
     /// # Panics
-    /// Never: a change has at least one side.
+    /// If neither `before` nor `after` is set. A store never emits such a change.
     #[must_use]
     pub fn object(&self) -> &Arc<K> {
-        self.after.as_ref().or(self.before.as_ref()).expect("a change has a side")
+        self.after.as_ref().or(self.before.as_ref()).expect("before or after is set")
     }
 }
 
-/// The values under which an index finds an object.
+/// Computes the index values of an object.
 pub type Indexer<K> = fn(&K) -> Vec<String>;
 
-/// What is known of one kind. Clones share it.
+/// A cache of one kind. Clones share the cache.
 pub struct Store<K> {
     objects: Arc<Objects>,
     kind: PhantomData<fn() -> K>,
@@ -61,18 +61,17 @@ impl<K> std::fmt::Debug for Store<K> {
     }
 }
 
-/// The object as what it is.
-fn typed<K: ApiResource>(object: Object) -> Arc<K> {
+fn downcast<K: ApiResource>(object: Object) -> Arc<K> {
     let object: Arc<dyn Any + Send + Sync> = object;
     object.downcast().expect("a store holds objects of its own kind")
 }
 
-fn pair<K: ApiResource>((key, object): (ObjectKey, Object)) -> (ObjectKey, Arc<K>) {
-    (key, typed(object))
+fn downcast_entry<K: ApiResource>((key, object): (ObjectKey, Object)) -> (ObjectKey, Arc<K>) {
+    (key, downcast(object))
 }
 
 impl<K: ApiResource> Store<K> {
-    /// A store that knows nothing.
+    /// Creates an empty store.
     #[must_use]
     pub fn new() -> Self {
         let objects = Objects::default();
@@ -83,7 +82,7 @@ impl<K: ApiResource> Store<K> {
         Self { objects: Arc::new(objects), kind: PhantomData }
     }
 
-    /// What it stands on, for the loop that keeps it current.
+    /// The type-erased cache, for the reflector.
     pub(super) fn objects(&self) -> &Arc<Objects> {
         &self.objects
     }
@@ -95,8 +94,8 @@ impl<K: ApiResource> Store<K> {
         self.objects.add_index(name, Box::new(indexer));
     }
 
-    /// Has every object cut down before it is kept, for whoever uses this store. To be set before the
-    /// informer is started; objects kept before stay whole.
+    /// Sets a function that strips unneeded fields before objects are cached. It affects all users of the store. Call
+    /// this before the informer starts, because cached objects are not trimmed retroactively.
     pub fn trim(&self, trim: fn(&mut K)) {
         self.objects.trim(Box::new(move |object| {
             if let Some(object) = (object as &mut dyn Any).downcast_mut() {
@@ -105,24 +104,28 @@ impl<K: ApiResource> Store<K> {
         }));
     }
 
-    /// Calls `handler` for every object known now, as new, and for every later change. It must be
-    /// quick and must not write to this store.
+    /// Calls `handler` for each cached object, as an addition, and for every later change. The handler must not block
+    /// or write to this store.
     pub fn on_change(&self, handler: impl Fn(&Change<K>) + Send + Sync + 'static) {
         self.objects.on_change(Box::new(move |key, before, after| {
-            handler(&Change { key: key.clone(), before: before.cloned().map(typed), after: after.cloned().map(typed) });
+            handler(&Change {
+                key: key.clone(),
+                before: before.cloned().map(downcast),
+                after: after.cloned().map(downcast),
+            });
         }));
     }
 
-    /// One object.
+    /// Looks up an object.
     #[must_use]
     pub fn get(&self, key: &ObjectKey) -> Option<Arc<K>> {
-        self.objects.get(key).map(typed)
+        self.objects.get(key).map(downcast)
     }
 
     /// Every object of a namespace.
     #[must_use]
     pub fn in_namespace(&self, cluster: &str, namespace: &str) -> Vec<Arc<K>> {
-        self.from(ObjectKey::new(cluster, namespace, ""), &|key| {
+        self.range_while(ObjectKey::new(cluster, namespace, ""), &|key| {
             &*key.cluster == cluster && &*key.namespace == namespace
         })
     }
@@ -130,11 +133,11 @@ impl<K: ApiResource> Store<K> {
     /// Every object of a logical cluster.
     #[must_use]
     pub fn in_cluster(&self, cluster: &str) -> Vec<Arc<K>> {
-        self.from(ObjectKey::new(cluster, "", ""), &|key| &*key.cluster == cluster)
+        self.range_while(ObjectKey::new(cluster, "", ""), &|key| &*key.cluster == cluster)
     }
 
-    fn from(&self, first: ObjectKey, within: &dyn Fn(&ObjectKey) -> bool) -> Vec<Arc<K>> {
-        self.objects.from(first, within).into_iter().map(typed).collect()
+    fn range_while(&self, first: ObjectKey, within: &dyn Fn(&ObjectKey) -> bool) -> Vec<Arc<K>> {
+        self.objects.range_while(first, within).into_iter().map(downcast).collect()
     }
 
     /// Every object of every cluster.
@@ -146,13 +149,13 @@ impl<K: ApiResource> Store<K> {
     /// At most `limit` objects after `key`, in the order of keys.
     #[must_use]
     pub fn after(&self, key: Option<&ObjectKey>, limit: usize) -> Vec<(ObjectKey, Arc<K>)> {
-        self.objects.after(key, limit).into_iter().map(pair).collect()
+        self.objects.after(key, limit).into_iter().map(downcast_entry).collect()
     }
 
     /// The objects of a cluster that an index finds under `value`; none for an unknown index.
     #[must_use]
     pub fn indexed(&self, index: &'static str, cluster: &Arc<str>, value: &str) -> Vec<(ObjectKey, Arc<K>)> {
-        self.objects.indexed(index, cluster, value).into_iter().map(pair).collect()
+        self.objects.indexed(index, cluster, value).into_iter().map(downcast_entry).collect()
     }
 
     /// The objects of a cluster that name an owner with that uid.
@@ -161,36 +164,34 @@ impl<K: ApiResource> Store<K> {
         self.indexed(OWNER_INDEX, cluster, uid)
     }
 
-    /// How many objects are known.
+    /// The number of cached objects.
     #[must_use]
     pub fn len(&self) -> usize {
         self.objects.len()
     }
 
-    /// Whether no object is known.
+    /// Whether the cache is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Takes note of an object as the API server answered a write. Ignored when the watch has
-    /// already told of that version.
+    /// Caches the object that a write returned, unless the watch has already reached its version.
     pub fn observe(&self, cluster: &Arc<str>, object: &K) {
         self.objects.observe(cluster, object);
     }
 
-    /// Takes note that the deletion of an object was accepted: until the watch tells of it, the
-    /// object counts as being deleted.
-    pub fn doom(&self, key: &ObjectKey, uid: &str) {
-        self.objects.doom(key, uid);
+    /// Marks a cached object as terminating after a successful delete request, until the watch catches up.
+    pub fn assume_deleting(&self, key: &ObjectKey, uid: &str) {
+        self.objects.assume_deleting(key, uid);
     }
 
-    /// What a watch told: an object is there.
+    /// Applies an `ADDED` or `MODIFIED` watch event.
     pub fn apply(&self, cluster: &Arc<str>, object: K) {
         self.objects.apply(cluster, Arc::new(object));
     }
 
-    /// What a watch told: an object is gone. A successor of the same name stays.
+    /// Applies a `DELETED` watch event, unless the cached object has a different uid.
     pub fn remove(&self, cluster: &Arc<str>, object: &K) {
         self.objects.remove(cluster, object);
     }

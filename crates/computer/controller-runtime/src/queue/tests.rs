@@ -17,27 +17,27 @@ const OPTIONS: QueueOptions = QueueOptions {
     backoff: BackoffOptions { initial: Duration::from_secs(1), max: Duration::from_secs(60), factor: 2.0, jitter: 0.0 },
 };
 
-async fn within(queue: &Queue<u32>, limit: Duration) -> Option<u32> {
+async fn next_within(queue: &Queue<u32>, limit: Duration) -> Option<u32> {
     tokio::time::timeout(limit, queue.next()).await.ok().flatten()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_waits_once_and_is_with_one_worker_at_a_time() {
+async fn keys_are_deduplicated_and_processed_exclusively() {
     let queue = Queue::new(OPTIONS);
     assert!(queue.add(1) && queue.add(1) && queue.add(2));
     assert_eq!(queue.next().await, Some(1));
     queue.add(1);
     assert_eq!(queue.next().await, Some(2));
-    assert_eq!(within(&queue, Duration::from_secs(3600)).await, None, "1 is being worked on");
+    assert_eq!(next_within(&queue, Duration::from_secs(3600)).await, None, "1 is in flight");
     queue.done(1, Outcome::Done);
-    assert_eq!(within(&queue, Duration::ZERO).await, Some(1), "it was added meanwhile");
+    assert_eq!(next_within(&queue, Duration::ZERO).await, Some(1), "it was added meanwhile");
     queue.done(1, Outcome::Done);
     queue.done(2, Outcome::Done);
     assert!(queue.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn failures_back_off_and_success_forgets_them() {
+async fn success_resets_backoff() {
     let queue = Queue::new(OPTIONS);
     let start = Instant::now();
     queue.add(1);
@@ -56,31 +56,31 @@ async fn failures_back_off_and_success_forgets_them() {
     queue.done(1, Outcome::Failed);
     let before = Instant::now();
     assert_eq!(queue.next().await, Some(1));
-    assert_eq!(before.elapsed().as_secs(), 1, "the first failure again");
+    assert_eq!(before.elapsed().as_secs(), 1, "the backoff was reset");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_makes_a_delayed_key_due_at_once() {
+async fn add_makes_a_delayed_key_ready() {
     let queue = Queue::new(OPTIONS);
     queue.add_after(1, Duration::from_secs(100));
-    assert_eq!(within(&queue, Duration::from_secs(50)).await, None);
+    assert_eq!(next_within(&queue, Duration::from_secs(50)).await, None);
     queue.add(1);
-    assert_eq!(within(&queue, Duration::ZERO).await, Some(1));
+    assert_eq!(next_within(&queue, Duration::ZERO).await, Some(1));
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_does_not_fit_is_told() {
+async fn overflow_is_reported() {
     let queue = Queue::new(OPTIONS);
     assert!((0..3).all(|key| queue.add(key)));
     assert!(!queue.add(3) && !queue.add_after(4, Duration::ZERO));
-    assert!(queue.add(2), "it waits already");
-    assert_eq!(queue.room(), 0);
+    assert!(queue.add(2), "already queued");
+    assert_eq!(queue.remaining_capacity(), 0);
     assert!(queue.take_overflow());
     assert!(!queue.take_overflow());
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_worker_gets_its_share_and_closing_ends_all() {
+async fn delayed_keys_and_close_wake_workers() {
     let queue = Queue::new(OPTIONS);
     let workers: Vec<_> = (0..3)
         .map(|_| {
@@ -102,18 +102,18 @@ async fn every_worker_gets_its_share_and_closing_ends_all() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_queue_that_was_full_gives_its_room_back() {
+async fn drained_queue_releases_memory() {
     const KEYS: u32 = 5000;
     let queue = Queue::new(QueueOptions { max_keys: KEYS as usize, ..OPTIONS });
-    let room = || {
+    let capacity = || {
         let inner = queue.lock();
         (inner.entries.capacity(), inner.ready.size().1)
     };
     assert!((0..KEYS).all(|key| queue.add(key)));
-    let full = room();
+    let full = capacity();
     for key in 0..KEYS {
         assert_eq!(queue.next().await, Some(key));
-        // Some fail at first.
+        // Every tenth key fails once.
         queue.done(key, if key % 10 == 0 { Outcome::Failed } else { Outcome::Done });
     }
     for _ in 0..KEYS / 10 {
@@ -122,38 +122,38 @@ async fn a_queue_that_was_full_gives_its_room_back() {
     }
     assert!(queue.is_empty() && queue.lock().delayed.is_empty());
     assert!(full.0 >= KEYS as usize && full.1 >= KEYS as usize);
-    assert_eq!(queue.lock().ready.size().0, 0, "nothing is remembered of a cluster");
-    assert!(room().0 < 100 && room().1 < 100, "{:?} of {full:?}", room());
+    assert_eq!(queue.lock().ready.size().0, 0, "no per-cluster state remains");
+    assert!(capacity().0 < 100 && capacity().1 < 100, "{:?} of {full:?}", capacity());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_that_makes_workers_wait_holds_up_only_itself() {
+async fn concurrency_is_limited_per_cluster() {
     let queue = Queue::new(QueueOptions { max_keys: 100, ..OPTIONS });
     assert!((0..9).chain([1000, 1001, 2000]).all(|key| queue.add(key)));
     let mut got = Vec::new();
-    while let Some(key) = within(&queue, Duration::ZERO).await {
+    while let Some(key) = next_within(&queue, Duration::ZERO).await {
         got.push(key);
     }
     assert_eq!(got, [0, 1, 1000, 1001, 2000], "two of a cluster at a time");
     queue.done(1, Outcome::Failed);
     queue.add(3000);
     assert_eq!((queue.next().await, queue.next().await), (Some(2), Some(3000)), "the next comes when one is done");
-    assert_eq!(within(&queue, Duration::from_secs(3600)).await, None, "two are still being worked on");
+    assert_eq!(next_within(&queue, Duration::from_secs(3600)).await, None, "two are still in flight");
     queue.done(0, Outcome::Done);
-    assert_eq!(queue.next().await, Some(3), "who failed is behind those who waited");
+    assert_eq!(queue.next().await, Some(3), "a failed key goes to the back");
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Add(u32),
     Next,
-    /// Of those that are worked on.
+    /// An index into the in-flight keys.
     Done(usize),
 }
 
 proptest! {
-    /// Whatever is added, taken and done: every key comes as often as it has to, in the order of its cluster, and as
-    /// soon as its cluster may have one more.
+    /// Compares the queue with a model: no key is lost, each cluster is FIFO, and a key is returned as soon as its
+    /// cluster is below the limit.
     #[test]
     fn no_key_is_lost(steps in proptest::collection::vec(prop_oneof![
         (0..3_u32, 0..5_u32).prop_map(|(cluster, key)| Step::Add(1000 * cluster + key)),
@@ -161,21 +161,21 @@ proptest! {
         (0..6_usize).prop_map(Step::Done),
     ], 1..200)) {
         let queue = Queue::new(QueueOptions { max_keys: 100, ..OPTIONS });
-        // Those that wait, in order, and those that are worked on, with whether they were added meanwhile.
-        let (mut waiting, mut working) = (Vec::<u32>::new(), Vec::<(u32, bool)>::new());
+        // The model: queued keys in order, and in-flight keys with their dirty flag.
+        let (mut waiting, mut in_flight) = (Vec::<u32>::new(), Vec::<(u32, bool)>::new());
         let rest = (0..100).flat_map(|_| [Step::Next, Step::Done(0)]);
         for step in steps.into_iter().chain(rest) {
             match step {
                 Step::Add(key) => {
                     queue.add(key);
-                    match working.iter_mut().find(|(known, _)| *known == key) {
-                        Some((_, again)) => *again = true,
+                    match in_flight.iter_mut().find(|(known, _)| *known == key) {
+                        Some((_, dirty)) => *dirty = true,
                         None if !waiting.contains(&key) => waiting.push(key),
                         None => {}
                     }
                 }
                 Step::Next => {
-                    let busy = |key: u32| working.iter().filter(|(known, _)| known.cluster() == key.cluster()).count();
+                    let busy = |key: u32| in_flight.iter().filter(|(known, _)| known.cluster() == key.cluster()).count();
                     let next = queue.next().now_or_never().flatten();
                     let due = next.map_or_else(
                         || waiting.iter().position(|key| busy(*key) < OPTIONS.per_cluster),
@@ -184,17 +184,17 @@ proptest! {
                     prop_assert_eq!(next, due.map(|due| waiting.remove(due)));
                     if let Some(next) = next {
                         prop_assert!(busy(next) < OPTIONS.per_cluster);
-                        working.push((next, false));
+                        in_flight.push((next, false));
                     }
                 }
-                Step::Done(index) if index < working.len() => {
-                    let (key, again) = working.remove(index);
+                Step::Done(index) if index < in_flight.len() => {
+                    let (key, dirty) = in_flight.remove(index);
                     queue.done(key, Outcome::Done);
-                    waiting.extend(again.then_some(key));
+                    waiting.extend(dirty.then_some(key));
                 }
                 Step::Done(_) => {}
             }
-            prop_assert_eq!(queue.len(), waiting.len() + working.len());
+            prop_assert_eq!(queue.len(), waiting.len() + in_flight.len());
         }
         prop_assert!(queue.is_empty());
         prop_assert_eq!(queue.lock().ready.size().0, 0);
