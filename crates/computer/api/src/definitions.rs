@@ -1,4 +1,4 @@
-//! The product's kinds as the API server serves them: schemas from the Rust types, columns, rules.
+//! Resource definitions for this API group: schemas generated from the Rust types, printer columns and validation.
 
 use crate::{Cluster, GROUP, NodeClaim, VERSION, rules};
 use apimachinery::builtin::schemas::{Components, Converter};
@@ -9,7 +9,7 @@ use apimachinery::definition::{
 use apimachinery::schema::{ListType, Schema};
 use std::sync::{Arc, OnceLock};
 
-/// Subresource of a Cluster whose creation answers with a kubeconfig.
+/// The Cluster subresource that returns a kubeconfig on `create`.
 pub const KUBECONFIG: &str = "kubeconfig";
 
 const VERBS: [&str; 8] = ["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
@@ -34,8 +34,8 @@ fn build() -> Vec<ResourceDefinition> {
         verbs: vec!["create".into()],
     }];
     cluster.columns = vec![
-        column("Phase", "string", ".status.phase", 0, "Where the cluster is in its life."),
-        column("Nodes", "integer", ".status.nodes", 0, "Nodes that the cluster has."),
+        column("Phase", "string", ".status.phase", 0, "Lifecycle phase of the cluster."),
+        column("Nodes", "integer", ".status.nodes", 0, "Number of nodes."),
         column("Logical cluster", "string", ".status.logicalCluster", 1, "Name of the cluster on the server."),
         age(),
     ];
@@ -43,7 +43,7 @@ fn build() -> Vec<ResourceDefinition> {
     claim.columns = vec![
         column("Cluster", "string", ".spec.clusterName", 0, "The cluster that the node is for."),
         column("Node", "string", ".spec.nodeName", 0, "Name of the Node."),
-        column("Phase", "string", ".status.phase", 0, "Where the claim is in its life."),
+        column("Phase", "string", ".status.phase", 0, "Lifecycle phase of the claim."),
         age(),
     ];
     vec![cluster, claim]
@@ -51,7 +51,7 @@ fn build() -> Vec<ResourceDefinition> {
 
 fn definition(components: &Components, kind: &str, plural: &str, rules: Rules) -> ResourceDefinition {
     let mut schema = components.get(kind).map(|schema| (**schema).clone()).unwrap_or_default();
-    conditions_are_a_map(&mut schema);
+    key_conditions_by_type(&mut schema);
     ResourceDefinition {
         gvk: GroupVersionKind { group: GROUP.into(), version: VERSION.into(), kind: kind.into() },
         names: Names {
@@ -74,8 +74,8 @@ fn definition(components: &Components, kind: &str, plural: &str, rules: Rules) -
     }
 }
 
-/// Conditions merge by their type, as everywhere.
-fn conditions_are_a_map(schema: &mut Schema) {
+/// Marks `status.conditions` as a list map keyed by `type`, following the Kubernetes convention.
+fn key_conditions_by_type(schema: &mut Schema) {
     let status = schema.properties.get_mut("status").map(Arc::make_mut);
     if let Some(conditions) = status.and_then(|status| status.properties.get_mut("conditions")) {
         let conditions = Arc::make_mut(conditions);

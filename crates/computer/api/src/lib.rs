@@ -1,4 +1,4 @@
-//! The product's own kinds, API group `socialweb.computer`.
+//! The types of the `socialweb.computer` API group.
 
 mod definitions;
 mod resource;
@@ -16,13 +16,13 @@ pub const GROUP: &str = "socialweb.computer";
 pub const VERSION: &str = "v1alpha1";
 /// `group/version`.
 pub const API_VERSION: &str = "socialweb.computer/v1alpha1";
-/// Finalizer with which the clusters controller holds a `Cluster` until it is drained.
+/// Finalizer that blocks the deletion of a `Cluster` until it is drained.
 pub const CLUSTER_FINALIZER: &str = "socialweb.computer/cluster";
-/// Finalizer with which the node-claim controller holds a `NodeClaim` until its machine is gone.
+/// Finalizer that blocks the deletion of a `NodeClaim` until its machine is destroyed.
 pub const NODE_CLAIM_FINALIZER: &str = "socialweb.computer/node-claim";
 
-/// Longest name of a `Cluster`: with a dash and eight digits it names a logical cluster, which is a
-/// label of DNS names.
+/// Maximum length of a `Cluster` name. The logical cluster's name adds a dash and eight digits, and must be a DNS
+/// label.
 pub const MAX_CLUSTER_NAME: usize = 40;
 
 /// Minimum memory of a node, MiB.
@@ -30,7 +30,7 @@ pub const MIN_NODE_MEMORY_MIB: u32 = 128;
 /// Minimum disk size of a node, MiB.
 pub const MIN_NODE_DISK_MIB: u32 = 256;
 
-/// A virtual Kubernetes cluster: a logical cluster whose nodes come when work appears.
+/// A virtual Kubernetes cluster whose nodes are provisioned on demand.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct Cluster {
@@ -40,19 +40,19 @@ pub struct Cluster {
     pub kind: String,
     /// Standard object's metadata.
     pub metadata: ObjectMeta,
-    /// What the owner wants.
+    /// Desired state.
     #[serde(default)]
     pub spec: ClusterSpec,
-    /// What is.
+    /// Observed state.
     #[serde(default)]
     pub status: ClusterStatus,
 }
 
-/// What the owner of a cluster wants.
+/// The desired state of a cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterSpec {
-    /// How its nodes scale.
+    /// Node scaling settings.
     #[serde(default)]
     pub nodes: NodeScaling,
     /// Limits on its persistent volumes.
@@ -79,10 +79,10 @@ impl ClusterStorage {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeScaling {
-    /// At most this many nodes, at least 1. Default 10.
+    /// Maximum number of nodes, at least 1. Default 10.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max: Option<i32>,
-    /// Pods that one node is asked to hold. Default 8.
+    /// Target number of Pods per node. Default 8.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pods_per_node: Option<i32>,
     /// Seconds that a cluster or node must be idle before nodes are released. Default 120.
@@ -99,20 +99,19 @@ pub struct NodeScaling {
     pub disk_mi_b: Option<i32>,
 }
 
-/// Where a cluster is in its life. Zero nodes is not a phase: such a cluster is Ready.
+/// The lifecycle phase of a cluster. A cluster that is scaled to zero nodes is still Ready.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq, Eq)]
 pub enum ClusterPhase {
-    /// Created, not yet seen answering.
+    /// The cluster's API is not confirmed to be available yet.
     #[default]
     Initializing,
-    /// Its API answers.
+    /// The cluster's API is available.
     Ready,
     /// Being deleted: nodes are released, then everything in it is removed.
     Draining,
 }
 
-/// What is known of a cluster. `logicalCluster` is set once by the API server at creation; all else
-/// is the clusters controller's.
+/// The observed state of a cluster. The API server sets `logicalCluster` at creation, and controllers set the rest.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterStatus {
@@ -125,11 +124,11 @@ pub struct ClusterStatus {
     /// The URL for clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
-    /// Nodes that the cluster has.
+    /// Number of nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<i32>,
-    /// When its nodes are taken away by their owner, seconds since the epoch: absent is unknown (a
-    /// teardown is refused), 0 is never.
+    /// Unix time at which the provider reclaims the nodes, or 0 for never. If absent, the expiry is unknown and
+    /// teardown is blocked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_expiry: Option<i64>,
     /// Conditions: `Ready`, `Scaling`, `DiskLimited`.
@@ -137,7 +136,7 @@ pub struct ClusterStatus {
     pub conditions: Vec<Condition>,
 }
 
-/// A request for one machine that joins one cluster as its node, in the cluster's home workspace.
+/// A request for a machine that joins a cluster as a node. It is stored in the same workspace as the `Cluster`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeClaim {
@@ -147,14 +146,14 @@ pub struct NodeClaim {
     pub kind: String,
     /// Standard object's metadata. Its uid is the machine's id.
     pub metadata: ObjectMeta,
-    /// What is claimed.
+    /// The requested machine.
     pub spec: NodeClaimSpec,
-    /// What came of it.
+    /// Observed state.
     #[serde(default)]
     pub status: NodeClaimStatus,
 }
 
-/// What is claimed. Immutable.
+/// The requested machine. Immutable.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeClaimSpec {
@@ -164,7 +163,7 @@ pub struct NodeClaimSpec {
     pub logical_cluster: String,
     /// Name of the Node object.
     pub node_name: String,
-    /// Addresses for its Pods, CIDR.
+    /// The node's Pod CIDR.
     pub pod_cidr: String,
     /// Virtual CPUs.
     pub cpus: i32,
@@ -175,13 +174,13 @@ pub struct NodeClaimSpec {
     pub disk_mi_b: Option<i32>,
 }
 
-/// Where a claim is in its life.
+/// The lifecycle phase of a claim.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq, Eq)]
 pub enum NodeClaimPhase {
-    /// Written; nobody has taken it.
+    /// No provider has accepted the claim yet.
     #[default]
     Pending,
-    /// A provider took it; the machine is coming.
+    /// A provider accepted the claim, and the machine is starting.
     Provisioning,
     /// The cluster reports the node Ready.
     Joined,
@@ -191,23 +190,23 @@ pub enum NodeClaimPhase {
     Releasing,
 }
 
-/// What came of a claim. One writer: the node-claim controller.
+/// The observed state of a claim. Only the node-claim controller writes it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeClaimStatus {
     /// Phase.
     #[serde(default)]
     pub phase: NodeClaimPhase,
-    /// The provider that took it.
+    /// The provider that accepted the claim.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub provider: Option<String>,
-    /// Whether it ended because the provider declined (the cluster then backs off).
+    /// Whether the claim failed because the provider declined it. The scaler then backs off.
     #[serde(default)]
     pub declined: bool,
-    /// Why, for people.
+    /// Human-readable reason for the phase.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// When the machine is taken away, seconds since the epoch: absent is unknown, 0 is never.
+    /// Unix time at which the provider reclaims the machine, or 0 for never. Absent if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_expiry: Option<i64>,
     /// Conditions: `Accepted`, `Joined`.

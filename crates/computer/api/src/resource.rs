@@ -1,5 +1,4 @@
-//! Our kinds as resources of the generic Kubernetes client: both are cluster-scoped within their
-//! workspace.
+//! Implements the `k8s_openapi` traits for `Cluster` and `NodeClaim`. Both are cluster-scoped within their workspace.
 
 use crate::{API_VERSION, Cluster, GROUP, NodeClaim, VERSION};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;

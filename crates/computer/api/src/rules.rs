@@ -1,4 +1,4 @@
-//! What must hold of our kinds beyond their schemas.
+//! Preparation and validation that the schemas cannot express.
 
 use crate::MAX_CLUSTER_NAME;
 use apimachinery::definition::Rules;
@@ -11,16 +11,20 @@ pub(crate) const CLUSTER: Rules =
 pub(crate) const NODE_CLAIM: Rules =
     Rules { default: None, prepare: Some(prepare_node_claim), validate: Some(validate_node_claim) };
 
-/// Least memory that a node boots with, MiB.
-const MIN_MEMORY: i64 = crate::MIN_NODE_MEMORY_MIB as i64;
-const MIN_DISK: i64 = crate::MIN_NODE_DISK_MIB as i64;
+const MIN_MEMORY_MIB: i64 = crate::MIN_NODE_MEMORY_MIB as i64;
+const MIN_DISK_MIB: i64 = crate::MIN_NODE_DISK_MIB as i64;
 
-/// The fields of `spec.nodes` and the least that each may be.
-const SCALING: [(&str, i64); 6] =
-    [("max", 1), ("podsPerNode", 1), ("holdSeconds", 0), ("cpus", 1), ("memoryMiB", MIN_MEMORY), ("diskMiB", MIN_DISK)];
+/// The minimum value of each field of `spec.nodes`.
+const SCALING_MINIMUMS: [(&str, i64); 6] = [
+    ("max", 1),
+    ("podsPerNode", 1),
+    ("holdSeconds", 0),
+    ("cpus", 1),
+    ("memoryMiB", MIN_MEMORY_MIB),
+    ("diskMiB", MIN_DISK_MIB),
+];
 
-/// A new Cluster is what its creator wants and nothing else; the logical cluster it has stays its
-/// own whatever a status writer leaves out.
+/// Resets the status on create. On update, restores `status.logicalCluster` if the client omitted it.
 fn prepare_cluster(new: &mut Value, old: Option<&Value>) {
     match old {
         None => set(new, "status", json!({"phase": "Initializing"})),
@@ -37,18 +41,18 @@ fn prepare_cluster(new: &mut Value, old: Option<&Value>) {
 fn validate_cluster(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if old.is_none() {
-        // It becomes the first part of a logical cluster's name, which is a label of DNS names.
+        // The name becomes the prefix of the logical cluster's name, which must be a DNS label.
         let name = new["metadata"]["name"].as_str().unwrap_or_default();
-        errors.extend(dns1123_label(name).into_iter().map(|why| invalid("metadata.name", &json!(name), why)));
+        errors.extend(dns1123_label(name).into_iter().map(|reason| invalid("metadata.name", &json!(name), reason)));
         if name.len() > MAX_CLUSTER_NAME {
             let detail = format!("must be no more than {MAX_CLUSTER_NAME} characters");
             errors.push(invalid("metadata.name", &json!(name), detail));
         }
     }
-    for (field, least) in SCALING {
-        at_least(&mut errors, &format!("spec.nodes.{field}"), &new["spec"]["nodes"][field], least);
+    for (field, minimum) in SCALING_MINIMUMS {
+        check_minimum(&mut errors, &format!("spec.nodes.{field}"), &new["spec"]["nodes"][field], minimum);
     }
-    at_least(&mut errors, "spec.storage.limitMiB", &new["spec"]["storage"]["limitMiB"], 0);
+    check_minimum(&mut errors, "spec.storage.limitMiB", &new["spec"]["storage"]["limitMiB"], 0);
     if let Some(old) = old {
         let (before, after) = (&old["status"]["logicalCluster"], &new["status"]["logicalCluster"]);
         if before.is_string() && before != after {
@@ -76,28 +80,28 @@ fn validate_node_claim(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     for field in ["clusterName", "logicalCluster", "nodeName"] {
         let name = spec[field].as_str().unwrap_or_default();
         let path = format!("spec.{field}");
-        errors.extend(dns1123_subdomain(name).into_iter().map(|why| invalid(&path, &json!(name), why)));
+        errors.extend(dns1123_subdomain(name).into_iter().map(|reason| invalid(&path, &json!(name), reason)));
     }
-    if !is_ipv4_range(spec["podCidr"].as_str().unwrap_or_default()) {
+    if !is_ipv4_cidr(spec["podCidr"].as_str().unwrap_or_default()) {
         let detail = "must be an IPv4 range in CIDR notation, (e.g. 10.9.8.0/24)";
         errors.push(invalid("spec.podCidr", &spec["podCidr"], detail.into()));
     }
-    at_least(&mut errors, "spec.cpus", &spec["cpus"], 1);
-    at_least(&mut errors, "spec.memoryMiB", &spec["memoryMiB"], MIN_MEMORY);
-    at_least(&mut errors, "spec.diskMiB", &spec["diskMiB"], MIN_DISK);
+    check_minimum(&mut errors, "spec.cpus", &spec["cpus"], 1);
+    check_minimum(&mut errors, "spec.memoryMiB", &spec["memoryMiB"], MIN_MEMORY_MIB);
+    check_minimum(&mut errors, "spec.diskMiB", &spec["diskMiB"], MIN_DISK_MIB);
     errors
 }
 
 const IMMUTABLE: &str = "field is immutable";
 
-fn at_least(errors: &mut Vec<FieldError>, path: &str, value: &Value, least: i64) {
-    if value.as_i64().is_some_and(|number| number < least) {
-        errors.push(invalid(path, value, format!("must be greater than or equal to {least}")));
+fn check_minimum(errors: &mut Vec<FieldError>, path: &str, value: &Value, minimum: i64) {
+    if value.as_i64().is_some_and(|number| number < minimum) {
+        errors.push(invalid(path, value, format!("must be greater than or equal to {minimum}")));
     }
 }
 
-/// Whether a text is an address and the length of its prefix, with nothing after the prefix.
-fn is_ipv4_range(text: &str) -> bool {
+/// Whether `text` is an IPv4 CIDR with no host bits set.
+fn is_ipv4_cidr(text: &str) -> bool {
     let Some((address, length)) = text.split_once('/') else {
         return false;
     };

@@ -1,5 +1,5 @@
-//! The `NodeProvider` seam: something that turns an accepted request into a machine which joins a
-//! cluster as its node. The host's microVMs are one provider; a compute market is another.
+//! The `NodeProvider` trait, which provisions machines that join a cluster as nodes. A provider can be backed by local
+//! microVMs or by a compute market.
 
 pub mod conformance;
 mod disk;
@@ -12,7 +12,7 @@ pub use node_service::{CallingNode, NodeService};
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
-/// Names one machine for its whole life: the uid of the `NodeClaim` that asked for it.
+/// The stable identifier of a machine: the uid of its `NodeClaim`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct MachineId(pub String);
@@ -34,7 +34,7 @@ impl Secret {
         Self(value.into())
     }
 
-    /// The secret itself; every caller is a place to review.
+    /// Returns the plaintext. Callers must not log it.
     #[must_use]
     pub fn expose(&self) -> &str {
         &self.0
@@ -47,10 +47,10 @@ impl std::fmt::Debug for Secret {
     }
 }
 
-/// What a cluster needs of a machine, and what the machine needs to join.
+/// The size of a machine, and the configuration that it needs to join a cluster.
 #[derive(Clone, Debug)]
 pub struct NodeRequest {
-    /// Identity; a second request with the same id is the same machine.
+    /// The idempotency key: requests with the same id refer to the same machine.
     pub id: MachineId,
     /// The logical cluster the node joins.
     pub cluster: String,
@@ -62,8 +62,7 @@ pub struct NodeRequest {
     pub memory_mib: u32,
     /// Boot configuration: a serialised `node_api::BootConfig`, not secret.
     pub boot_config: String,
-    /// One-time join credential (`node_api::JoinSecret`), delivered out of band of everything
-    /// that is logged or listed.
+    /// Single-use join credential (`node_api::JoinSecret`). It must not appear in logs or listings.
     pub join_secret: Secret,
 }
 
@@ -75,45 +74,45 @@ pub struct ProvisionOptions {
     pub disk_mib: Option<u32>,
 }
 
-/// When a rented machine is taken away by its owner.
+/// When the provider reclaims a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeExpiry {
-    /// No limit was set: nothing will take it away.
+    /// The machine does not expire.
     Unlimited,
-    /// Taken away at this time, in seconds since the Unix epoch.
+    /// The machine expires at this Unix time, in seconds.
     At(i64),
 }
 
-/// A provider's answer to a request it took.
+/// The response to an accepted request.
 #[derive(Clone, Debug)]
 pub struct Accepted {
-    /// Reported, never guessed: `None` when the provider does not know.
+    /// `None` if the provider does not know. A provider must not guess.
     pub expiry: Option<NodeExpiry>,
 }
 
-/// Three-way verdict about a machine. `Unknown` is retried; it is never treated as `Lost`.
+/// The state of a machine. Callers retry on `Unknown` and never treat it as `Lost`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MachineState {
     /// Accepted; the machine is not up yet.
     Starting,
-    /// The machine runs (whether its node has joined is the cluster's to say).
+    /// The machine is running. Its node may not have joined yet.
     Running,
-    /// Verified gone, with the reason in the machine's own words where it left some.
+    /// The machine is confirmed to be gone.
     Lost {
-        /// Why.
+        /// The cause, taken from the machine's own output if available.
         reason: String,
     },
-    /// It could not be determined.
+    /// The state could not be determined.
     Unknown {
-        /// Why.
+        /// The cause.
         reason: String,
     },
 }
 
-/// Why a machine could not be had.
+/// The error of a provisioning request.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ProvisionError {
-    /// The provider answered no: no capacity, no bid, not allowed. The cluster backs off.
+    /// The provider declined, for example for lack of capacity, bids or permission. The scaler backs off.
     #[error("the provider declined: {0}")]
     Declined(String),
     /// The provider tried and failed.
@@ -125,10 +124,10 @@ pub enum ProvisionError {
 ///
 /// All operations are idempotent by [`MachineId`]. Dropping a provider, or the process that holds
 /// it, destroys no machine; only [`NodeProvider::release`] does. A new provider over the same state
-/// adopts what runs.
+/// adopts the running machines.
 #[async_trait]
 pub trait NodeProvider: Send + Sync + 'static {
-    /// Asks for a machine and returns without waiting for it to be up.
+    /// Requests a machine and returns without waiting for it to start.
     async fn provision(&self, request: &NodeRequest) -> Result<Accepted, ProvisionError>;
 
     /// Like [`provision`](Self::provision), with options. The default implementation ignores them.
@@ -140,22 +139,21 @@ pub trait NodeProvider: Send + Sync + 'static {
         self.provision(request).await
     }
 
-    /// What is known of a machine now.
+    /// Returns the current state of a machine.
     async fn observe(&self, id: &MachineId) -> MachineState;
 
-    /// Tells that the machine's node has joined: whatever was kept for joining may go.
+    /// Notifies the provider that the node has joined, so that it can discard the join data.
     async fn joined(&self, id: &MachineId);
 
-    /// Destroys a machine and everything kept for it. Success means nothing is left; an id the
-    /// provider does not have is a success.
+    /// Destroys a machine and all its resources. Succeeds if the id is unknown.
     ///
     /// # Errors
-    /// The reason, when something may be left; the caller retries.
+    /// If any resource may remain. The caller retries.
     async fn release(&self, id: &MachineId) -> Result<(), String>;
 
-    /// Every machine that the provider holds or has traces of.
+    /// Lists all machines, including lost ones that have not been released.
     ///
     /// # Errors
-    /// The reason; an unreadable list is never an empty one.
+    /// If the list cannot be read. A provider must not return an empty list in that case.
     async fn list(&self) -> Result<Vec<MachineId>, String>;
 }

@@ -3,11 +3,11 @@ use crate::MAX_CLUSTER_NAME;
 use apimachinery::table::{IncludeObject, render};
 use serde_json::{Value, json};
 
-fn named(plural: &str) -> ResourceDefinition {
+fn definition_of(plural: &str) -> ResourceDefinition {
     definitions().into_iter().find(|definition| definition.names.plural == plural).unwrap()
 }
 
-/// Runs what the generic path runs on a create.
+/// Prepares, defaults and validates an object as the API server does on create.
 fn create(definition: &ResourceDefinition, mut object: Value) -> Result<Value, Vec<String>> {
     definition.rules.prepare.unwrap()(&mut object, None);
     definition.schema.apply_defaults(&mut object);
@@ -32,17 +32,17 @@ fn claim() -> Value {
 
 #[test]
 fn clusters_need_a_name_only() {
-    let definition = named("clusters");
-    let bare = json!({"apiVersion": crate::API_VERSION, "kind": "Cluster", "metadata": {"name": "demo"}});
-    let created = create(&definition, bare).unwrap();
+    let definition = definition_of("clusters");
+    let minimal = json!({"apiVersion": crate::API_VERSION, "kind": "Cluster", "metadata": {"name": "demo"}});
+    let created = create(&definition, minimal).unwrap();
     let cluster: Cluster = serde_json::from_value(created).unwrap();
     assert_eq!(cluster.spec, crate::ClusterSpec::default());
     assert_eq!(cluster.status, crate::ClusterStatus::default());
 }
 
 #[test]
-fn clusters_are_checked() {
-    let definition = named("clusters");
+fn invalid_clusters_are_rejected() {
+    let definition = definition_of("clusters");
     for (object, field) in [
         (cluster("demo", json!({"max": 0})), "spec.nodes.max"),
         (cluster("demo", json!({"podsPerNode": 0})), "spec.nodes.podsPerNode"),
@@ -58,20 +58,20 @@ fn clusters_are_checked() {
         let errors = create(&definition, object).unwrap_err();
         assert!(errors.len() == 1 && errors[0].starts_with(&format!("{field}: ")), "{field}: {errors:?}");
     }
-    let most = cluster(&"x".repeat(MAX_CLUSTER_NAME), json!({"max": 1, "holdSeconds": 0, "memoryMiB": 128}));
-    create(&definition, most).unwrap();
+    let at_limits = cluster(&"x".repeat(MAX_CLUSTER_NAME), json!({"max": 1, "holdSeconds": 0, "memoryMiB": 128}));
+    create(&definition, at_limits).unwrap();
 }
 
 #[test]
-fn a_creator_does_not_choose_the_status() {
+fn create_resets_status() {
     let mut object = cluster("demo", json!({}));
     object["status"] = json!({"phase": "Ready", "logicalCluster": "another"});
-    assert_eq!(create(&named("clusters"), object).unwrap()["status"], json!({"phase": "Initializing"}));
+    assert_eq!(create(&definition_of("clusters"), object).unwrap()["status"], json!({"phase": "Initializing"}));
 }
 
 #[test]
-fn a_cluster_keeps_its_logical_cluster() {
-    let rules = named("clusters").rules;
+fn logical_cluster_is_immutable() {
+    let rules = definition_of("clusters").rules;
     let old = json!({"metadata": {"name": "demo"}, "status": {"logicalCluster": "demo-1"}});
     let mut new = json!({"metadata": {"name": "demo"}, "status": {"phase": "Ready"}});
     rules.prepare.unwrap()(&mut new, Some(&old));
@@ -82,8 +82,8 @@ fn a_cluster_keeps_its_logical_cluster() {
 }
 
 #[test]
-fn claims_are_checked_once_and_stay() {
-    let definition = named("nodeclaims");
+fn claim_spec_is_validated_and_immutable() {
+    let definition = definition_of("nodeclaims");
     let created = create(&definition, claim()).unwrap();
     serde_json::from_value::<NodeClaim>(created.clone()).unwrap();
     let validate = definition.rules.validate.unwrap();
@@ -109,19 +109,19 @@ fn claims_are_checked_once_and_stay() {
     assert!(create(&definition, incomplete).unwrap_err().contains(&"spec.nodeName: Required value".to_owned()));
 }
 
-/// Everything that the Rust types write is in the schema: nothing of it would be pruned.
+/// No field that the Rust types serialize would be pruned.
 #[test]
-fn schemas_know_every_field() {
-    fn unknown(schema: &Schema, value: &Value, path: &str, found: &mut Vec<String>) {
+fn schemas_cover_every_field() {
+    fn collect_unknown_fields(schema: &Schema, value: &Value, path: &str, found: &mut Vec<String>) {
         for (name, value) in value.as_object().into_iter().flatten() {
             let path = format!("{path}.{name}");
             match schema.field(name) {
-                Some(schema) => unknown(schema, value, &path, found),
+                Some(schema) => collect_unknown_fields(schema, value, &path, found),
                 None => found.push(path),
             }
         }
         for item in value.as_array().into_iter().flatten() {
-            unknown(schema.items.as_ref().unwrap(), item, path, found);
+            collect_unknown_fields(schema.items.as_ref().unwrap(), item, path, found);
         }
     }
     let condition = json!({
@@ -148,28 +148,28 @@ fn schemas_know_every_field() {
     ];
     for (plural, value, read) in written {
         assert_eq!(value, read);
-        let definition = named(plural);
+        let definition = definition_of(plural);
         let mut found = Vec::new();
-        unknown(&definition.schema, &value, "", &mut found);
+        collect_unknown_fields(&definition.schema, &value, "", &mut found);
         assert!(found.is_empty(), "{plural}: {found:?}");
         assert!(definition.schema.validate(&value).is_empty(), "{:?}", definition.schema.validate(&value));
     }
     let mut twice = cluster("demo", json!({}));
     twice["status"] = json!({"conditions": [condition, condition]});
-    assert_eq!(named("clusters").schema.validate(&twice).len(), 1, "conditions are a map by type");
+    assert_eq!(definition_of("clusters").schema.validate(&twice).len(), 1, "conditions are a map by type");
 }
 
 #[test]
-fn tables_show_what_matters() {
+fn tables_have_expected_columns() {
     let now = "2026-01-01T01:00:00Z".parse().unwrap();
     let mut object = cluster("demo", json!({}));
     object["metadata"]["creationTimestamp"] = "2026-01-01T00:00:00Z".into();
     object["status"] = json!({"phase": "Ready", "nodes": 2, "logicalCluster": "demo-1"});
-    let table = render(&named("clusters"), [&object], now, IncludeObject::None);
+    let table = render(&definition_of("clusters"), [&object], now, IncludeObject::None);
     let headings: Vec<_> = table["columnDefinitions"].as_array().unwrap().iter().map(|c| c["name"].clone()).collect();
     assert_eq!(headings, ["Name", "Phase", "Nodes", "Logical cluster", "Age"]);
     assert_eq!(table["rows"][0]["cells"], json!(["demo", "Ready", 2, "demo-1", "60m"]));
-    let table = render(&named("nodeclaims"), [&claim()], now, IncludeObject::None);
+    let table = render(&definition_of("nodeclaims"), [&claim()], now, IncludeObject::None);
     assert_eq!(table["rows"][0]["cells"], json!(["n", "demo", "n", null, null]));
 }
 
@@ -179,6 +179,6 @@ fn kinds_are_served_in_workspaces_only() {
         assert_eq!(definition.audience, Audience::Workspaces);
         assert!(!definition.is_built_in() && definition.subresources.status);
     }
-    assert_eq!(named("clusters").names.short_names, ["vc"]);
-    assert_eq!(named("clusters").subresources.connect[0].name, KUBECONFIG);
+    assert_eq!(definition_of("clusters").names.short_names, ["vc"]);
+    assert_eq!(definition_of("clusters").subresources.connect[0].name, KUBECONFIG);
 }
