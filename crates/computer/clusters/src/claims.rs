@@ -1,8 +1,8 @@
-//! Fulfilment of claims: asks the provider for a machine, follows it, and destroys it.
+//! The NodeClaim controller: provisions, monitors and releases the machine of each claim.
 
 use crate::conditions;
 use crate::observe::{is_ready, size};
-use crate::options::{Options, POD_ADDRESSES};
+use crate::options::{Options, POD_CIDR};
 use api::{NODE_CLAIM_FINALIZER, NodeClaim, NodeClaimPhase};
 use async_trait::async_trait;
 use compute_api::{
@@ -29,7 +29,7 @@ pub trait VolumeFlusher: std::fmt::Debug + Send + Sync + 'static {
     async fn flush(&self, cluster: &str, node: &str) -> Result<(), BoxError>;
 }
 
-pub(crate) struct Claims {
+pub(crate) struct NodeClaimReconciler {
     pub(crate) client: Client,
     pub(crate) claims: Informer<NodeClaim>,
     pub(crate) nodes: Informer<Node>,
@@ -39,27 +39,27 @@ pub(crate) struct Claims {
 }
 
 #[async_trait]
-impl Reconciler for Claims {
+impl Reconciler for NodeClaimReconciler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         let Some(claim) = self.claims.store().get(key) else { return Ok(Action::Done) };
         let Some(uid) = claim.metadata.uid.clone() else { return Ok(Action::Done) };
         let id = MachineId(uid);
-        let home = self.client.cluster(key.cluster.clone());
+        let workspace = self.client.cluster(key.cluster.clone());
         if claim.metadata.deletion_timestamp.is_some() {
-            return self.release(&home, &claim, &id).await;
+            return self.release(&workspace, &claim, &id).await;
         }
         match claim.status.phase {
-            NodeClaimPhase::Pending => self.provision(&home, &claim, &id).await,
-            NodeClaimPhase::Provisioning => self.await_join(&home, &claim, &id).await,
-            NodeClaimPhase::Joined => self.watch_over(&home, &claim, &id).await,
+            NodeClaimPhase::Pending => self.provision(&workspace, &claim, &id).await,
+            NodeClaimPhase::Provisioning => self.await_join(&workspace, &claim, &id).await,
+            NodeClaimPhase::Joined => self.monitor(&workspace, &claim, &id).await,
             NodeClaimPhase::Failed | NodeClaimPhase::Releasing => Ok(Action::Done),
         }
     }
 }
 
-impl Claims {
-    /// Asks for the machine. Asking twice, after a crash in between, is asking once.
-    async fn provision(&self, home: &Client, claim: &NodeClaim, id: &MachineId) -> Result<Action, BoxError> {
+impl NodeClaimReconciler {
+    /// Requests the machine. The request is idempotent, so it is safe to repeat after a crash.
+    async fn provision(&self, workspace: &Client, claim: &NodeClaim, id: &MachineId) -> Result<Action, BoxError> {
         let spec = &claim.spec;
         let lifetime = self.options.join_token_lifetime;
         let token = self.logical_clusters.issue_join_token(&spec.logical_cluster, &spec.node_name, lifetime).await?;
@@ -73,7 +73,7 @@ impl Claims {
             node_name: spec.node_name.clone(),
             certificate_authority: self.logical_clusters.certificate_authority(),
             pod_cidr: spec.pod_cidr.clone(),
-            cluster_cidr: POD_ADDRESSES.to_owned(),
+            cluster_cidr: POD_CIDR.to_owned(),
             service_cidr: self.options.service_cidr.clone(),
             cluster_dns: self.options.cluster_dns.clone(),
             cluster_domain: self.options.cluster_domain.clone(),
@@ -98,7 +98,7 @@ impl Claims {
                     NodeExpiry::Unlimited => 0,
                     NodeExpiry::At(at) => at,
                 });
-                self.update(home, claim, |claim| {
+                self.update(workspace, claim, |claim| {
                     claim.status.phase = NodeClaimPhase::Provisioning;
                     claim.status.provider = Some(self.options.provider.clone());
                     claim.status.node_expiry = expiry;
@@ -107,22 +107,22 @@ impl Claims {
                         "Accepted",
                         true,
                         "Accepted",
-                        "the machine is coming",
+                        "the machine is starting",
                     );
                 })
                 .await?;
                 Ok(Action::After(self.options.observe_interval))
             }
-            Err(ProvisionError::Declined(why)) => self.fail(home, claim, true, &why).await,
-            Err(error @ ProvisionError::Failed(_)) => self.fail(home, claim, false, &error.to_string()).await,
+            Err(ProvisionError::Declined(reason)) => self.fail(workspace, claim, true, &reason).await,
+            Err(error @ ProvisionError::Failed(_)) => self.fail(workspace, claim, false, &error.to_string()).await,
         }
     }
 
-    /// A joined node is one that its cluster reports Ready; a machine that is up is not enough.
-    async fn await_join(&self, home: &Client, claim: &NodeClaim, id: &MachineId) -> Result<Action, BoxError> {
+    /// Checks whether the node has joined, which requires a Ready Node and not just a running machine.
+    async fn await_join(&self, workspace: &Client, claim: &NodeClaim, id: &MachineId) -> Result<Action, BoxError> {
         if self.node(claim).is_some_and(|node| is_ready(&node)) {
             self.provider.joined(id).await;
-            self.update(home, claim, |claim| {
+            self.update(workspace, claim, |claim| {
                 claim.status.phase = NodeClaimPhase::Joined;
                 conditions::set(&mut claim.status.conditions, "Joined", true, "NodeReady", "the node is Ready");
             })
@@ -131,26 +131,26 @@ impl Claims {
         }
         if let MachineState::Lost { reason } = self.provider.observe(id).await {
             let hint = if reason.contains("failed calling webhook") { WEBHOOK_HINT } else { "" };
-            return self.fail(home, claim, false, &format!("the machine was lost: {reason}{hint}")).await;
+            return self.fail(workspace, claim, false, &format!("the machine was lost: {reason}{hint}")).await;
         }
         let created = claim.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second());
         let limit = self.options.join_timeout;
         let waited = jiff::Timestamp::now().as_second().saturating_sub(created);
         if u64::try_from(waited).is_ok_and(|waited| waited > limit.as_secs()) {
-            return self.fail(home, claim, false, &format!("the node did not join within {limit:?}")).await;
+            return self.fail(workspace, claim, false, &format!("the node did not join within {limit:?}")).await;
         }
         Ok(Action::After(self.options.observe_interval))
     }
 
-    /// A machine that is verified gone makes its Node not Ready at once; nobody waits for a lease.
-    async fn watch_over(&self, home: &Client, claim: &NodeClaim, id: &MachineId) -> Result<Action, BoxError> {
+    /// If the machine is lost, marks its Node as not Ready immediately instead of waiting for the lease to expire.
+    async fn monitor(&self, workspace: &Client, claim: &NodeClaim, id: &MachineId) -> Result<Action, BoxError> {
         let MachineState::Lost { reason } = self.provider.observe(id).await else {
             return Ok(Action::After(self.options.observe_interval));
         };
         if let Some(node) = self.node(claim) {
-            let was = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+            let existing = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
             let now = Time(jiff::Timestamp::now());
-            let mut condition = was.into_iter().find(|c| c.type_ == "Ready").cloned().unwrap_or_default();
+            let mut condition = existing.into_iter().find(|c| c.type_ == "Ready").cloned().unwrap_or_default();
             condition.type_ = "Ready".to_owned();
             condition.status = "Unknown".to_owned();
             condition.reason = Some("MachineLost".to_owned());
@@ -164,12 +164,11 @@ impl Claims {
                 _ => {}
             }
         }
-        self.fail(home, claim, false, &format!("the machine was lost: {reason}")).await
+        self.fail(workspace, claim, false, &format!("the machine was lost: {reason}")).await
     }
 
-    /// Destroys the machine, then its Node object, which no agent is left to remove, then lets the
-    /// claim go.
-    async fn release(&self, home: &Client, claim: &NodeClaim, id: &MachineId) -> Result<Action, BoxError> {
+    /// Destroys the machine, deletes its Node (the agent no longer can), and removes the claim's finalizer.
+    async fn release(&self, workspace: &Client, claim: &NodeClaim, id: &MachineId) -> Result<Action, BoxError> {
         if !claim.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == NODE_CLAIM_FINALIZER) {
             return Ok(Action::Done);
         }
@@ -180,14 +179,14 @@ impl Claims {
             // The cluster itself may be gone.
             Err(error) if !error.is_not_found() && !error.is_forbidden() => {
                 // A failing webhook must not block the deletion of its cluster, which removes the Node anyway.
-                let cluster = home.get::<api::Cluster>("", &claim.spec.cluster_name).await?;
+                let cluster = workspace.get::<api::Cluster>("", &claim.spec.cluster_name).await?;
                 if cluster.is_some_and(|cluster| cluster.metadata.deletion_timestamp.is_none()) {
                     return Err(error.into());
                 }
             }
             _ => {}
         }
-        self.update(home, claim, |claim| {
+        self.update(workspace, claim, |claim| {
             if let Some(finalizers) = &mut claim.metadata.finalizers {
                 finalizers.retain(|finalizer| finalizer != NODE_CLAIM_FINALIZER);
             }
@@ -214,25 +213,31 @@ impl Claims {
         self.nodes.store().get(&key)
     }
 
-    async fn fail(&self, home: &Client, claim: &NodeClaim, declined: bool, why: &str) -> Result<Action, BoxError> {
-        tracing::warn!(claim = claim.metadata.name, declined, why, "claim failed");
-        self.update(home, claim, |claim| {
+    async fn fail(
+        &self,
+        workspace: &Client,
+        claim: &NodeClaim,
+        declined: bool,
+        reason: &str,
+    ) -> Result<Action, BoxError> {
+        tracing::warn!(claim = claim.metadata.name, declined, reason, "claim failed");
+        self.update(workspace, claim, |claim| {
             claim.status.phase = NodeClaimPhase::Failed;
             claim.status.declined = declined;
-            claim.status.message = Some(why.to_owned());
+            claim.status.message = Some(reason.to_owned());
         })
         .await?;
         Ok(Action::Done)
     }
 
-    /// Changes the object as it is now, if it is still the same one.
+    /// Updates the latest version of the claim, unless it has been recreated.
     async fn update(
         &self,
-        home: &Client,
+        workspace: &Client,
         claim: &NodeClaim,
         change: impl FnOnce(&mut NodeClaim) + Send,
     ) -> Result<(), BoxError> {
         let ObjectMeta { name, uid, .. } = &claim.metadata;
-        crate::change::change(home, name.as_deref().unwrap_or_default(), uid.as_deref(), change).await
+        crate::change::change(workspace, name.as_deref().unwrap_or_default(), uid.as_deref(), change).await
     }
 }

@@ -1,8 +1,8 @@
-//! Conditions, as Kubernetes keeps them.
+//! Helpers for status conditions.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
-/// Sets a condition. Its transition time moves only when its status does.
+/// Sets a condition. `lastTransitionTime` changes only if the status does.
 pub(crate) fn set(conditions: &mut Vec<Condition>, type_: &str, status: bool, reason: &str, message: &str) {
     let status = if status { "True" } else { "False" };
     let now = Time(jiff::Timestamp::now());

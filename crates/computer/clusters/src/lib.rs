@@ -1,13 +1,16 @@
-//! Virtual clusters: their life, how their nodes scale, and the machines that are claimed for them.
+//! Controllers for virtual clusters. [`Clusters`] starts all four:
 //!
-//! Three controllers over the home workspaces: the life of a `Cluster` ([`Clusters`] starts them
-//! all), the scaler, which simulates the scheduler to create and delete `NodeClaim`s, and the fulfilment
-//! of claims by a `compute_api::NodeProvider`. A fourth archives the logs of finished Pods.
+//! - The lifecycle controller initializes and deletes `Cluster`s.
+//! - The scaler simulates the scheduler to create and delete `NodeClaim`s.
+//! - The NodeClaim controller provisions machines from a `compute_api::NodeProvider`.
+//! - The log collector archives the logs of finished Pods.
+//!
+//! The [`scale`] module is a legacy API that is kept for compatibility.
 
 mod change;
 mod claims;
+mod cluster_index;
 mod conditions;
-mod homes;
 mod lifecycle;
 mod logs;
 mod machine_index;

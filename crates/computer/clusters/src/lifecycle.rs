@@ -1,4 +1,4 @@
-//! The life of a cluster: Initializing, Ready, Draining, gone.
+//! The Cluster lifecycle controller: moves a cluster through Initializing, Ready and Draining.
 
 use crate::change::change;
 use crate::conditions;
@@ -12,7 +12,7 @@ use controller_runtime::{
 };
 use std::sync::Arc;
 
-pub(crate) struct Lifecycle {
+pub(crate) struct LifecycleReconciler {
     pub(crate) client: Client,
     pub(crate) clusters: Informer<Cluster>,
     pub(crate) logical_clusters: Arc<dyn LogicalClusters>,
@@ -20,34 +20,34 @@ pub(crate) struct Lifecycle {
 }
 
 #[async_trait]
-impl Reconciler for Lifecycle {
+impl Reconciler for LifecycleReconciler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
-        let Some(known) = self.clusters.store().get(key) else { return Ok(Action::Done) };
-        let Some(logical) = known.status.logical_cluster.clone() else { return Ok(Action::Done) };
-        let home = self.client.cluster(key.cluster.clone());
-        if known.metadata.deletion_timestamp.is_some() {
-            return self.drain(&home, key, &known, &logical).await;
+        let Some(cached) = self.clusters.store().get(key) else { return Ok(Action::Done) };
+        let Some(logical) = cached.status.logical_cluster.clone() else { return Ok(Action::Done) };
+        let workspace = self.client.cluster(key.cluster.clone());
+        if cached.metadata.deletion_timestamp.is_some() {
+            return self.drain(&workspace, key, &cached, &logical).await;
         }
-        if known.status.phase == ClusterPhase::Initializing && !self.logical_clusters.ready(&logical).await? {
+        if cached.status.phase == ClusterPhase::Initializing && !self.logical_clusters.ready(&logical).await? {
             return Ok(Action::Done);
         }
-        let mut wanted = Cluster::clone(&known);
-        self.set_ready(&mut wanted, &logical);
-        if wanted.status != known.status {
-            change(&home, &key.name, known.metadata.uid.as_deref(), |cluster| self.set_ready(cluster, &logical))
+        let mut desired = Cluster::clone(&cached);
+        self.set_ready(&mut desired, &logical);
+        if desired.status != cached.status {
+            change(&workspace, &key.name, cached.metadata.uid.as_deref(), |cluster| self.set_ready(cluster, &logical))
                 .await?;
         }
         Ok(Action::Done)
     }
 }
 
-impl Lifecycle {
+impl LifecycleReconciler {
     /// Sets the status of a Ready cluster. It depends on the server's options, which a restart can change.
     fn set_ready(&self, cluster: &mut Cluster, logical: &str) {
         let status = &mut cluster.status;
         if status.phase == ClusterPhase::Initializing {
             status.phase = ClusterPhase::Ready;
-            conditions::set(&mut status.conditions, "Ready", true, "Answering", "the API answers");
+            conditions::set(&mut status.conditions, "Ready", true, "Answering", "the API is available");
         }
         status.url = Some(format!("{}/clusters/{logical}", self.options.url));
         let limit = self.options.max_node_disk_mib;
@@ -60,30 +60,36 @@ impl Lifecycle {
         }
     }
 
-    /// Releases every machine, then removes everything in the cluster, then lets the object go.
-    async fn drain(&self, home: &Client, key: &ObjectKey, known: &Cluster, logical: &str) -> Result<Action, BoxError> {
-        let uid = known.metadata.uid.as_deref();
+    /// Releases all machines, purges the logical cluster, and then removes the finalizer.
+    async fn drain(
+        &self,
+        workspace: &Client,
+        key: &ObjectKey,
+        cached: &Cluster,
+        logical: &str,
+    ) -> Result<Action, BoxError> {
+        let uid = cached.metadata.uid.as_deref();
         let claims: Vec<NodeClaim> =
-            home.list("", &ListOptions::labels(format!("{CLUSTER_LABEL}={}", key.name))).await?;
+            workspace.list("", &ListOptions::labels(format!("{CLUSTER_LABEL}={}", key.name))).await?;
         if !claims.is_empty() {
-            let going: Vec<_> = claims.iter().filter(|claim| claim.metadata.deletion_timestamp.is_none()).collect();
-            let seen: Vec<_> = going.iter().map(|claim| crate::observe::claim(claim)).collect();
-            let verdict = gate(roll_up(&seen), jiff::Timestamp::now().as_second());
-            let (reason, message) = match &verdict {
+            let to_delete: Vec<_> = claims.iter().filter(|claim| claim.metadata.deletion_timestamp.is_none()).collect();
+            let observed: Vec<_> = to_delete.iter().map(|claim| crate::observe::claim(claim)).collect();
+            let expiry_check = gate(roll_up(&observed), jiff::Timestamp::now().as_second());
+            let (reason, message) = match &expiry_check {
                 Ok(()) => ("Draining", "releasing nodes".to_owned()),
-                Err(why) => ("TeardownRefused", why.clone()),
+                Err(message) => ("TeardownRefused", message.clone()),
             };
-            change(home, &key.name, uid, |cluster: &mut Cluster| {
+            change(workspace, &key.name, uid, |cluster: &mut Cluster| {
                 cluster.status.phase = ClusterPhase::Draining;
                 conditions::set(&mut cluster.status.conditions, "Ready", false, reason, &message);
             })
             .await?;
-            if verdict.is_err() {
+            if expiry_check.is_err() {
                 return Ok(Action::After(self.options.gate_interval));
             }
-            for claim in going {
+            for claim in to_delete {
                 let name = claim.metadata.name.as_deref().unwrap_or_default();
-                match home.delete::<NodeClaim>("", name, &DeleteOptions::default()).await {
+                match workspace.delete::<NodeClaim>("", name, &DeleteOptions::default()).await {
                     Err(error) if !error.is_not_found() => return Err(error.into()),
                     _ => {}
                 }
@@ -91,7 +97,7 @@ impl Lifecycle {
             return Ok(Action::After(self.options.observe_interval));
         }
         self.logical_clusters.purge(logical).await?;
-        change(home, &key.name, uid, |cluster: &mut Cluster| {
+        change(workspace, &key.name, uid, |cluster: &mut Cluster| {
             if let Some(finalizers) = &mut cluster.metadata.finalizers {
                 finalizers.retain(|finalizer| finalizer != CLUSTER_FINALIZER);
             }

@@ -1,4 +1,4 @@
-//! Reading one cluster for its scale decision: every list is of the same revision.
+//! Reads the input of a scaling decision. All lists are taken at the same revision.
 
 mod convert;
 #[cfg(test)]
@@ -22,17 +22,17 @@ use std::sync::Arc;
 /// The label of a claim that names its `Cluster`.
 pub(crate) const CLUSTER_LABEL: &str = "socialweb.computer/cluster";
 
-/// Reads a cluster and its claims. A list that fails is an error, never an empty observation: an
-/// unreadable cluster is not an idle one.
+/// Reads a cluster and its claims. Fails if any list fails, so that an unreadable cluster is never mistaken for an idle
+/// one.
 pub(crate) async fn observe(
     tenant: &Client,
-    home: &Client,
+    workspace: &Client,
     cluster: &str,
     options: &Options,
 ) -> Result<View, BoxError> {
     let (nodes, revision) = list::<Node>(tenant, "", None).await?;
     let at = Some(revision.as_str());
-    let mut claims = list::<NodeClaim>(home, &format!("labelSelector={CLUSTER_LABEL}%3D{cluster}&"), at).await?.0;
+    let mut claims = list::<NodeClaim>(workspace, &format!("labelSelector={CLUSTER_LABEL}%3D{cluster}&"), at).await?.0;
     claims.sort_by_cached_key(|object| (object.metadata.creation_timestamp.clone(), claim(object).pod_range));
     let machines =
         claims.iter().map(|object| Machine { claim: claim(object), size: size(&object.spec, options) }).collect();
@@ -83,7 +83,7 @@ struct PageMetadata {
     next: String,
 }
 
-/// Lists a kind in every namespace, exactly as it was at a revision, or as it is now.
+/// Lists a kind across all namespaces, at revision `at` or else at the latest revision.
 async fn list<K: ApiResource>(
     client: &Client,
     select: &str,

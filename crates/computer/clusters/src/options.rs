@@ -1,20 +1,20 @@
-//! Every bound and default of the clusters component.
+//! Configuration of the cluster controllers.
 
 use crate::{LogArchive, scale};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Addresses of a cluster's Pods, CIDR; each node has 256 of them.
-pub(crate) const POD_ADDRESSES: &str = "10.244.0.0/16";
+/// The Pod CIDR of each cluster. Each node gets a /24.
+pub(crate) const POD_CIDR: &str = "10.244.0.0/16";
 
 /// Defaults of clusters and limits of their controllers.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// How nodes scale where a `Cluster` does not say.
+    /// Default scaling settings.
     pub scale: scale::Options,
-    /// Virtual CPUs of a node where a `Cluster` does not say.
+    /// Virtual CPUs of a node if the `Cluster` sets none.
     pub node_cpus: u32,
-    /// Memory of a node where a `Cluster` does not say, MiB.
+    /// Memory of a node if the `Cluster` sets none, MiB.
     pub node_memory_mib: u32,
     /// Disk of a node if the `Cluster` sets none, MiB.
     pub node_disk_mib: u32,
@@ -38,23 +38,23 @@ pub struct Options {
     pub cluster_domain: String,
     /// Plain-HTTP registries that nodes may pull from, `host:port`.
     pub insecure_registries: Vec<String>,
-    /// Registries that nodes reach under another name.
+    /// The mirror to use for each registry.
     pub registry_mirrors: BTreeMap<String, String>,
     /// The provider's name in the status of claims.
     pub provider: String,
     /// How long a join token is valid.
     pub join_token_lifetime: Duration,
-    /// How long a machine may take from its claim to its node being Ready.
+    /// Timeout from the creation of a claim until its node is Ready.
     pub join_timeout: Duration,
-    /// How often a machine that is coming or running is looked at.
+    /// Polling interval for the state of a machine.
     pub observe_interval: Duration,
     /// Called before the machine of a node is destroyed.
     pub volume_flusher: Option<std::sync::Arc<dyn crate::VolumeFlusher>>,
-    /// The longest time for which that delays the release.
+    /// Timeout for `volume_flusher`.
     pub flush_timeout: Duration,
-    /// How often a refused teardown is tried again.
+    /// Retry interval for a teardown that the node expiry check blocked.
     pub gate_interval: Duration,
-    /// Clusters worked on at a time.
+    /// Maximum concurrent reconciles per controller.
     pub workers: usize,
     /// Where the logs of finished Pods are kept. Without an archive they are lost with the node.
     pub logs: Option<LogArchive>,

@@ -1,22 +1,21 @@
-//! Estimates the number of nodes from Pod counts and requests, as a pure function of one observation.
+//! The legacy scaling algorithm, **kept only for compatibility** with existing users of this library.
 //!
-//! The server's scaler simulates the scheduler and does not call [`decide`], which remains for users of this library.
-//! The scaler shares [`Options`], [`Claim`], [`Backoff`] and the expiry functions with it.
+//! The server does not call [`decide`], so changing it has no effect on how clusters scale. The server's scaler is the
+//! private `scaler` module, which simulates the scheduler. It shares only [`Options`], [`Claim`], [`ClaimState`],
+//! [`Backoff`], [`roll_up`] and [`gate`] with this module.
 //!
-//! It asks whether *anything* wants to run, not whether a specific Pod does, so that an error in a
-//! count can only ask for the wrong number of nodes and never make zero unreachable. The number of
-//! nodes is read from the cluster each time; what is remembered ([`State`]) is only since when
-//! something has been idle and how often the provider declined. State advances only when the
-//! decision was carried out.
+//! [`decide`] estimates the number of nodes from Pod counts and requests. It first checks whether there is any work, so
+//! that a wrong estimate cannot prevent scaling to zero. It reads the node count from each observation; [`State`] holds
+//! only idle timers and the backoff. Callers save the new state only after executing the decision.
 
 mod backoff;
 mod baseline;
-mod closed;
 mod demand;
 mod expiry;
 mod loads;
 mod observation;
 mod resources;
+mod unschedulable;
 mod waiting;
 
 #[cfg(test)]
@@ -34,24 +33,24 @@ pub use waiting::{growth, most, waiting};
 
 use std::collections::BTreeMap;
 
-/// How a cluster's nodes scale.
+/// Scaling settings.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Options {
-    /// At most this many nodes; at least one.
+    /// Maximum number of nodes, at least 1.
     pub max_nodes: u32,
-    /// Pods that one node is asked to hold.
+    /// Target number of Pods per node.
     pub pods_per_node: u32,
     /// Seconds that a cluster or a node must be idle before it is released.
     pub hold: i64,
-    /// Seconds that a node may be not Ready before its machine is given up.
+    /// Seconds that a node may be not Ready before its machine is released.
     pub loss_grace: i64,
-    /// Wait after the first decline, seconds; doubled for each further one.
+    /// Backoff after the first decline, in seconds. It doubles with each further decline.
     pub backoff_base: i64,
-    /// Longest wait after a decline, seconds.
+    /// Maximum backoff, in seconds.
     pub backoff_cap: i64,
-    /// What one node offers to Pods, at least.
+    /// A lower bound on the allocatable resources of a node.
     pub node: Resources,
-    /// What the machine of one node has.
+    /// The total resources of a node's machine.
     pub machine: Resources,
 }
 
@@ -70,27 +69,27 @@ impl Default for Options {
     }
 }
 
-/// What a cluster's next decision must know of the ones before. Empty for an idle cluster.
+/// State that carries over between decisions. Empty for an idle cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct State {
-    /// Since when nothing has wanted to run.
+    /// When the cluster became idle.
     pub idle_since: Option<i64>,
-    /// Since when each node has held nothing beyond the baseline.
+    /// When each node became idle, ignoring baseline Pods.
     pub node_idle_since: BTreeMap<String, i64>,
-    /// The wait after declines.
+    /// The backoff after declined claims.
     pub backoff: Option<Backoff>,
 }
 
-/// What to do.
+/// The action that the caller should execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Nothing.
+    /// Do nothing.
     Nothing,
-    /// Give up these claims (declined, failed, or their node lost or deleted) and their Node objects.
+    /// Delete these claims and their Nodes. They were declined, failed or lost their node.
     GiveUp(Vec<String>),
     /// Claim this many machines.
     Provision(u32),
-    /// Release the claim of this one node, if it still holds nothing once it is cordoned.
+    /// Cordon a node and, if it is still empty, release its claim.
     Release {
         /// The claim.
         claim: String,
@@ -101,149 +100,151 @@ pub enum Action {
     Teardown,
 }
 
-/// A decision.
+/// The result of [`decide`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct Decision {
-    /// What to do.
+    /// The action to execute.
     pub action: Action,
-    /// What to remember once it is done.
+    /// The state to save after executing the action.
     pub state: State,
-    /// Nodes that the work asks for.
+    /// The desired number of nodes.
     pub target: u32,
     /// Decide again at this time even if nothing changes, seconds since the epoch.
     pub wake_at: Option<i64>,
-    /// Why, for people.
+    /// A human-readable explanation.
     pub reason: String,
 }
 
-/// Decides. `now` is in seconds since the epoch.
+/// Computes the next scaling action. `now` is a Unix time in seconds. Kept only for compatibility.
 #[must_use]
-pub fn decide(seen: &Observation, state: &State, baseline: &Baseline, now: i64, options: &Options) -> Decision {
-    let left = baseline::narrow(seen, baseline).possible(seen, options);
-    let target = demand::target(&left, options);
+pub fn decide(observation: &Observation, state: &State, baseline: &Baseline, now: i64, options: &Options) -> Decision {
+    let demand = baseline::compute_demand(observation, baseline).retain_satisfiable(observation, options);
+    let target = demand::target(&demand, options);
     let mut next = state.clone();
-    next.node_idle_since.retain(|name, _| seen.nodes.iter().any(|node| node.name == *name));
-    if target == 0 || seen.claims.iter().any(|claim| claim.state == ClaimState::Joined) {
+    next.node_idle_since.retain(|name, _| observation.nodes.iter().any(|node| node.name == *name));
+    if target == 0 || observation.claims.iter().any(|claim| claim.state == ClaimState::Joined) {
         next.backoff = None;
     }
 
-    let ended = ended(seen, now, options);
-    if !ended.is_empty() {
-        let declined = seen.claims.iter().find(|claim| claim.state == ClaimState::Declined);
+    let failed = failed_claims(observation, now, options);
+    if !failed.is_empty() {
+        let declined = observation.claims.iter().find(|claim| claim.state == ClaimState::Declined);
         if let Some(claim) = declined.filter(|_| target > 0) {
             let before = state.backoff;
             next.backoff = Some(Backoff::after_decline(before, now, options.backoff_base, options.backoff_cap));
-            let reason = format!("no machine came: {}", claim.message);
-            return decision(Action::GiveUp(ended), next, target, None, reason);
+            let reason = format!("provisioning failed: {}", claim.message);
+            return decision(Action::GiveUp(failed), next, target, None, reason);
         }
-        let deleted = seen.claims.iter().find(|claim| is_deleted(seen, claim));
+        let deleted = observation.claims.iter().find(|claim| is_deleted(observation, claim));
         let reason = match deleted {
-            Some(claim) => format!("node {} was deleted, and its machine goes with it", claim.node),
+            Some(claim) => format!("node {} was deleted; releasing its machine", claim.node),
             None => "a machine was lost".to_owned(),
         };
-        return decision(Action::GiveUp(ended), next, target, None, reason);
+        return decision(Action::GiveUp(failed), next, target, None, reason);
     }
-    // A node is counted by the cluster that has it; a claim counts only until its node appears.
-    let coming = seen
-        .claims
-        .iter()
-        .filter(|claim| claim.state == ClaimState::Coming && !seen.nodes.iter().any(|node| node.name == claim.node));
-    let releasing =
-        |node: &&Node| !seen.claims.iter().any(|claim| claim.node == node.name && claim.state == ClaimState::Releasing);
-    let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-    let (closed, open): (Vec<_>, Vec<_>) = seen.nodes.iter().filter(releasing).partition(|node| node.closed);
-    let (closed, count) = (number(closed.len()), number(open.len() + coming.count()));
+    // A claim counts only until its Node appears, so that no machine is counted twice.
+    let starting = observation.claims.iter().filter(|claim| {
+        claim.state == ClaimState::Coming && !observation.nodes.iter().any(|node| node.name == claim.node)
+    });
+    let not_releasing = |node: &&Node| {
+        !observation.claims.iter().any(|claim| claim.node == node.name && claim.state == ClaimState::Releasing)
+    };
+    let to_u32 = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    let (closed, open): (Vec<_>, Vec<_>) = observation.nodes.iter().filter(not_releasing).partition(|node| node.closed);
+    let (closed, count) = (to_u32(closed.len()), to_u32(open.len() + starting.count()));
 
     if target == 0 {
-        return without_intent(seen, next, now, count.saturating_add(closed), options);
+        return scale_to_zero(observation, next, now, count.saturating_add(closed), options);
     }
     next.idle_since = None;
-    note_idle_nodes(seen, baseline, &mut next, now);
-    let wanted = demand::nodes(&closed::elsewhere(seen, &left), options).min(target);
-    if count <= wanted {
-        // Of these none is to go but those that are of no use.
-        next.node_idle_since.retain(|name, _| seen.nodes.iter().any(|node| node.closed && node.name == *name));
+    update_idle_timers(observation, baseline, &mut next, now);
+    let desired = demand::nodes(&unschedulable::exclude(observation, &demand), options).min(target);
+    if count <= desired {
+        // There is no surplus, so only unschedulable nodes may be released.
+        next.node_idle_since.retain(|name, _| observation.nodes.iter().any(|node| node.closed && node.name == *name));
     }
-    // The ceiling is for all machines. A closed node gives its place there up once it has been empty
-    // for the hold, so that who drained it has that long to open it again.
-    let room = options.max_nodes.max(1).saturating_sub(count.saturating_add(closed));
-    let missing = wanted.saturating_sub(count);
-    if missing.min(room) > 0 {
+    // Unschedulable nodes count toward the maximum until they have been empty for the hold time. This gives an operator
+    // who drained a node time to uncordon it.
+    let headroom = options.max_nodes.max(1).saturating_sub(count.saturating_add(closed));
+    let missing = desired.saturating_sub(count);
+    if missing.min(headroom) > 0 {
         if let Some(wait) = next.backoff.filter(|wait| now < wait.until) {
-            let reason = format!("no machine came {} times in a row; waiting before asking again", wait.declines);
+            let reason = format!("provisioning failed {} times in a row; backing off", wait.declines);
             return decision(Action::Nothing, next, target, Some(wait.until), reason);
         }
-        let reason = format!("work asks for {wanted} nodes, {count} are there or coming");
-        return decision(Action::Provision(missing.min(room)), next, target, None, reason);
+        let reason = format!("{desired} nodes are needed; {count} are running or starting");
+        return decision(Action::Provision(missing.min(headroom)), next, target, None, reason);
     }
     let reason = if missing > 0 {
-        format!("work asks for {missing} more nodes, but there are {closed} that take no Pods, and no more are allowed")
-    } else if count > wanted {
-        "more nodes than asked for; holding before release".to_owned()
+        format!("{missing} more nodes are needed, but {closed} are unschedulable and no more are allowed")
+    } else if count > desired {
+        "more nodes than needed; holding before release".to_owned()
     } else {
-        "as many nodes as the work asks for".to_owned()
+        "the node count matches the demand".to_owned()
     };
-    scale_in(seen, baseline, decision(Action::Nothing, next, target, None, reason), now, options)
+    scale_in(observation, baseline, decision(Action::Nothing, next, target, None, reason), now, options)
 }
 
 fn decision(action: Action, state: State, target: u32, wake_at: Option<i64>, reason: String) -> Decision {
     Decision { action, state, target, wake_at, reason }
 }
 
-/// Whether somebody deleted the Node of a claim: it had joined, which the claim itself remembers, so
-/// that neither a machine that still boots nor a restarted control plane is mistaken.
-fn is_deleted(seen: &Observation, claim: &Claim) -> bool {
-    claim.state == ClaimState::Joined && !seen.nodes.iter().any(|node| node.name == claim.node)
+/// Whether the claim's Node was deleted. The claim records that it joined, so a booting machine is never mistaken for a
+/// deleted one, even after a restart.
+fn is_deleted(observation: &Observation, claim: &Claim) -> bool {
+    claim.state == ClaimState::Joined && !observation.nodes.iter().any(|node| node.name == claim.node)
 }
 
-/// Claims that ended, whose node was deleted, or has been not Ready for too long.
-fn ended(seen: &Observation, now: i64, options: &Options) -> Vec<String> {
+/// The claims that failed, or whose node was deleted or has been not Ready for too long.
+fn failed_claims(observation: &Observation, now: i64, options: &Options) -> Vec<String> {
     let lost = |claim: &Claim| {
-        let node = seen.nodes.iter().find(|node| node.name == claim.node);
+        let node = observation.nodes.iter().find(|node| node.name == claim.node);
         node.and_then(|node| node.not_ready_since).is_some_and(|since| now - since >= options.loss_grace)
     };
-    seen.claims
+    observation
+        .claims
         .iter()
         .filter(|claim| match claim.state {
             ClaimState::Declined | ClaimState::Failed => true,
-            ClaimState::Joined => lost(claim) || is_deleted(seen, claim),
+            ClaimState::Joined => lost(claim) || is_deleted(observation, claim),
             ClaimState::Coming | ClaimState::Releasing => false,
         })
         .map(|claim| claim.name.clone())
         .collect()
 }
 
-/// When a node that is not Ready will have been so for too long.
-fn loss_check(seen: &Observation, options: &Options) -> Option<i64> {
-    let held =
-        |node: &&Node| seen.claims.iter().any(|claim| claim.node == node.name && claim.state == ClaimState::Joined);
-    let since = seen.nodes.iter().filter(held).filter_map(|node| node.not_ready_since).min()?;
+/// The earliest time at which a node that is not Ready exceeds `loss_grace`.
+fn next_loss_deadline(observation: &Observation, options: &Options) -> Option<i64> {
+    let claimed = |node: &&Node| {
+        observation.claims.iter().any(|claim| claim.node == node.name && claim.state == ClaimState::Joined)
+    };
+    let since = observation.nodes.iter().filter(claimed).filter_map(|node| node.not_ready_since).min()?;
     Some(since + options.loss_grace)
 }
 
-fn without_intent(seen: &Observation, mut next: State, now: i64, count: u32, options: &Options) -> Decision {
+fn scale_to_zero(observation: &Observation, mut next: State, now: i64, count: u32, options: &Options) -> Decision {
     next.node_idle_since.clear();
-    let held = seen.claims.iter().any(|claim| claim.state != ClaimState::Releasing);
-    if count == 0 && !held {
-        return decision(Action::Nothing, State::default(), 0, None, "nothing wants to run".to_owned());
+    let claimed = observation.claims.iter().any(|claim| claim.state != ClaimState::Releasing);
+    if count == 0 && !claimed {
+        return decision(Action::Nothing, State::default(), 0, None, "the cluster is idle".to_owned());
     }
-    if !held {
-        // Nodes that we hold no claim for are not ours to take away.
+    if !claimed {
+        // Nodes without a claim are not managed by the scaler.
         next.idle_since = None;
-        return decision(Action::Nothing, next, 0, None, "nothing wants to run; no claim is held".to_owned());
+        return decision(Action::Nothing, next, 0, None, "the cluster is idle; no claim is held".to_owned());
     }
     let since = *next.idle_since.get_or_insert(now);
     if now - since >= options.hold {
-        return decision(Action::Teardown, next, 0, None, format!("nothing has wanted to run for {} s", now - since));
+        return decision(Action::Teardown, next, 0, None, format!("the cluster has been idle for {} s", now - since));
     }
-    let reason = "nothing wants to run; holding before zero".to_owned();
+    let reason = "the cluster is idle; holding before zero".to_owned();
     decision(Action::Nothing, next, 0, Some(since + options.hold), reason)
 }
 
-/// Keeps the clock of every idle node.
-fn note_idle_nodes(seen: &Observation, baseline: &Baseline, next: &mut State, now: i64) {
-    for node in &seen.nodes {
-        let load = load(seen, baseline, &node.name);
+/// Starts the timers of idle nodes and clears those of busy nodes.
+fn update_idle_timers(observation: &Observation, baseline: &Baseline, next: &mut State, now: i64) {
+    for node in &observation.nodes {
+        let load = load(observation, baseline, &node.name);
         if load.busy == 0 && !load.incoming {
             next.node_idle_since.entry(node.name.clone()).or_insert(now);
         } else {
@@ -252,20 +253,28 @@ fn note_idle_nodes(seen: &Observation, baseline: &Baseline, next: &mut State, no
     }
 }
 
-/// Of the nodes that have been idle for the hold at most one goes, the emptiest, then the newest, and
-/// every other node's hold starts again. If there is none, `stay` is decided.
-fn scale_in(seen: &Observation, baseline: &Baseline, mut stay: Decision, now: i64, options: &Options) -> Decision {
-    let idle_since = &mut stay.state.node_idle_since;
-    // A Pod that is about to be placed may be on any node that takes Pods.
-    let placing = loads::unplaced_until(seen, now, options.hold);
-    let candidate = seen
+/// Releases at most one node that has been idle for the hold time (the emptiest, then the newest), and restarts the
+/// other timers. Returns `no_op` if there is no such node.
+fn scale_in(
+    observation: &Observation,
+    baseline: &Baseline,
+    mut no_op: Decision,
+    now: i64,
+    options: &Options,
+) -> Decision {
+    let idle_since = &mut no_op.state.node_idle_since;
+    // A recently created Pod may be about to be bound to any schedulable node.
+    let placing = loads::unplaced_until(observation, now, options.hold);
+    let candidate = observation
         .nodes
         .iter()
         .filter(|node| node.closed || placing.is_none())
         .filter_map(|node| {
-            let claim = seen.claims.iter().find(|c| c.node == node.name && c.state == ClaimState::Joined)?;
+            let claim = observation.claims.iter().find(|c| c.node == node.name && c.state == ClaimState::Joined)?;
             let since = *idle_since.get(&node.name)?;
-            Some((now - since >= options.hold).then(|| (load(seen, baseline, &node.name).evictable, node, claim)))
+            Some(
+                (now - since >= options.hold).then(|| (load(observation, baseline, &node.name).evictable, node, claim)),
+            )
         })
         .flatten()
         .min_by_key(|(evictable, node, _)| (*evictable, std::cmp::Reverse(node.created), node.name.clone()));
@@ -274,10 +283,10 @@ fn scale_in(seen: &Observation, baseline: &Baseline, mut stay: Decision, now: i6
         idle_since.values_mut().for_each(|since| *since = now);
         let action = Action::Release { claim: claim.name.clone(), node: node.name.clone() };
         let reason = format!("node {} is idle", node.name);
-        return decision(action, stay.state, stay.target, Some(now + options.hold), reason);
+        return decision(action, no_op.state, no_op.target, Some(now + options.hold), reason);
     }
     let holds = idle_since.values().map(|since| since + options.hold).filter(|at| *at > now);
     let placed = placing.filter(|_| !idle_since.is_empty());
-    stay.wake_at = holds.chain(placed).chain(loss_check(seen, options)).min();
-    stay
+    no_op.wake_at = holds.chain(placed).chain(next_loss_deadline(observation, options)).min();
+    no_op
 }

@@ -36,7 +36,7 @@ pub(crate) struct Scaler {
     clusters: Informer<Cluster>,
     options: Arc<Options>,
     events: EventRecorder,
-    states: Remembered<(State, Reported)>,
+    states: StateMap<(State, Reported)>,
 }
 
 impl Scaler {
@@ -46,26 +46,26 @@ impl Scaler {
         options: Arc<Options>,
         events: EventRecorder,
     ) -> Self {
-        Self { client, clusters, options, events, states: Remembered::default() }
+        Self { client, clusters, options, events, states: StateMap::default() }
     }
 }
 
-/// Something to remember of each cluster; idle clusters have no entry.
+/// Per-cluster state. A cluster in the default state has no entry.
 #[derive(Debug, Default)]
-struct Remembered<T>(Mutex<HashMap<ObjectKey, T>>);
+struct StateMap<T>(Mutex<HashMap<ObjectKey, T>>);
 
-impl<T: Clone + Default + PartialEq> Remembered<T> {
-    fn of(&self, key: &ObjectKey) -> T {
+impl<T: Clone + Default + PartialEq> StateMap<T> {
+    fn get(&self, key: &ObjectKey) -> T {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(key).cloned().unwrap_or_default()
     }
 
-    fn remember(&self, key: &ObjectKey, what: T) {
+    fn set(&self, key: &ObjectKey, state: T) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if what == T::default() {
+        if state == T::default() {
             all.remove(key);
             all.shrink_if_sparse();
         } else {
-            all.insert(key.clone(), what);
+            all.insert(key.clone(), state);
         }
     }
 }
@@ -77,14 +77,14 @@ impl Reconciler for Scaler {
             cluster.metadata.deletion_timestamp.is_none() && cluster.status.phase != ClusterPhase::Draining
         };
         let Some(cluster) = self.clusters.store().get(key).filter(is_active) else {
-            self.states.remember(key, Default::default());
+            self.states.set(key, Default::default());
             return Ok(Action::Done);
         };
         let Some(logical) = cluster.status.logical_cluster.as_deref() else { return Ok(Action::Done) };
-        let (tenant, home) = (&self.client.cluster(logical), &self.client.cluster(key.cluster.clone()));
-        let view = observe(tenant, home, &key.name, &self.options).await?;
+        let (tenant, workspace) = (&self.client.cluster(logical), &self.client.cluster(key.cluster.clone()));
+        let view = observe(tenant, workspace, &key.name, &self.options).await?;
         let settings = Settings::new(&self.options, &cluster.spec);
-        let ((state, reported), now) = (self.states.of(key), jiff::Timestamp::now().as_second());
+        let ((state, reported), now) = (self.states.get(key), jiff::Timestamp::now().as_second());
         // Simulating a large cluster takes too long for a thread that also serves requests.
         let decided = runtime::spawn_blocking(move || (decide(&view, &state, &settings, now), view, settings)).await?;
         let ((decision, view, settings), cluster) = (&decided, &*cluster);
@@ -93,8 +93,8 @@ impl Reconciler for Scaler {
         let report = Report { cluster, view, decision, settings };
         let reported = report.record_events(&self.events, &key.cluster, tenant.cluster_name(), reported);
         // The state holds only timers, which are valid whether or not the steps succeed.
-        self.states.remember(key, (decision.state.clone(), reported));
-        let executor = Executor { tenant, home, events: &self.events, cluster, view, settings, now };
+        self.states.set(key, (decision.state.clone(), reported));
+        let executor = Executor { tenant, workspace, events: &self.events, cluster, view, settings, now };
         let mut retry_at = None;
         for steps in decision.steps.chunks(CONCURRENT_STEPS) {
             let results = join_all(steps.iter().map(|step| executor.execute(step))).await;
@@ -105,7 +105,7 @@ impl Reconciler for Scaler {
                 retry_at = Some(now + RETRY_SECONDS);
             }
         }
-        report.write_status(home).await?;
+        report.write_status(workspace).await?;
         let wake_at = decision.wake_at.into_iter().chain(retry_at).min();
         Ok(wake_at.map_or(Action::Done, |time| Action::After(Duration::from_secs((time - now).unsigned_abs()))))
     }

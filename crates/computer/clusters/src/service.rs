@@ -1,8 +1,8 @@
-//! Starting the controllers of clusters.
+//! Starts the cluster controllers and connects them to their informers.
 
-use crate::claims::Claims;
-use crate::homes::Homes;
-use crate::lifecycle::Lifecycle;
+use crate::claims::NodeClaimReconciler;
+use crate::cluster_index::ClusterIndex;
+use crate::lifecycle::LifecycleReconciler;
 use crate::options::Options;
 use crate::scaler::Scaler;
 use api::{Cluster, NodeClaim};
@@ -18,7 +18,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use runtime::TaskSet;
 use std::sync::Arc;
 
-/// What the controllers work with.
+/// The dependencies of the cluster controllers.
 pub struct Clusters {
     /// A client that may act in every logical cluster.
     pub client: Client,
@@ -26,7 +26,7 @@ pub struct Clusters {
     pub informers: Arc<Informers>,
     /// Administration of logical clusters.
     pub logical_clusters: Arc<dyn LogicalClusters>,
-    /// Where machines come from.
+    /// The provider of machines.
     pub provider: Arc<dyn NodeProvider>,
     /// Defaults and limits.
     pub options: Options,
@@ -39,7 +39,7 @@ impl Clusters {
         let clusters = self.informers.of::<Cluster>();
         let claims = self.informers.of::<NodeClaim>();
         let nodes = self.informers.of::<Node>();
-        let homes = Homes::of(&clusters);
+        let cluster_index = ClusterIndex::new(&clusters);
         // The keys of all tenants are in one workspace, so a limit per cluster would let tenants block each other.
         let queue = QueueOptions { per_cluster: usize::MAX, ..QueueOptions::default() };
         let limits = ControllerOptions { workers: options.workers, queue, ..ControllerOptions::default() };
@@ -47,25 +47,27 @@ impl Clusters {
         let owner = |change: &Change<NodeClaim>| vec![change.key.sibling(&change.object().spec.cluster_name)];
         Controller::new("clusters", limits).primary(&clusters).watch(&claims, owner).spawn(
             tasks,
-            Arc::new(Lifecycle {
+            Arc::new(LifecycleReconciler {
                 client: self.client.clone(),
                 clusters: clusters.clone(),
                 logical_clusters: self.logical_clusters.clone(),
                 options: options.clone(),
             }),
         );
-        claims.store().add_index(NODE_INDEX, |claim| vec![node_of(&claim.spec.logical_cluster, &claim.spec.node_name)]);
-        let (by_node, homes_of_nodes) = (claims.store().clone(), homes.clone());
+        claims
+            .store()
+            .add_index(NODE_INDEX, |claim| vec![node_index_key(&claim.spec.logical_cluster, &claim.spec.node_name)]);
+        let (by_node, index) = (claims.store().clone(), cluster_index.clone());
         Controller::new("node-claims", limits)
             .primary(&claims)
             .watch(&nodes, move |change| {
-                let Some(home) = homes_of_nodes.of_logical(&change.key.cluster) else { return Vec::new() };
-                let node = node_of(&change.key.cluster, &change.key.name);
-                by_node.indexed(NODE_INDEX, &home.cluster, &node).into_iter().map(|(key, _)| key).collect()
+                let Some(cluster_key) = index.get(&change.key.cluster) else { return Vec::new() };
+                let node = node_index_key(&change.key.cluster, &change.key.name);
+                by_node.indexed(NODE_INDEX, &cluster_key.cluster, &node).into_iter().map(|(key, _)| key).collect()
             })
             .spawn(
                 tasks,
-                Arc::new(Claims {
+                Arc::new(NodeClaimReconciler {
                     client: self.client.clone(),
                     claims: claims.clone(),
                     nodes: nodes.clone(),
@@ -78,37 +80,39 @@ impl Clusters {
         if let Some(archive) = options.logs.clone() {
             crate::logs::collector::spawn(&self.client, &self.informers, archive, events.clone(), tasks);
         }
-        // A cluster in which nothing is stored is not looked at: all its sources are below.
+        // The scaler has no primary watch, so an empty cluster is never reconciled.
         Controller::new("scaler", limits)
             .watch(&clusters, |change| match (&change.before, &change.after) {
                 (Some(before), Some(after)) if before.spec != after.spec => vec![change.key.clone()],
-                // After a restart, the cluster's Pods may have been listed before its home was known.
+                // After a restart, the cluster's Pods may have been listed before the cluster was indexed.
                 (None, Some(after)) if after.status.nodes.is_some() => vec![change.key.clone()],
                 (Some(_), None) => vec![change.key.clone()],
                 _ => Vec::new(),
             })
             .watch(&claims, owner)
-            .watch(&nodes, in_home(&homes))
-            .watch(&self.informers.of::<Pod>(), in_home(&homes))
-            .watch(&self.informers.of::<DaemonSet>(), in_home(&homes))
-            .watch(&self.informers.of::<LimitRange>(), in_home(&homes))
-            .watch(&self.informers.of::<PersistentVolumeClaim>(), in_home(&homes))
-            .watch(&self.informers.of::<PersistentVolume>(), in_home(&homes))
-            .watch(&self.informers.of::<StorageClass>(), in_home(&homes))
-            .watch(&self.informers.of::<PodDisruptionBudget>(), in_home(&homes))
-            .watch(&self.informers.of::<Namespace>(), in_home(&homes))
+            .watch(&nodes, to_cluster_key(&cluster_index))
+            .watch(&self.informers.of::<Pod>(), to_cluster_key(&cluster_index))
+            .watch(&self.informers.of::<DaemonSet>(), to_cluster_key(&cluster_index))
+            .watch(&self.informers.of::<LimitRange>(), to_cluster_key(&cluster_index))
+            .watch(&self.informers.of::<PersistentVolumeClaim>(), to_cluster_key(&cluster_index))
+            .watch(&self.informers.of::<PersistentVolume>(), to_cluster_key(&cluster_index))
+            .watch(&self.informers.of::<StorageClass>(), to_cluster_key(&cluster_index))
+            .watch(&self.informers.of::<PodDisruptionBudget>(), to_cluster_key(&cluster_index))
+            .watch(&self.informers.of::<Namespace>(), to_cluster_key(&cluster_index))
             .spawn(tasks, Arc::new(Scaler::new(self.client, clusters, options, events)));
     }
 }
 
 const NODE_INDEX: &str = "node";
 
-fn node_of(logical_cluster: &str, node: &str) -> String {
+fn node_index_key(logical_cluster: &str, node: &str) -> String {
     format!("{logical_cluster}/{node}")
 }
 
-/// The key of the `Cluster` in whose logical cluster something changed.
-fn in_home<K: ApiResource>(homes: &Homes) -> impl Fn(&Change<K>) -> Vec<ObjectKey> + Send + Sync + 'static {
-    let homes = homes.clone();
-    move |change| homes.of_logical(&change.key.cluster).into_iter().collect()
+/// Maps a change in a logical cluster to the key of its `Cluster`.
+fn to_cluster_key<K: ApiResource>(
+    cluster_index: &ClusterIndex,
+) -> impl Fn(&Change<K>) -> Vec<ObjectKey> + Send + Sync + 'static {
+    let cluster_index = cluster_index.clone();
+    move |change| cluster_index.get(&change.key.cluster).into_iter().collect()
 }

@@ -1,4 +1,4 @@
-//! HorizontalPodAutoscalers: follow metrics with the number of replicas.
+//! The HorizontalPodAutoscaler controller: adjusts a target's replicas based on metrics.
 
 mod behavior;
 mod decide;
@@ -8,8 +8,8 @@ mod target;
 mod usage;
 
 use crate::context::Context;
+use crate::event::PlannedEvent;
 use crate::meta::{labels, name};
-use crate::notice::Notice;
 use crate::pod_control::write_status;
 use apimachinery::selector::LabelSelector;
 use async_trait::async_trait;
@@ -18,31 +18,30 @@ use controller_runtime::{
     Action, ApiResource, BoxError, Change, Client, ClientOptions, Controller, ControllerOptions, EventRecorder,
     ObjectKey, QueueOptions, Reconciler, Store,
 };
-use decide::{ABLE, Observation, asks_metrics, decide, rescaled, set};
+use decide::{ABLE_TO_SCALE, Observation, decide, needs_metrics, record_rescale, set_condition};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerStatus};
 use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use runtime::{Shrink, TaskSet};
-use source::{Readings, Source, brings_metrics};
+use source::{MetricsClient, Readings, serves_metrics};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use target::{Scale, TargetError, Targets};
+use target::{Scale, ScaleClient, TargetError};
 
 /// The index of autoscalers by their target, `namespace/kind/name`.
 const BY_TARGET: &str = "autoscaler.target";
-/// Autoscalers that are looked at at once. Most of the time they wait for somebody's metrics.
-const AT_ONCE: usize = 32;
-/// Those of one cluster.
-const PER_CLUSTER: usize = 2;
-/// How long one look may take. Reading metrics ends by itself before that, so that there is time to tell of it.
-const LONGEST: Duration = Duration::from_secs(15);
-/// Largest answer that is read, bytes: of metrics, what thousands of Pods need.
-const MAX_ANSWER: usize = 4 << 20;
-/// The kinds whose changes bring their autoscalers back.
-const WATCHED: [&str; 4] = ["Deployment", "ReplicaSet", "ReplicationController", "StatefulSet"];
+/// Reconciles mostly wait for metrics APIs, so this controller needs more workers than the others.
+const MIN_WORKERS: usize = 32;
+const MAX_WORKERS_PER_CLUSTER: usize = 2;
+/// Longer than the metrics timeout, which leaves time to report that failure in the status.
+const RECONCILE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Large enough for the metrics of thousands of Pods.
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
+/// Target kinds whose changes trigger a reconcile.
+const WATCHED_KINDS: [&str; 4] = ["Deployment", "ReplicaSet", "ReplicationController", "StatefulSet"];
 
 pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let autoscalers = context.informers.of::<HorizontalPodAutoscaler>();
@@ -54,48 +53,52 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let services = context.informers.of::<APIService>();
     let options = context.options.controller;
     let limits = ControllerOptions {
-        workers: options.workers.max(AT_ONCE),
-        timeout: options.timeout.min(LONGEST),
+        workers: options.workers.max(MIN_WORKERS),
+        timeout: options.timeout.min(RECONCILE_TIMEOUT),
         grace: Duration::ZERO,
-        queue: QueueOptions { per_cluster: PER_CLUSTER, ..options.queue },
+        queue: QueueOptions { per_cluster: MAX_WORKERS_PER_CLUSTER, ..options.queue },
     };
-    // Who answers may belong to the cluster, and answer anything.
-    let answers = ClientOptions { max_response_bytes: MAX_ANSWER, ..*context.client.options() };
-    let reconciler = Autoscalers {
-        client: context.client.limited(answers),
+    // A tenant may run the metrics server, so its responses are untrusted.
+    let client_options = ClientOptions { max_response_bytes: MAX_RESPONSE_BYTES, ..*context.client.options() };
+    let reconciler = AutoscalerReconciler {
+        client: context.client.limited(client_options),
         autoscalers: autoscalers.store().clone(),
         pods: context.informers.of::<Pod>().store().clone(),
         recorder: context.recorder("horizontal-pod-autoscaler", tasks),
-        targets: Targets { definitions: context.options.definitions.clone() },
-        every: context.options.autoscale_every,
-        memories: Mutex::default(),
+        targets: ScaleClient { definitions: context.options.definitions.clone() },
+        sync_period: context.options.autoscale_every,
+        states: Mutex::default(),
         services: services.store().clone(),
     };
-    let known = autoscalers.store();
+    let store = autoscalers.store();
     let informers = &context.informers;
     Controller::new("autoscalers", limits)
         .watch(&autoscalers, |change| {
-            let spec = |side: &Option<Arc<HorizontalPodAutoscaler>>| side.as_ref().map(|side| side.spec.clone());
+            let spec =
+                |version: &Option<Arc<HorizontalPodAutoscaler>>| version.as_ref().map(|version| version.spec.clone());
             if spec(&change.before) == spec(&change.after) { Vec::new() } else { vec![change.key.clone()] }
         })
-        .watch(&informers.of(), scalers(known, |of: &Deployment| of.spec.as_ref()?.replicas))
-        .watch(&informers.of(), scalers(known, |of: &ReplicaSet| of.spec.as_ref()?.replicas))
-        .watch(&informers.of(), scalers(known, |of: &StatefulSet| of.spec.as_ref()?.replicas))
-        .watch(&informers.of(), scalers(known, |of: &ReplicationController| of.spec.as_ref()?.replicas))
-        .watch(&services, readers(known))
+        .watch(&informers.of(), on_target_change(store, |object: &Deployment| object.spec.as_ref()?.replicas))
+        .watch(&informers.of(), on_target_change(store, |object: &ReplicaSet| object.spec.as_ref()?.replicas))
+        .watch(&informers.of(), on_target_change(store, |object: &StatefulSet| object.spec.as_ref()?.replicas))
+        .watch(
+            &informers.of(),
+            on_target_change(store, |object: &ReplicationController| object.spec.as_ref()?.replicas),
+        )
+        .watch(&services, on_api_service_change(store))
         .require(&informers.of::<Pod>())
         .spawn(tasks, Arc::new(reconciler));
 }
 
-/// The autoscalers of a target that is new or wants another number of replicas.
-fn scalers<K: ApiResource>(
+/// Maps a change in a target's existence or `spec.replicas` to its autoscalers.
+fn on_target_change<K: ApiResource>(
     autoscalers: &Store<HorizontalPodAutoscaler>,
     replicas: fn(&K) -> Option<i32>,
 ) -> impl Fn(&Change<K>) -> Vec<ObjectKey> + use<K> {
     let autoscalers = autoscalers.clone();
     move |change| {
-        let wanted = |side: &Option<Arc<K>>| side.as_ref().map(|side| replicas(side));
-        if wanted(&change.before) == wanted(&change.after) {
+        let desired = |version: &Option<Arc<K>>| version.as_ref().map(|version| replicas(version));
+        if desired(&change.before) == desired(&change.after) {
             return Vec::new();
         }
         let key = &change.key;
@@ -104,57 +107,59 @@ fn scalers<K: ApiResource>(
     }
 }
 
-/// The autoscalers of a cluster where metrics are served by somebody else than before.
-fn readers(autoscalers: &Store<HorizontalPodAutoscaler>) -> impl Fn(&Change<APIService>) -> Vec<ObjectKey> + use<> {
+/// Maps a change of a metrics APIService to all autoscalers of the cluster.
+fn on_api_service_change(
+    autoscalers: &Store<HorizontalPodAutoscaler>,
+) -> impl Fn(&Change<APIService>) -> Vec<ObjectKey> + use<> {
     let autoscalers = autoscalers.clone();
     move |change| {
-        let spec = |side: &Option<Arc<APIService>>| side.as_ref().map(|side| side.spec.clone());
-        let matters = change.before.iter().chain(&change.after).any(|service| brings_metrics(service));
-        if !matters || spec(&change.before) == spec(&change.after) {
+        let spec = |version: &Option<Arc<APIService>>| version.as_ref().map(|version| version.spec.clone());
+        let is_relevant = change.before.iter().chain(&change.after).any(|service| serves_metrics(service));
+        if !is_relevant || spec(&change.before) == spec(&change.after) {
             return Vec::new();
         }
         let cluster = &change.key.cluster;
-        autoscalers.in_cluster(cluster).iter().map(|of| ObjectKey::of(cluster.clone(), &of.metadata)).collect()
+        autoscalers.in_cluster(cluster).iter().map(|object| ObjectKey::of(cluster.clone(), &object.metadata)).collect()
     }
 }
 
-/// What is remembered of an autoscaler.
+/// The in-memory state of an autoscaler.
 #[derive(Default)]
-struct Memory {
+struct AutoscalerState {
     history: History,
-    /// Which Pods it scales.
+    /// The Pod selector of its target.
     selector: Option<LabelSelector>,
 }
 
-struct Autoscalers {
+struct AutoscalerReconciler {
     client: Client,
     autoscalers: Store<HorizontalPodAutoscaler>,
     pods: Store<Pod>,
     recorder: EventRecorder,
-    targets: Targets,
+    targets: ScaleClient,
     /// How often metrics are read.
-    every: Duration,
+    sync_period: Duration,
     /// One for each autoscaler whose target has Pods.
-    memories: Mutex<HashMap<ObjectKey, Memory>>,
+    states: Mutex<HashMap<ObjectKey, AutoscalerState>>,
     services: Store<APIService>,
 }
 
 #[async_trait]
-impl Reconciler for Autoscalers {
+impl Reconciler for AutoscalerReconciler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         let Some(autoscaler) = self.autoscalers.get(key) else {
-            let mut memories = self.memories();
-            memories.remove(key);
-            memories.shrink_if_sparse();
+            let mut states = self.states();
+            states.remove(key);
+            states.shrink_if_sparse();
             return Ok(Action::Done);
         };
         let spec = &autoscaler.spec;
         let client = self.client.cluster(key.cluster.clone());
         let target = &spec.scale_target_ref;
-        // What is not watched has to be asked.
-        let (mut again, watched) = (Action::Done, WATCHED.contains(&target.kind.as_str()));
+        // Targets of other kinds must be polled.
+        let (mut action, watched) = (Action::Done, WATCHED_KINDS.contains(&target.kind.as_str()));
         if !watched {
-            again = Action::After(self.every);
+            action = Action::After(self.sync_period);
         }
         let now = Timestamp::now();
         let scale = match self.targets.scale(&client, &key.namespace, target).await {
@@ -165,29 +170,29 @@ impl Reconciler for Autoscalers {
             Err(error) => {
                 let mut status = autoscaler.status.clone().unwrap_or_default();
                 let message = format!("the HPA controller was unable to get the target's current scale: {error}");
-                set(&mut status, ABLE, false, ("FailedGetScale", message), now);
-                let notice = Notice::warning("FailedGetScale", error.to_string());
-                self.tell(&client, key, &autoscaler, status, vec![notice]).await?;
-                return Ok(again);
+                set_condition(&mut status, ABLE_TO_SCALE, false, ("FailedGetScale", message), now);
+                let event = PlannedEvent::warning("FailedGetScale", error.to_string());
+                self.report(&client, key, &autoscaler, status, vec![event]).await?;
+                return Ok(action);
             }
         };
         let mut pods = Vec::new();
         let mut readings = Readings::default();
-        if asks_metrics(spec, &scale.size) {
-            pods = match self.scaled(key, &scale) {
+        if needs_metrics(spec, &scale.size) {
+            pods = match self.target_pods(key, &scale) {
                 Ok(pods) => pods,
-                Err((reason, notice)) => {
+                Err((reason, event)) => {
                     let mut status = autoscaler.status.clone().unwrap_or_default();
-                    let message = match notice.reason {
+                    let message = match event.reason {
                         "SelectorRequired" => "the HPA target's scale is missing a selector".to_owned(),
-                        _ => notice.message.clone(),
+                        _ => event.message.clone(),
                     };
-                    set(&mut status, "ScalingActive", false, (reason, message), now);
-                    self.tell(&client, key, &autoscaler, status, vec![notice]).await?;
-                    return Ok(again);
+                    set_condition(&mut status, "ScalingActive", false, (reason, message), now);
+                    self.report(&client, key, &autoscaler, status, vec![event]).await?;
+                    return Ok(action);
                 }
             };
-            let source = Source {
+            let source = MetricsClient {
                 client: &client,
                 services: &self.services,
                 targets: &self.targets,
@@ -197,83 +202,86 @@ impl Reconciler for Autoscalers {
             readings = source.read(spec.metrics.as_deref().unwrap_or_default()).await;
         }
         if readings.served {
-            again = Action::After(self.every);
+            action = Action::After(self.sync_period);
         }
-        let seen = Observation { pods: &pods, readings: &readings.each };
+        let observed = Observation { pods: &pods, readings: &readings.values };
         let mut decision = {
-            let mut memories = self.memories();
-            let memory = memories.entry(key.clone()).or_default();
-            decide(&autoscaler, spec, &scale.size, &seen, &mut memory.history, now)
+            let mut states = self.states();
+            let state = states.entry(key.clone()).or_default();
+            decide(&autoscaler, spec, &scale.size, &observed, &mut state.history, now)
         };
-        if let Some((replicas, why)) = decision.rescale {
+        if let Some((replicas, cause)) = decision.rescale {
             match self.targets.rescale(&client, &key.namespace, &target.name, &scale, replicas).await {
                 Ok(()) => {
-                    rescaled(&mut decision.status, replicas, now);
-                    let message = format!("New size: {replicas}; reason: {why}");
-                    decision.notices.push(Notice::normal("SuccessfulRescale", message));
-                    let mut memories = self.memories();
-                    let change = replicas.saturating_sub(scale.size.wanted);
-                    memories.entry(key.clone()).or_default().history.scaled(change, now);
+                    record_rescale(&mut decision.status, replicas, now);
+                    let message = format!("New size: {replicas}; reason: {cause}");
+                    decision.events.push(PlannedEvent::normal("SuccessfulRescale", message));
+                    let mut states = self.states();
+                    let change = replicas.saturating_sub(scale.size.desired);
+                    states.entry(key.clone()).or_default().history.record_scale(change, now);
                 }
-                // Its target has changed: looked at anew.
+                // The target has changed. Retry with its new scale.
                 Err(error) if error.is_conflict() => return Err(error.into()),
                 Err(error) => {
                     let message = format!("the HPA controller was unable to update the target scale: {error}");
-                    set(&mut decision.status, ABLE, false, ("FailedUpdateScale", message), now);
-                    let message = format!("New size: {replicas}; reason: {why}; error: {error}");
-                    decision.notices.push(Notice::warning("FailedRescale", message));
-                    self.tell(&client, key, &autoscaler, decision.status, decision.notices).await?;
+                    set_condition(&mut decision.status, ABLE_TO_SCALE, false, ("FailedUpdateScale", message), now);
+                    let message = format!("New size: {replicas}; reason: {cause}; error: {error}");
+                    decision.events.push(PlannedEvent::warning("FailedRescale", message));
+                    self.report(&client, key, &autoscaler, decision.status, decision.events).await?;
                     return Err(error.into());
                 }
             }
         }
-        self.tell(&client, key, &autoscaler, decision.status, decision.notices).await?;
-        Ok(again)
+        self.report(&client, key, &autoscaler, decision.status, decision.events).await?;
+        Ok(action)
     }
 }
 
-impl Autoscalers {
-    fn memories(&self) -> MutexGuard<'_, HashMap<ObjectKey, Memory>> {
-        self.memories.lock().unwrap_or_else(PoisonError::into_inner)
+impl AutoscalerReconciler {
+    fn states(&self) -> MutexGuard<'_, HashMap<ObjectKey, AutoscalerState>> {
+        self.states.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The Pods of a target, which no other autoscaler may scale; otherwise the reason of the condition
-    /// and the event.
-    fn scaled(&self, key: &ObjectKey, scale: &Scale) -> Result<Vec<Arc<Pod>>, (&'static str, Notice)> {
+    /// Lists the target's Pods. Returns a condition reason and an event if the selector is invalid or overlaps with
+    /// that of another autoscaler.
+    fn target_pods(&self, key: &ObjectKey, scale: &Scale) -> Result<Vec<Arc<Pod>>, (&'static str, PlannedEvent)> {
         if scale.selector.is_empty() {
-            return Err(("InvalidSelector", Notice::warning("SelectorRequired", "selector is required")));
+            return Err(("InvalidSelector", PlannedEvent::warning("SelectorRequired", "selector is required")));
         }
         let selector = LabelSelector::parse(&scale.selector).map_err(|error| {
-            let why = format!("couldn't convert selector into a corresponding internal selector object: {error}");
-            ("InvalidSelector", Notice::warning("InvalidSelector", why))
+            let cause = format!("couldn't convert selector into a corresponding internal selector object: {error}");
+            ("InvalidSelector", PlannedEvent::warning("InvalidSelector", cause))
         })?;
         let mut pods = self.pods.in_namespace(&key.cluster, &key.namespace);
         pods.retain(|pod| selector.matches(labels(&pod.metadata)));
-        let mut memories = self.memories();
-        memories.entry(key.clone()).or_default().selector = Some(selector);
+        let mut states = self.states();
+        states.entry(key.clone()).or_default().selector = Some(selector);
         for other in self.autoscalers.in_namespace(&key.cluster, &key.namespace) {
-            let rival = key.sibling(name(&other.metadata));
-            let theirs = memories.get(&rival).filter(|_| rival != *key).and_then(|memory| memory.selector.as_ref());
-            if theirs.is_some_and(|theirs| pods.iter().any(|pod| theirs.matches(labels(&pod.metadata)))) {
-                let both = format!("{}/{} {}/{}", key.namespace, key.name, rival.namespace, rival.name);
-                let of = &scale.selector;
-                let why = format!("pods by selector {of} are controlled by more than one HPA (e.g. [{both}])");
-                return Err(("AmbiguousSelector", Notice::warning("AmbiguousSelector", why)));
+            let other_key = key.sibling(name(&other.metadata));
+            let other_selector =
+                states.get(&other_key).filter(|_| other_key != *key).and_then(|state| state.selector.as_ref());
+            if other_selector
+                .is_some_and(|other_selector| pods.iter().any(|pod| other_selector.matches(labels(&pod.metadata))))
+            {
+                let both = format!("{}/{} {}/{}", key.namespace, key.name, other_key.namespace, other_key.name);
+                let selector = &scale.selector;
+                let cause = format!("pods by selector {selector} are controlled by more than one HPA (e.g. [{both}])");
+                return Err(("AmbiguousSelector", PlannedEvent::warning("AmbiguousSelector", cause)));
             }
         }
         Ok(pods)
     }
 
-    async fn tell(
+    async fn report(
         &self,
         client: &Client,
         key: &ObjectKey,
         autoscaler: &HorizontalPodAutoscaler,
         status: HorizontalPodAutoscalerStatus,
-        notices: Vec<Notice>,
+        events: Vec<PlannedEvent>,
     ) -> Result<(), BoxError> {
-        for notice in notices {
-            notice.tell(&self.recorder, &key.cluster, autoscaler);
+        for event in events {
+            event.record(&self.recorder, &key.cluster, autoscaler);
         }
         if autoscaler.status.as_ref() != Some(&status) {
             let updated = HorizontalPodAutoscaler { status: Some(status), ..autoscaler.clone() };

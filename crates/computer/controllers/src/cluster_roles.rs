@@ -1,7 +1,6 @@
-//! ClusterRoles that are the sum of others: writes the rules into them that they gather.
+//! The ClusterRole aggregation controller: fills in the rules of roles that have an `aggregationRule`.
 //!
-//! What they allow does not wait for this: the API server gathers for itself when it decides. This is for those who read
-//! them.
+//! The result is only for clients that read the roles. The authorizer aggregates on its own and does not wait for it.
 
 use crate::context::Context;
 use apimachinery::selector::LabelSelector;
@@ -18,54 +17,58 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let roles = context.informers.of::<ClusterRole>();
     Controller::new("clusterroles", context.options.controller)
         .watch(&roles, |change| {
-            // One look at a cluster is for all of its roles.
-            if matters(change) { vec![ObjectKey::new(change.key.cluster.clone(), "", "")] } else { Vec::new() }
+            // One reconcile covers all roles of a cluster.
+            if affects_aggregation(change) {
+                vec![ObjectKey::new(change.key.cluster.clone(), "", "")]
+            } else {
+                Vec::new()
+            }
         })
-        .spawn(tasks, Arc::new(ClusterRoles { client: context.client.clone() }));
+        .spawn(tasks, Arc::new(AggregationReconciler { client: context.client.clone() }));
 }
 
-/// Whether a change may be one of what somebody gathers.
-fn matters(change: &Change<ClusterRole>) -> bool {
-    let said = |role: &Option<Arc<ClusterRole>>| {
+/// Whether a change can affect an aggregated role.
+fn affects_aggregation(change: &Change<ClusterRole>) -> bool {
+    let inputs = |role: &Option<Arc<ClusterRole>>| {
         let role = role.as_ref().filter(|role| role.aggregation_rule.is_some() || role.metadata.labels.is_some())?;
         Some((role.metadata.labels.clone(), role.aggregation_rule.clone(), role.rules.clone()))
     };
-    said(&change.before) != said(&change.after)
+    inputs(&change.before) != inputs(&change.after)
 }
 
-struct ClusterRoles {
+struct AggregationReconciler {
     client: Client,
 }
 
 #[async_trait]
-impl Reconciler for ClusterRoles {
+impl Reconciler for AggregationReconciler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
-        match gather_all(&self.client.cluster(key.cluster.clone())).await {
+        match aggregate_all(&self.client.cluster(key.cluster.clone())).await {
             Err(error) if !error.is_gone() && !error.is_not_found() => Err(error.into()),
             _ => Ok(Action::Done),
         }
     }
 }
 
-async fn gather_all(client: &Client) -> Result<(), ClientError> {
-    // Many of them are of the base layer, which no informer knows.
+async fn aggregate_all(client: &Client) -> Result<(), ClientError> {
+    // List from the API, because informers do not see the built-in roles of the base layer.
     let all: Vec<ClusterRole> = client.list("", &ListOptions::default()).await?;
     for role in all.iter().filter(|role| role.aggregation_rule.is_some() && role.metadata.deletion_timestamp.is_none())
     {
-        let wanted = gathered(role, &all);
-        let known = role.rules.as_deref().unwrap_or_default();
-        if known.len() == wanted.len() && wanted.iter().all(|rule| known.contains(rule)) {
+        let desired = aggregated_rules(role, &all);
+        let existing = role.rules.as_deref().unwrap_or_default();
+        if existing.len() == desired.len() && desired.iter().all(|rule| existing.contains(rule)) {
             continue;
         }
-        let patch = json!({"metadata": {"resourceVersion": role.metadata.resource_version}, "rules": wanted});
+        let patch = json!({"metadata": {"resourceVersion": role.metadata.resource_version}, "rules": desired});
         client.patch::<ClusterRole>("", crate::meta::name(&role.metadata), &Patch::Merge(patch)).await?;
     }
     Ok(())
 }
 
-/// The rules of the roles that a role selects, and of whom these select, each once. Those that were written into any that
-/// gathers do not count, so that what is taken from a part is gone from all.
-fn gathered(role: &ClusterRole, all: &[ClusterRole]) -> Vec<PolicyRule> {
+/// The deduplicated rules of all roles that `role` selects, transitively. The stored rules of aggregated roles are
+/// ignored, so that a removed rule does not survive in them.
+fn aggregated_rules(role: &ClusterRole, all: &[ClusterRole]) -> Vec<PolicyRule> {
     let mut parts = vec![role];
     let mut next = 0;
     while let Some(part) = parts.get(next) {
@@ -76,7 +79,7 @@ fn gathered(role: &ClusterRole, all: &[ClusterRole]) -> Vec<PolicyRule> {
             .collect();
         for other in all {
             let selected = selectors.iter().any(|selector| selector.matches(crate::meta::labels(&other.metadata)));
-            if selected && !parts.iter().any(|known| known.metadata.name == other.metadata.name) {
+            if selected && !parts.iter().any(|existing| existing.metadata.name == other.metadata.name) {
                 parts.push(other);
             }
         }

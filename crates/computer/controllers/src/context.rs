@@ -1,4 +1,4 @@
-//! What every controller is started with.
+//! Options and dependencies that all controllers share.
 
 use apimachinery::definition::ResourceDefinition;
 use controller_runtime::{Client, ControllerOptions, EventOptions, EventRecorder, Informers};
@@ -17,20 +17,20 @@ pub struct Options {
     pub controller: ControllerOptions,
     /// Limits of each event recorder.
     pub events: EventOptions,
-    /// Pods that one step of one workload creates or deletes.
+    /// Maximum number of Pods that one reconcile creates or deletes.
     pub max_pods_per_step: usize,
     /// How often an autoscaler reads its metrics.
     pub autoscale_every: Duration,
     /// Limits of the scheduler.
     pub scheduler: crate::scheduler::Options,
-    /// Limits and delays of what is decided about nodes.
+    /// Options of the node lifecycle controller.
     pub node_lifecycle: crate::node_lifecycle::Options,
-    /// Limits of what writes endpoints.
+    /// Options of the endpoints controller.
     pub endpoints: crate::endpoints::Options,
 }
 
 impl Options {
-    /// The usual limits.
+    /// Creates options with the default limits.
     #[must_use]
     pub fn new(definitions: impl Into<Arc<[ResourceDefinition]>>, root_ca_pem: impl Into<String>) -> Self {
         Self {
@@ -47,10 +47,10 @@ impl Options {
     }
 }
 
-/// What every controller is started with.
+/// The dependencies of a controller.
 #[derive(Clone, Debug)]
 pub struct Context {
-    /// For every logical cluster.
+    /// A client with access to all logical clusters.
     pub client: Client,
     /// Shared by all controllers.
     pub informers: Arc<Informers>,
@@ -59,7 +59,7 @@ pub struct Context {
 }
 
 impl Context {
-    /// A recorder of the events of one component.
+    /// Starts an event recorder for a component.
     #[must_use]
     pub fn recorder(&self, component: &str, tasks: &mut TaskSet) -> EventRecorder {
         EventRecorder::start(&self.client, component, self.options.events, tasks)

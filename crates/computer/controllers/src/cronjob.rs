@@ -1,4 +1,4 @@
-//! CronJobs: run a Job at each of the times of a schedule.
+//! The CronJob controller: creates Jobs on a schedule.
 
 mod decide;
 
@@ -19,7 +19,7 @@ use std::sync::Arc;
 pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let cron_jobs = context.informers.of::<CronJob>();
     let jobs = context.informers.of::<Job>();
-    let reconciler = CronJobs {
+    let reconciler = CronJobReconciler {
         client: context.client.clone(),
         cron_jobs: cron_jobs.store().clone(),
         jobs: jobs.store().clone(),
@@ -31,7 +31,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
         .spawn(tasks, Arc::new(reconciler));
 }
 
-struct CronJobs {
+struct CronJobReconciler {
     client: Client,
     cron_jobs: Store<CronJob>,
     jobs: Store<Job>,
@@ -39,7 +39,7 @@ struct CronJobs {
 }
 
 #[async_trait]
-impl Reconciler for CronJobs {
+impl Reconciler for CronJobReconciler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         let Some(cron_job) = self.cron_jobs.get(key) else { return Ok(Action::Done) };
         let spec = &cron_job.spec;
@@ -54,14 +54,14 @@ impl Reconciler for CronJobs {
             .map(|(_, job)| job)
             .filter(|job| is_controlled_by(&job.metadata, uid(&cron_job.metadata)))
             .collect();
-        let Plan { run, delete, mut status, notices, look_again } = plan(&cron_job, spec, &owned, Timestamp::now());
-        for notice in notices {
-            notice.tell(&self.recorder, &key.cluster, &*cron_job);
+        let Plan { run, delete, mut status, events, requeue_after } = plan(&cron_job, spec, &owned, Timestamp::now());
+        for event in events {
+            event.record(&self.recorder, &key.cluster, &*cron_job);
         }
         for job in &delete {
             self.delete(&client, key, &cron_job, job).await?;
-            let gone = |active: &k8s_openapi::api::core::v1::ObjectReference| active.uid == job.metadata.uid;
-            status.active.iter_mut().for_each(|active| active.retain(|active| !gone(active)));
+            let is_deleted = |active: &k8s_openapi::api::core::v1::ObjectReference| active.uid == job.metadata.uid;
+            status.active.iter_mut().for_each(|active| active.retain(|active| !is_deleted(active)));
         }
         if let Some((job, due)) = run {
             match client.create(&job).await {
@@ -71,7 +71,7 @@ impl Reconciler for CronJobs {
                     self.recorder.normal(&key.cluster, &*cron_job, "SuccessfulCreate", message);
                     status.active.get_or_insert_default().push(reference(&created));
                 }
-                // It is seen when the informer has it.
+                // The informer will deliver the existing Job.
                 Err(error) if error.is_already_exists() => {}
                 Err(error) if error.is_gone() => return Ok(Action::Done),
                 Err(error) => {
@@ -90,25 +90,25 @@ impl Reconciler for CronJobs {
                 return Ok(Action::Done);
             }
         }
-        Ok(look_again.map_or(Action::Done, Action::After))
+        Ok(requeue_after.map_or(Action::Done, Action::After))
     }
 }
 
-impl CronJobs {
-    async fn delete(&self, client: &Client, key: &ObjectKey, of: &CronJob, job: &Job) -> Result<(), BoxError> {
+impl CronJobReconciler {
+    async fn delete(&self, client: &Client, key: &ObjectKey, cron_job: &CronJob, job: &Job) -> Result<(), BoxError> {
         let options = DeleteOptions::of_uid(uid(&job.metadata)).with_propagation(Propagation::Background);
         match client.delete::<Job>(&key.namespace, name(&job.metadata), &options).await {
             Ok(()) => {
                 let message = format!("Deleted job {}", name(&job.metadata));
-                self.recorder.normal(&key.cluster, of, "SuccessfulDelete", message);
+                self.recorder.normal(&key.cluster, cron_job, "SuccessfulDelete", message);
             }
             Err(error) if error.is_not_found() => {}
             Err(error) => {
-                self.recorder.warning(&key.cluster, of, "FailedDelete", format!("Deleted job: {error}"));
+                self.recorder.warning(&key.cluster, cron_job, "FailedDelete", format!("Deleted job: {error}"));
                 return Err(error.into());
             }
         }
-        self.jobs.doom(&key.sibling(name(&job.metadata)), uid(&job.metadata));
+        self.jobs.assume_deleting(&key.sibling(name(&job.metadata)), uid(&job.metadata));
         Ok(())
     }
 }

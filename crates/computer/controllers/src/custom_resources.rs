@@ -1,5 +1,4 @@
-//! Kinds that clusters bring themselves: what they are, and the end of a definition, which takes its
-//! objects with it.
+//! Looks up custom resource kinds, and deletes the objects of a terminating CRD.
 
 use crate::context::Context;
 use crate::meta::name;
@@ -17,26 +16,26 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The finalizer that this controller takes off.
+/// The finalizer that this controller removes.
 const FINALIZER: &str = apimachinery::builtin::custom::CLEANUP_FINALIZER;
-/// The condition of a definition that waits for its objects.
+/// The condition of a CRD whose objects are being deleted.
 const TERMINATING: &str = "Terminating";
-/// How soon to look again at objects that something holds.
-const REMAINING: Duration = Duration::from_secs(1);
+/// Requeue delay while objects with finalizers remain.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let kinds = CustomKinds::new(&context.informers);
-    let definitions = context.informers.of::<CustomResourceDefinition>();
-    let reconciler = Endings { client: context.client.clone(), definitions: kinds.0 };
+    let crds = context.informers.of::<CustomResourceDefinition>();
+    let reconciler = CrdFinalizer { client: context.client.clone(), crds: kinds.0 };
     Controller::new("customresources", context.options.controller)
-        .watch(&definitions, |change| {
-            let ending = change.after.as_ref().is_some_and(|now| now.metadata.deletion_timestamp.is_some());
-            if ending { vec![change.key.clone()] } else { Vec::new() }
+        .watch(&crds, |change| {
+            let terminating = change.after.as_ref().is_some_and(|crd| crd.metadata.deletion_timestamp.is_some());
+            if terminating { vec![change.key.clone()] } else { Vec::new() }
         })
         .spawn(tasks, Arc::new(reconciler));
 }
 
-/// The kinds that clusters have brought.
+/// A cache of the kinds that CRDs define.
 #[derive(Clone)]
 pub(crate) struct CustomKinds(Store<CustomResourceDefinition>);
 
@@ -44,39 +43,39 @@ impl CustomKinds {
     pub(crate) fn new(informers: &Informers) -> Self {
         let store = informers.of::<CustomResourceDefinition>().store().clone();
         // Schemas are large, and no controller reads them.
-        store.trim(|definition| {
-            for version in &mut definition.spec.versions {
+        store.trim(|crd| {
+            for version in &mut crd.spec.versions {
                 version.schema = None;
                 version.additional_printer_columns = None;
             }
-            definition.metadata.annotations = None;
+            crd.metadata.annotations = None;
         });
         Self(store)
     }
 
     /// The kinds of one cluster.
-    pub(crate) fn of(&self, cluster: &str) -> Vec<ApiKind> {
-        self.0.in_cluster(cluster).iter().filter_map(|definition| kind(definition)).collect()
+    pub(crate) fn in_cluster(&self, cluster: &str) -> Vec<ApiKind> {
+        self.0.in_cluster(cluster).iter().filter_map(|crd| kind(crd)).collect()
     }
 
-    /// Whether the objects of a kind say how many replicas they want.
+    /// Whether a kind has a scale subresource.
     pub(crate) fn has_scale(&self, cluster: &str, kind: &ApiKind) -> bool {
-        let definition = self.0.get(&ObjectKey::new(cluster, "", kind.qualified()));
-        definition.is_some_and(|definition| {
-            let mut versions = definition.spec.versions.iter().filter(|version| version.name == kind.version);
-            versions.any(|version| version.subresources.as_ref().is_some_and(|known| known.scale.is_some()))
+        let crd = self.0.get(&ObjectKey::new(cluster, "", kind.qualified()));
+        crd.is_some_and(|crd| {
+            let mut versions = crd.spec.versions.iter().filter(|version| version.name == kind.version);
+            versions.any(|version| version.subresources.as_ref().is_some_and(|entry| entry.scale.is_some()))
         })
     }
 
-    /// A kind as an owner reference names it.
-    pub(crate) fn named(&self, cluster: &str, group: &str, kind: &str) -> Option<ApiKind> {
-        self.of(cluster).into_iter().find(|known| known.group == group && known.kind == kind)
+    /// Looks up a kind by group and name.
+    pub(crate) fn find(&self, cluster: &str, group: &str, kind: &str) -> Option<ApiKind> {
+        self.in_cluster(cluster).into_iter().find(|entry| entry.group == group && entry.kind == kind)
     }
 }
 
-/// The kind that a definition brings, in a version that is served.
-fn kind(definition: &CustomResourceDefinition) -> Option<ApiKind> {
-    let spec = &definition.spec;
+/// The kind that a CRD defines, in a served version. Prefers the storage version.
+fn kind(crd: &CustomResourceDefinition) -> Option<ApiKind> {
+    let spec = &crd.spec;
     let version = spec.versions.iter().filter(|version| version.served).max_by_key(|version| version.storage)?;
     Some(ApiKind {
         group: spec.group.clone().into(),
@@ -87,15 +86,15 @@ fn kind(definition: &CustomResourceDefinition) -> Option<ApiKind> {
     })
 }
 
-struct Endings {
+struct CrdFinalizer {
     client: Client,
-    definitions: Store<CustomResourceDefinition>,
+    crds: Store<CustomResourceDefinition>,
 }
 
-impl Endings {
-    /// Says on a definition that it waits for its objects.
-    async fn tell(&self, client: &Client, definition: &CustomResourceDefinition) -> Result<(), ClientError> {
-        let (metadata, status) = (&definition.metadata, definition.status.as_ref());
+impl CrdFinalizer {
+    /// Sets the `Terminating` condition.
+    async fn mark_terminating(&self, client: &Client, crd: &CustomResourceDefinition) -> Result<(), ClientError> {
+        let (metadata, status) = (&crd.metadata, crd.status.as_ref());
         let mut conditions = status.and_then(|status| status.conditions.clone()).unwrap_or_default();
         if conditions.iter().any(|condition| condition.type_ == TERMINATING) {
             return Ok(());
@@ -118,21 +117,21 @@ impl Endings {
 }
 
 #[async_trait]
-impl Reconciler for Endings {
+impl Reconciler for CrdFinalizer {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
-        let Some(definition) = self.definitions.get(key) else { return Ok(Action::Done) };
-        let metadata = &definition.metadata;
-        let held = metadata.finalizers.iter().flatten().any(|finalizer| finalizer == FINALIZER);
-        if metadata.deletion_timestamp.is_none() || !held {
+        let Some(crd) = self.crds.get(key) else { return Ok(Action::Done) };
+        let metadata = &crd.metadata;
+        let has_finalizer = metadata.finalizers.iter().flatten().any(|finalizer| finalizer == FINALIZER);
+        if metadata.deletion_timestamp.is_none() || !has_finalizer {
             return Ok(Action::Done);
         }
         let client = self.client.cluster(key.cluster.clone());
-        if let Some(kind) = kind(&definition) {
-            let left = empty(&client, &kind).await?;
-            if left > 0 {
-                self.tell(&client, &definition).await?;
-                tracing::debug!(definition = name(metadata), left, "objects are still there");
-                return Ok(Action::After(REMAINING));
+        if let Some(kind) = kind(&crd) {
+            let remaining = delete_all(&client, &kind).await?;
+            if remaining > 0 {
+                self.mark_terminating(&client, &crd).await?;
+                tracing::debug!(crd = name(metadata), remaining, "waiting for custom resources to be deleted");
+                return Ok(Action::After(POLL_INTERVAL));
             }
         }
         let finalizers: Vec<&String> = metadata.finalizers.iter().flatten().filter(|f| *f != FINALIZER).collect();
@@ -147,20 +146,20 @@ impl Reconciler for Endings {
 }
 
 /// Deletes every object of a kind; returns how many are left.
-async fn empty(client: &Client, kind: &ApiKind) -> Result<usize, ClientError> {
+async fn delete_all(client: &Client, kind: &ApiKind) -> Result<usize, ClientError> {
     let objects = client.dynamic(kind.clone());
     let everything = ListOptions::default();
     let options = DeleteOptions::default().with_propagation(Propagation::Background);
     let text = |object: &Value, field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
-    let there = match objects.list("", &everything).await {
+    let items = match objects.list("", &everything).await {
         Err(error) if error.is_not_found() => return Ok(0),
-        there => there?,
+        items => items?,
     };
-    for object in there.iter().filter(|object| object["metadata"]["deletionTimestamp"].is_null()) {
+    for object in items.iter().filter(|object| object["metadata"]["deletionTimestamp"].is_null()) {
         match objects.delete(&text(object, "namespace"), &text(object, "name"), &options).await {
             Err(error) if !error.is_not_found() => return Err(error),
             _ => {}
         }
     }
-    if there.is_empty() { Ok(0) } else { objects.list("", &everything).await.map(|left| left.len()) }
+    if items.is_empty() { Ok(0) } else { objects.list("", &everything).await.map(|remaining| remaining.len()) }
 }

@@ -1,4 +1,4 @@
-//! DaemonSets: one Pod on every node that fits.
+//! The DaemonSet controller: runs one Pod on each eligible node.
 
 mod decide;
 
@@ -19,7 +19,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let pods = context.informers.of::<Pod>();
     let nodes = context.informers.of::<Node>();
     let revisions = context.informers.of::<ControllerRevision>();
-    let reconciler = DaemonSets {
+    let reconciler = DaemonSetReconciler {
         client: context.client.clone(),
         sets: sets.store().clone(),
         nodes: nodes.store().clone(),
@@ -31,13 +31,13 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
         },
         max_pods: context.options.max_pods_per_step,
     };
-    let known = sets.store().clone();
+    let set_store = sets.store().clone();
     Controller::new("daemonsets", context.options.controller)
         .primary(&sets)
         .watch(&pods, |change| controllers(change, "DaemonSet"))
         .watch(&revisions, |change| controllers(change, "DaemonSet"))
         .watch(&nodes, move |change| {
-            // Heartbeats change nothing of what decides where Pods go.
+            // Ignore changes that do not affect placement, such as heartbeats.
             let same = match (&change.before, &change.after) {
                 (Some(before), Some(after)) => {
                     before.metadata.labels == after.metadata.labels
@@ -49,13 +49,13 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
             if same {
                 return Vec::new();
             }
-            let sets = known.in_cluster(&change.key.cluster);
+            let sets = set_store.in_cluster(&change.key.cluster);
             sets.iter().map(|set| ObjectKey::of(change.key.cluster.clone(), &set.metadata)).collect()
         })
         .spawn(tasks, Arc::new(reconciler));
 }
 
-struct DaemonSets {
+struct DaemonSetReconciler {
     client: Client,
     sets: Store<DaemonSet>,
     nodes: Store<Node>,
@@ -65,7 +65,7 @@ struct DaemonSets {
 }
 
 #[async_trait]
-impl Reconciler for DaemonSets {
+impl Reconciler for DaemonSetReconciler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         let Some(set) = self.sets.get(key) else { return Ok(Action::Done) };
         let Some(spec) = &set.spec else { return Ok(Action::Done) };
@@ -91,7 +91,7 @@ impl Reconciler for DaemonSets {
         };
         let hash = match self.history.ensure(&client, key, &versioned).await {
             Err(error) if error.is_gone() => return Ok(Action::Done),
-            answer => answer?.hash,
+            result => result?.hash,
         };
         let nodes = self.nodes.in_cluster(&key.cluster);
         let now = jiff::Timestamp::now();
@@ -102,7 +102,7 @@ impl Reconciler for DaemonSets {
         let deleted = self.control.delete(&key.cluster, &*set, &delete).await;
         let created = self.control.create(&key.cluster, &*set, pods).await;
 
-        let (status, look_again) = status(&set, spec, &hash, &nodes, &self.control.owned(&key.cluster, &*set), now);
+        let (status, requeue_after) = status(&set, spec, &hash, &nodes, &self.control.owned(&key.cluster, &*set), now);
         if set.status.as_ref() != Some(&status) {
             let mut updated = DaemonSet::clone(&set);
             updated.status = Some(status);
@@ -113,7 +113,7 @@ impl Reconciler for DaemonSets {
         match deleted.and(created) {
             Err(error) if error.is_gone() => Ok(Action::Done),
             Err(error) => Err(error.into()),
-            Ok(()) => Ok(look_again.map_or(Action::Done, Action::After)),
+            Ok(()) => Ok(requeue_after.map_or(Action::Done, Action::After)),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Which Pods are behind a Service: its Endpoints and its EndpointSlices.
+//! Maintains the Endpoints and EndpointSlices of Services.
 
 mod addresses;
 mod controller;

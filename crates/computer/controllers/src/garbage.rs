@@ -1,10 +1,9 @@
-//! The garbage collector: deletes what has lost its owners, holds an owner until its dependents are
-//! gone (foreground), and sets dependents free (orphan).
+//! The garbage collector: deletes objects whose owners are gone, and implements foreground and orphan deletion.
 
-mod bare;
 mod custom;
 mod decide;
 mod graph;
+mod partial;
 
 use crate::context::Context;
 use crate::custom_resources::CustomKinds;
@@ -15,7 +14,7 @@ use controller_runtime::{
     Action, ApiKind, BoxError, Client, ClientError, Controller, DeleteOptions, ObjectKey, Patch, Propagation,
     Reconciler,
 };
-use decide::{Owner, Verdict, verdict};
+use decide::{OwnerState, Verdict, verdict};
 use graph::{Graph, Node};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
@@ -24,9 +23,9 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// With it an owner waits for its dependents.
+/// The finalizer that blocks an owner's deletion until its dependents are deleted.
 pub(crate) const FOREGROUND: &str = "foregroundDeletion";
-/// With it an owner waits until its dependents are set free.
+/// The finalizer that blocks an owner's deletion until its dependents are orphaned.
 pub(crate) const ORPHAN: &str = "orphan";
 
 pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
@@ -36,7 +35,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let graph = Graph::new(&context.informers, controller.queue().clone(), &served);
     let controller = graph.watch(&context.informers, controller);
     let custom = CustomKinds::new(&context.informers);
-    let reconciler = Garbage { client: context.client.clone(), graph, owners, custom };
+    let reconciler = GarbageCollector { client: context.client.clone(), graph, owners, custom };
     let definitions = context.informers.of::<CustomResourceDefinition>();
     controller.require(&definitions).spawn(tasks, Arc::new(reconciler));
 }
@@ -57,7 +56,7 @@ fn owner_kinds(definitions: &[ResourceDefinition]) -> BTreeMap<(String, String),
     kinds
 }
 
-struct Garbage {
+struct GarbageCollector {
     client: Client,
     graph: Arc<Graph>,
     owners: BTreeMap<(String, String), ApiKind>,
@@ -65,18 +64,18 @@ struct Garbage {
 }
 
 #[async_trait]
-impl Reconciler<Node> for Garbage {
+impl Reconciler<Node> for GarbageCollector {
     async fn reconcile(&self, node: &Node) -> Result<Action, BoxError> {
         let Some(metadata) = self.graph.get(node) else { return Ok(Action::Done) };
         let client = self.client.cluster(node.key.cluster.clone());
-        let done = if metadata.deletion_timestamp.is_some() {
-            self.let_go(&client, node, &metadata).await
+        let result = if metadata.deletion_timestamp.is_some() {
+            self.finalize(&client, node, &metadata).await
         } else if metadata.owner_references.iter().flatten().next().is_some() {
             self.collect(&client, node, &metadata).await
         } else {
             Ok(())
         };
-        match done {
+        match result {
             Err(error) if error.is_not_found() => Ok(Action::Done),
             Err(error) => Err(error.into()),
             Ok(()) => Ok(Action::Done),
@@ -84,14 +83,14 @@ impl Reconciler<Node> for Garbage {
     }
 }
 
-impl Garbage {
-    /// An object that is being deleted: does what its finalizers ask for.
-    async fn let_go(&self, client: &Client, node: &Node, metadata: &ObjectMeta) -> Result<(), ClientError> {
-        let has = |wanted: &str| metadata.finalizers.iter().flatten().any(|finalizer| finalizer == wanted);
+impl GarbageCollector {
+    /// Processes the orphan and foreground finalizers of a terminating object.
+    async fn finalize(&self, client: &Client, node: &Node, metadata: &ObjectMeta) -> Result<(), ClientError> {
+        let has = |name: &str| metadata.finalizers.iter().flatten().any(|finalizer| finalizer == name);
         if has(ORPHAN) {
-            for (dependent, of) in self.graph.dependents(&node.key.cluster, uid(metadata)) {
-                let left = without(&of, &[uid(metadata)]);
-                match self.set_owners(client, &dependent, &of, &left).await {
+            for (dependent, dependent_metadata) in self.graph.dependents(&node.key.cluster, uid(metadata)) {
+                let remaining = owners_except(&dependent_metadata, &[uid(metadata)]);
+                match self.set_owners(client, &dependent, &dependent_metadata, &remaining).await {
                     Err(error) if !error.is_not_found() => return Err(error),
                     _ => {}
                 }
@@ -100,18 +99,18 @@ impl Garbage {
         }
         if has(FOREGROUND) {
             let dependents = self.graph.dependents(&node.key.cluster, uid(metadata));
-            let blocks = |of: &ObjectMeta| {
-                let mut owners = of.owner_references.iter().flatten();
+            let blocks = |dependent_metadata: &ObjectMeta| {
+                let mut owners = dependent_metadata.owner_references.iter().flatten();
                 owners.any(|owner| owner.uid == uid(metadata) && owner.block_owner_deletion == Some(true))
-                    // Of those that wait for each other, somebody has to go first.
-                    && !self.graph.waits_for(&node.key.cluster, of, uid(metadata))
+                    // Break ownership cycles, which would otherwise deadlock.
+                    && !self.graph.waits_for(&node.key.cluster, dependent_metadata, uid(metadata))
             };
-            if !dependents.iter().any(|(_, of)| blocks(of)) {
+            if !dependents.iter().any(|(_, dependent_metadata)| blocks(dependent_metadata)) {
                 return self.remove_finalizer(client, node, metadata, FOREGROUND).await;
             }
-            // They are deleted in their own time; each that goes brings this object here again.
-            for (dependent, of) in dependents {
-                if of.deletion_timestamp.is_none() {
+            // The deletion of each dependent requeues this object.
+            for (dependent, dependent_metadata) in dependents {
+                if dependent_metadata.deletion_timestamp.is_none() {
                     self.graph.enqueue(dependent);
                 }
             }
@@ -119,61 +118,60 @@ impl Garbage {
         Ok(())
     }
 
-    /// An object with owners: deletes it when none is left, and drops references to those that are
-    /// gone.
+    /// Deletes an object if it has no owner left, and otherwise removes its dangling owner references.
     async fn collect(&self, client: &Client, node: &Node, metadata: &ObjectMeta) -> Result<(), ClientError> {
         let mut owners = Vec::new();
         for reference in metadata.owner_references.iter().flatten() {
             owners.push((reference.uid.clone(), self.owner(client, node, reference).await?));
         }
-        // Only whoever is awaited is asked for dependents: that takes a look at every kind.
-        let awaited = owners.iter().any(|(_, owner)| *owner == Owner::Waiting);
-        let has_dependents = awaited && self.graph.has_dependents(&node.key.cluster, uid(metadata));
+        // Finding dependents scans every kind, so do it only when the result is needed.
+        let owner_is_waiting = owners.iter().any(|(_, owner)| *owner == OwnerState::Waiting);
+        let has_dependents = owner_is_waiting && self.graph.has_dependents(&node.key.cluster, uid(metadata));
         match verdict(metadata, &owners, has_dependents) {
             Verdict::Keep => Ok(()),
-            Verdict::Drop(uids) => {
+            Verdict::RemoveOwners(uids) => {
                 let uids: Vec<&str> = uids.iter().map(String::as_str).collect();
-                self.set_owners(client, node, metadata, &without(metadata, &uids)).await
+                self.set_owners(client, node, metadata, &owners_except(metadata, &uids)).await
             }
             Verdict::Delete(propagation) => {
                 // The cached object may have been orphaned or adopted since. After a conflict it is judged again.
                 let options = DeleteOptions::of_uid(uid(metadata))
                     .with_resource_version(metadata.resource_version.clone().unwrap_or_default())
                     .with_propagation(propagation);
-                let Some((kind, name)) = self.graph.address(node) else { return Ok(()) };
+                let Some((kind, name)) = self.graph.kind_and_name(node) else { return Ok(()) };
                 client.dynamic(kind).delete(namespace(metadata), &name, &options).await
             }
         }
     }
 
-    /// What became of an owner. The API server is asked before an owner counts as gone.
-    async fn owner(&self, client: &Client, node: &Node, reference: &OwnerReference) -> Result<Owner, ClientError> {
+    /// Looks up an owner. A cache miss is confirmed with the API server.
+    async fn owner(&self, client: &Client, node: &Node, reference: &OwnerReference) -> Result<OwnerState, ClientError> {
         let (group, _) = reference.api_version.rsplit_once('/').unwrap_or(("", &reference.api_version));
         let built_in = self.owners.get(&(group.to_owned(), reference.kind.clone()));
         if built_in.is_none()
-            && let Some(known) = self.graph.custom(&node.key.cluster, &reference.uid)
+            && let Some(existing) = self.graph.custom(&node.key.cluster, &reference.uid)
         {
-            return Ok(Owner::of(&known));
+            return Ok(OwnerState::of(&existing));
         }
-        let custom = || self.custom.named(&node.key.cluster, group, &reference.kind);
+        let custom = || self.custom.find(&node.key.cluster, group, &reference.kind);
         let Some(kind) = built_in.cloned().or_else(custom) else {
-            // Nothing is known of the kind, so nothing is concluded.
-            return Ok(Owner::There);
+            // The kind is unknown, so assume that the owner exists.
+            return Ok(OwnerState::Exists);
         };
-        let own = self.graph.get(node);
-        let own = own.as_ref().map(namespace).unwrap_or_default();
-        let namespace = if kind.namespaced { own } else { "" };
+        let dependent = self.graph.get(node);
+        let dependent = dependent.as_ref().map(namespace).unwrap_or_default();
+        let namespace = if kind.namespaced { dependent } else { "" };
         if kind.namespaced && namespace.is_empty() {
-            // Cluster-scoped objects cannot have such owners; not ours to judge.
-            return Ok(Owner::There);
+            // A cluster-scoped object cannot have a namespaced owner. Keep the object.
+            return Ok(OwnerState::Exists);
         }
         let key = ObjectKey::new(node.key.cluster.clone(), namespace, &*reference.name);
-        if let Some(known) = self.graph.find(&kind, key).filter(|known| uid(known) == reference.uid) {
-            return Ok(Owner::of(&known));
+        if let Some(existing) = self.graph.find(&kind, key).filter(|existing| uid(existing) == reference.uid) {
+            return Ok(OwnerState::of(&existing));
         }
         let live = client.dynamic(kind).get(namespace, &reference.name).await?;
         let live = live.and_then(|mut live| serde_json::from_value::<ObjectMeta>(live["metadata"].take()).ok());
-        Ok(live.filter(|live| uid(live) == reference.uid).map_or(Owner::Gone, |live| Owner::of(&live)))
+        Ok(live.filter(|live| uid(live) == reference.uid).map_or(OwnerState::Gone, |live| OwnerState::of(&live)))
     }
 
     async fn remove_finalizer(
@@ -183,9 +181,10 @@ impl Garbage {
         metadata: &ObjectMeta,
         finalizer: &str,
     ) -> Result<(), ClientError> {
-        let left: Vec<&String> = metadata.finalizers.iter().flatten().filter(|known| *known != finalizer).collect();
+        let remaining: Vec<&String> =
+            metadata.finalizers.iter().flatten().filter(|existing| *existing != finalizer).collect();
         let patch = json!({"metadata": {
-            "finalizers": left, "uid": metadata.uid, "resourceVersion": metadata.resource_version,
+            "finalizers": remaining, "uid": metadata.uid, "resourceVersion": metadata.resource_version,
         }});
         self.patch(client, node, metadata, patch).await
     }
@@ -211,7 +210,7 @@ impl Garbage {
         metadata: &ObjectMeta,
         patch: serde_json::Value,
     ) -> Result<(), ClientError> {
-        let Some((kind, name)) = self.graph.address(node) else { return Ok(()) };
+        let Some((kind, name)) = self.graph.kind_and_name(node) else { return Ok(()) };
         client.dynamic(kind).patch(namespace(metadata), &name, &Patch::Merge(patch)).await.map(drop)
     }
 }
@@ -220,13 +219,13 @@ fn namespace(metadata: &ObjectMeta) -> &str {
     metadata.namespace.as_deref().unwrap_or_default()
 }
 
-fn without(metadata: &ObjectMeta, uids: &[&str]) -> Vec<OwnerReference> {
+fn owners_except(metadata: &ObjectMeta, uids: &[&str]) -> Vec<OwnerReference> {
     metadata.owner_references.iter().flatten().filter(|owner| !uids.contains(&owner.uid.as_str())).cloned().collect()
 }
 
-/// How a deletion that has finalizers for it goes on.
+/// The propagation policy that an object's finalizers imply.
 fn propagation(metadata: &ObjectMeta) -> Propagation {
-    let has = |wanted: &str| metadata.finalizers.iter().flatten().any(|finalizer| finalizer == wanted);
+    let has = |name: &str| metadata.finalizers.iter().flatten().any(|finalizer| finalizer == name);
     if has(ORPHAN) {
         Propagation::Orphan
     } else if has(FOREGROUND) {

@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 /// The label that names the revision of a Pod's template.
 pub(crate) const HASH_LABEL: &str = "controller-revision-hash";
-/// The label with which a StatefulSet's revisions say their hash; a DaemonSet's have that of its Pods.
+/// The hash label of StatefulSet revisions. DaemonSet revisions use [`HASH_LABEL`].
 pub(crate) const REVISION_HASH_LABEL: &str = "controller.kubernetes.io/hash";
 
-/// The revisions of workloads and the Pods that were made of them.
+/// Creates and prunes ControllerRevisions.
 pub(crate) struct History {
     pub(crate) revisions: Store<ControllerRevision>,
     pub(crate) pods: Store<Pod>,
@@ -25,13 +25,13 @@ pub(crate) struct History {
 pub(crate) struct Versioned<'a, K> {
     pub(crate) owner: &'a K,
     pub(crate) template: &'a PodTemplateSpec,
-    /// The label with which its revisions say their hash.
+    /// The label that holds the hash on its revisions.
     pub(crate) hash_label: &'static str,
-    /// How many revisions are kept besides those in use.
+    /// `revisionHistoryLimit`. Revisions in use do not count.
     pub(crate) limit: Option<i32>,
-    /// How many templates of other contents had the hash.
+    /// `status.collisionCount`.
     pub(crate) collisions: Option<i32>,
-    /// Names of revisions that are in use without a Pod that has them.
+    /// Revisions to keep even if no Pod uses them.
     pub(crate) in_use: Vec<&'a str>,
 }
 
@@ -42,9 +42,9 @@ pub(crate) struct Revision {
     pub(crate) hash: String,
 }
 
-/// What a revision holds: a strategic merge patch that brings the template back.
+/// The data of a revision: a strategic merge patch that restores the template.
 fn data(template: &PodTemplateSpec) -> Value {
-    // By way of text, as everywhere: another way would build the code for all fields of a Pod anew.
+    // Go through bytes, because `to_value` would instantiate the large Pod serializer again.
     let text = serde_json::to_vec(template).unwrap_or_default();
     let mut template: Value = serde_json::from_slice(&text).unwrap_or_default();
     template["$patch"] = "replace".into();
@@ -58,61 +58,62 @@ pub(crate) fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSp
     serde_json::from_slice(&serde_json::to_vec(&template).ok()?).ok()
 }
 
-/// The hash of a revision. Those of StatefulSets that were made by earlier versions have it in the other label.
+/// The hash of a revision. StatefulSet revisions from earlier releases have it in [`HASH_LABEL`].
 fn hash_of(revision: &ControllerRevision) -> Option<&String> {
     let labels = labels(&revision.metadata);
     labels.get(REVISION_HASH_LABEL).or_else(|| labels.get(HASH_LABEL))
 }
 
-/// The revision numbers to change: the current one becomes the newest.
-fn newest(revisions: &[Arc<ControllerRevision>], current: &str) -> Option<i64> {
+/// The number that would make `current` the newest revision, or `None` if it already is.
+fn next_number(revisions: &[Arc<ControllerRevision>], current: &str) -> Option<i64> {
     let others = revisions.iter().filter(|revision| name(&revision.metadata) != current);
     let newest = others.map(|revision| revision.revision).max().unwrap_or(0) + 1;
-    let own = revisions.iter().find(|revision| name(&revision.metadata) == current).map_or(0, |own| own.revision);
-    (own < newest).then_some(newest)
+    let this = revisions.iter().find(|revision| name(&revision.metadata) == current).map_or(0, |this| this.revision);
+    (this < newest).then_some(newest)
 }
 
 impl History {
-    /// Makes sure that the template has the newest revision, and forgets the oldest ones.
+    /// Ensures that the template has the newest revision, and prunes old revisions.
     pub(crate) async fn ensure<K: ApiResource>(
         &self,
         client: &Client,
         key: &ObjectKey,
-        of: &Versioned<'_, K>,
+        workload: &Versioned<'_, K>,
     ) -> Result<Revision, ClientError> {
-        let owned = self.owned(key, of);
-        let wanted = data(of.template);
-        let same = owned.iter().find(|known| known.data.as_ref().is_some_and(|data| data.0 == wanted));
-        if let Some((known, hash)) = same.and_then(|known| Some((known, hash_of(known)?))) {
-            if let Some(number) = newest(&owned, name(&known.metadata)) {
+        let owned = self.owned(key, workload);
+        let desired = data(workload.template);
+        let same = owned.iter().find(|existing| existing.data.as_ref().is_some_and(|data| data.0 == desired));
+        if let Some((existing, hash)) = same.and_then(|existing| Some((existing, hash_of(existing)?))) {
+            if let Some(number) = next_number(&owned, name(&existing.metadata)) {
                 let patch = Patch::Merge(json!({"revision": number}));
-                let patched = client.patch(&key.namespace, name(&known.metadata), &patch).await?;
+                let patched = client.patch(&key.namespace, name(&existing.metadata), &patch).await?;
                 self.revisions.observe(&key.cluster, &patched);
             }
-            let revision = Revision { name: name(&known.metadata).to_owned(), hash: hash.clone() };
-            self.clean(client, key, of, &owned, &revision).await?;
+            let revision = Revision { name: name(&existing.metadata).to_owned(), hash: hash.clone() };
+            self.prune(client, key, workload, &owned, &revision).await?;
             return Ok(revision);
         }
-        let mut collisions = of.collisions.unwrap_or(0);
+        let mut collisions = workload.collisions.unwrap_or(0);
         loop {
-            let revision = revision(of, &template::hash(of.template, collisions), &wanted, newest(&owned, ""));
-            let made = |revision: &ControllerRevision| Revision {
+            let revision =
+                revision(workload, &template::hash(workload.template, collisions), &desired, next_number(&owned, ""));
+            let summarize = |revision: &ControllerRevision| Revision {
                 name: name(&revision.metadata).to_owned(),
                 hash: hash_of(revision).cloned().unwrap_or_default(),
             };
             match client.create(&revision).await {
                 Ok(created) => {
                     self.revisions.observe(&key.cluster, &created);
-                    return Ok(made(&revision));
+                    return Ok(summarize(&revision));
                 }
                 Err(error) if error.is_already_exists() => {
-                    let taken: Option<ControllerRevision> =
+                    let conflicting: Option<ControllerRevision> =
                         client.get(&key.namespace, name(&revision.metadata)).await?;
-                    match taken {
-                        Some(taken) if taken.data.as_ref().is_some_and(|data| data.0 == wanted) => {
-                            return Ok(made(&revision));
+                    match conflicting {
+                        Some(conflicting) if conflicting.data.as_ref().is_some_and(|data| data.0 == desired) => {
+                            return Ok(summarize(&revision));
                         }
-                        // Another template of the same hash: a few more are tried.
+                        // Hash collision: retry with the next collision count.
                         Some(_) if collisions < 100 => collisions += 1,
                         _ => return Err(error),
                     }
@@ -122,30 +123,31 @@ impl History {
         }
     }
 
-    fn owned<K: ApiResource>(&self, key: &ObjectKey, of: &Versioned<'_, K>) -> Vec<Arc<ControllerRevision>> {
-        let owner = uid(of.owner.metadata());
+    fn owned<K: ApiResource>(&self, key: &ObjectKey, workload: &Versioned<'_, K>) -> Vec<Arc<ControllerRevision>> {
+        let owner = uid(workload.owner.metadata());
         let owned = self.revisions.owned_by(&key.cluster, owner).into_iter().map(|(_, revision)| revision);
         owned.filter(|revision| is_controlled_by(&revision.metadata, owner)).collect()
     }
 
     /// Deletes the oldest revisions beyond the limit, except those that are in use.
-    async fn clean<K: ApiResource>(
+    async fn prune<K: ApiResource>(
         &self,
         client: &Client,
         key: &ObjectKey,
-        of: &Versioned<'_, K>,
+        workload: &Versioned<'_, K>,
         owned: &[Arc<ControllerRevision>],
         current: &Revision,
     ) -> Result<(), ClientError> {
-        let limit = usize::try_from(of.limit.unwrap_or(10)).unwrap_or(0);
-        let pods = self.pods.owned_by(&key.cluster, uid(of.owner.metadata()));
-        let of_pods: Vec<&String> = pods.iter().filter_map(|(_, pod)| labels(&pod.metadata).get(HASH_LABEL)).collect();
+        let limit = usize::try_from(workload.limit.unwrap_or(10)).unwrap_or(0);
+        let pods = self.pods.owned_by(&key.cluster, uid(workload.owner.metadata()));
+        let pod_hashes: Vec<&String> =
+            pods.iter().filter_map(|(_, pod)| labels(&pod.metadata).get(HASH_LABEL)).collect();
         let in_use = |revision: &ControllerRevision| {
             let (name, hash) = (name(&revision.metadata), hash_of(revision));
             // Some workloads label their Pods with the hash, some with the name.
             name == current.name
-                || of.in_use.contains(&name)
-                || of_pods.iter().any(|label| *label == name || Some(*label) == hash)
+                || workload.in_use.contains(&name)
+                || pod_hashes.iter().any(|label| *label == name || Some(*label) == hash)
         };
         let mut old: Vec<&Arc<ControllerRevision>> = owned.iter().filter(|revision| !in_use(revision)).collect();
         old.sort_by_key(|revision| revision.revision);
@@ -154,33 +156,33 @@ impl History {
             let options = DeleteOptions::of_uid(uid(&revision.metadata));
             match client.delete::<ControllerRevision>(&key.namespace, name(&revision.metadata), &options).await {
                 Err(error) if !error.is_not_found() => return Err(error),
-                _ => self.revisions.doom(&key.sibling(name(&revision.metadata)), uid(&revision.metadata)),
+                _ => self.revisions.assume_deleting(&key.sibling(name(&revision.metadata)), uid(&revision.metadata)),
             }
         }
         Ok(())
     }
 }
 
-/// The revision of a template with that hash.
+/// Builds a ControllerRevision.
 fn revision<K: ApiResource>(
-    of: &Versioned<'_, K>,
+    workload: &Versioned<'_, K>,
     hash: &str,
-    wanted: &Value,
+    desired: &Value,
     number: Option<i64>,
 ) -> ControllerRevision {
-    let owner = of.owner.metadata();
-    let mut labels = of.template.metadata.clone().and_then(|metadata| metadata.labels).unwrap_or_default();
-    labels.insert(of.hash_label.to_owned(), hash.to_owned());
+    let owner = workload.owner.metadata();
+    let mut labels = workload.template.metadata.clone().and_then(|metadata| metadata.labels).unwrap_or_default();
+    labels.insert(workload.hash_label.to_owned(), hash.to_owned());
     ControllerRevision {
         metadata: ObjectMeta {
             name: Some(format!("{}-{hash}", name(owner))),
             namespace: owner.namespace.clone(),
             labels: Some(labels),
             annotations: owner.annotations.clone(),
-            owner_references: Some(vec![controller_reference(of.owner)]),
+            owner_references: Some(vec![controller_reference(workload.owner)]),
             ..ObjectMeta::default()
         },
-        data: Some(RawExtension(wanted.clone())),
+        data: Some(RawExtension(desired.clone())),
         revision: number.unwrap_or(1),
     }
 }
@@ -190,23 +192,23 @@ mod tests {
     use super::*;
     use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 
-    fn made<K: ApiResource>(hash_label: &'static str) -> ControllerRevision {
+    fn revision_for<K: ApiResource>(hash_label: &'static str) -> ControllerRevision {
         let owner: K = test_support::from_value(json!({
             "metadata": {"name": "web", "uid": "u", "annotations": {"a": "b"}},
         }))
         .unwrap();
         let template = test_support::from_value(json!({"metadata": {"labels": {"app": "web"}}})).unwrap();
-        let of =
+        let workload =
             Versioned { owner: &owner, template: &template, hash_label, limit: None, collisions: None, in_use: vec![] };
-        revision(&of, "x7", &data(&template), Some(2))
+        revision(&workload, "x7", &data(&template), Some(2))
     }
 
     #[test]
-    fn a_revision_says_its_hash_where_upstream_does() {
+    fn hash_label_matches_upstream() {
         for (revision, label) in [
-            (made::<StatefulSet>(REVISION_HASH_LABEL), "controller.kubernetes.io/hash"),
-            // So had those of StatefulSets once.
-            (made::<DaemonSet>(HASH_LABEL), "controller-revision-hash"),
+            (revision_for::<StatefulSet>(REVISION_HASH_LABEL), "controller.kubernetes.io/hash"),
+            // Earlier releases used this label for StatefulSets too.
+            (revision_for::<DaemonSet>(HASH_LABEL), "controller-revision-hash"),
         ] {
             assert_eq!(serde_json::to_value(labels(&revision.metadata)).unwrap(), json!({"app": "web", label: "x7"}));
             assert_eq!(hash_of(&revision).map(String::as_str), Some("x7"));

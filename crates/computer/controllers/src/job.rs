@@ -23,7 +23,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     orphans::start(context, tasks);
     let jobs = context.informers.of::<Job>();
     let pods = context.informers.of::<Pod>();
-    let reconciler = Jobs {
+    let reconciler = JobReconciler {
         client: context.client.clone(),
         jobs: jobs.store().clone(),
         control: PodControl {
@@ -39,12 +39,12 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
         .spawn(tasks, Arc::new(reconciler));
 }
 
-/// Whether it is not another controller's Job.
-fn is_ours(spec: &JobSpec) -> bool {
+/// Whether `spec.managedBy` selects this controller.
+fn is_managed_here(spec: &JobSpec) -> bool {
     spec.managed_by.as_deref().is_none_or(|by| by == "kubernetes.io/job-controller")
 }
 
-struct Jobs {
+struct JobReconciler {
     client: Client,
     jobs: Store<Job>,
     control: PodControl,
@@ -52,38 +52,38 @@ struct Jobs {
 }
 
 #[async_trait]
-impl Reconciler for Jobs {
+impl Reconciler for JobReconciler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         let Some(job) = self.jobs.get(key) else { return Ok(Action::Done) };
         let Some(spec) = &job.spec else { return Ok(Action::Done) };
-        if !is_ours(spec) || job.metadata.deletion_timestamp.is_some() {
+        if !is_managed_here(spec) || job.metadata.deletion_timestamp.is_some() {
             return Ok(Action::Done);
         }
         let client = self.client.cluster(key.cluster.clone());
         let now = jiff::Timestamp::now();
         let owned = self.control.owned(&key.cluster, &*job);
-        let Plan { expire, create, delete, release, mut status, look_again, event } =
+        let Plan { expire, create, delete, release, mut status, requeue_after, event } =
             plan(&job, spec, &owned, self.max_pods, now);
         if expire {
             let options = DeleteOptions::of_uid(uid(&job.metadata)).with_propagation(Propagation::Foreground);
             return match client.delete::<Job>(&key.namespace, &key.name, &options).await {
                 Err(error) if !error.is_not_found() && !error.is_conflict() => Err(error.into()),
                 _ => {
-                    self.jobs.doom(key, uid(&job.metadata));
+                    self.jobs.assume_deleting(key, uid(&job.metadata));
                     Ok(Action::Done)
                 }
             };
         }
         let delete: Vec<Arc<Pod>> = delete.into_iter().take(self.max_pods).collect();
         if !is_failing(&status) {
-            // Pods that are not needed any more are no failures.
+            // Remove the tracking finalizer first, so that surplus Pods do not count as failures.
             orphans::release(&client, &self.control.pods, &delete).await?;
         }
         let deleted = self.control.delete(&key.cluster, &*job, &delete).await;
         let pods: Vec<Pod> = create.into_iter().map(|index| decide::pod(&job, spec, index, &owned)).collect();
         let created = self.control.create(&key.cluster, &*job, pods).await;
         if deleted.is_ok() && created.is_ok() {
-            decide::count(&mut status, &self.control.owned(&key.cluster, &*job));
+            decide::update_counts(&mut status, &self.control.owned(&key.cluster, &*job));
         }
         if job.status.as_ref() != Some(&status) {
             let mut updated = Job::clone(&job);
@@ -91,15 +91,15 @@ impl Reconciler for Jobs {
             if !write_status(&client, &self.jobs, &updated).await? {
                 return Ok(Action::Done);
             }
-            if let Some(notice) = event {
-                notice.tell(&self.control.recorder, &key.cluster, &*job);
+            if let Some(event) = event {
+                event.record(&self.control.recorder, &key.cluster, &*job);
             }
         }
         orphans::release(&client, &self.control.pods, &release).await?;
         match deleted.and(created) {
             Err(error) if error.is_gone() => Ok(Action::Done),
             Err(error) => Err(error.into()),
-            Ok(()) => Ok(look_again.map_or(Action::Done, Action::After)),
+            Ok(()) => Ok(requeue_after.map_or(Action::Done, Action::After)),
         }
     }
 }

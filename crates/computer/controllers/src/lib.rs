@@ -1,5 +1,5 @@
-//! Kubernetes' own controllers, each a module that serves every logical cluster at once: a pure
-//! decision over what the informers know, and thin effects.
+//! The standard Kubernetes controllers. Each serves all logical clusters, and consists of a pure decision function over
+//! the informer caches and a reconciler that applies the result.
 
 mod autoscaler;
 mod cluster_roles;
@@ -10,13 +10,13 @@ mod daemonset;
 mod deployment;
 mod disruption;
 pub mod endpoints;
+mod event;
 mod garbage;
 mod history;
 mod job;
 mod meta;
 mod namespaces;
 pub mod node_lifecycle;
-mod notice;
 mod pod_control;
 mod pods;
 mod replicaset;
@@ -34,13 +34,13 @@ use controller_runtime::{Client, Informers};
 use runtime::TaskSet;
 use std::sync::Arc;
 
-/// Starts every controller. They stop on the set's shutdown signal.
+/// Starts all controllers. They stop when `tasks` shuts down.
 ///
-/// `client` acts as the controllers: it may list and watch every logical cluster and write in each.
-/// The caller starts `informers` once everyone has asked for theirs.
+/// `client` must be allowed to list, watch and write in every logical cluster. The caller starts `informers` after all
+/// components have registered theirs.
 pub fn run(client: &Client, informers: &Arc<Informers>, options: Options, tasks: &mut TaskSet) {
     let context = Context { client: client.clone(), informers: informers.clone(), options };
-    // First, because it says which kinds are kept without their contents.
+    // Start this first, because it configures which caches are trimmed.
     garbage::start(&context, tasks);
     custom_resources::start(&context, tasks);
     namespaces::start(&context, tasks);

@@ -1,11 +1,11 @@
-//! Owner references, selectors and conditions, as all controllers use them.
+//! Helpers for owner references, selectors and adoption.
 
 use apimachinery::selector::LabelSelector;
 use controller_runtime::{ApiResource, Change, ObjectKey};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{self, ObjectMeta, OwnerReference};
 pub(crate) use scheduling::meta::{annotation, controller_of, labels, name, uid};
 
-/// Whether the object with that uid controls it.
+/// Whether the object's controller has this uid.
 pub(crate) fn is_controlled_by(metadata: &ObjectMeta, uid: &str) -> bool {
     controller_of(metadata).is_some_and(|owner| owner.uid == uid)
 }
@@ -36,8 +36,8 @@ pub(crate) fn controllers<K: ApiResource>(change: &Change<K>, kind: &str) -> Vec
     keys
 }
 
-/// A selector that can be asked. One that breaks the rules selects nothing, and so does an empty
-/// one: no workload owns every Pod of its namespace.
+/// Compiles a workload's selector. An invalid or empty selector matches nothing, so that a workload cannot adopt every
+/// Pod in its namespace.
 pub(crate) fn selector(selector: &v1::LabelSelector) -> LabelSelector {
     serde_json::to_value(selector)
         .ok()
@@ -46,7 +46,7 @@ pub(crate) fn selector(selector: &v1::LabelSelector) -> LabelSelector {
         .unwrap_or_else(LabelSelector::nothing)
 }
 
-/// What a controller does about the objects that its owner may control.
+/// Objects grouped by their relation to an owner.
 #[derive(Debug)]
 pub(crate) struct Claims<T> {
     /// Controlled and selected.
@@ -57,8 +57,8 @@ pub(crate) struct Claims<T> {
     pub(crate) release: Vec<T>,
 }
 
-/// Sorts what is in the owner's namespace. Objects that are being deleted are neither adopted nor
-/// released; an owner that is being deleted adopts nothing.
+/// Classifies the objects in the owner's namespace. Nothing is adopted or released if the object or the owner is
+/// terminating.
 pub(crate) fn claim<T>(
     owner: &ObjectMeta,
     selector: &LabelSelector,
@@ -67,18 +67,18 @@ pub(crate) fn claim<T>(
 ) -> Claims<T> {
     let mut claims = Claims { owned: Vec::new(), adopt: Vec::new(), release: Vec::new() };
     for object in objects {
-        let of = metadata(&object);
-        let selected = selector.matches(labels(of));
-        match controller_of(of) {
+        let object_metadata = metadata(&object);
+        let selected = selector.matches(labels(object_metadata));
+        match controller_of(object_metadata) {
             Some(controller) if controller.uid == uid(owner) => {
                 if selected {
                     claims.owned.push(object);
-                } else if of.deletion_timestamp.is_none() && owner.deletion_timestamp.is_none() {
+                } else if object_metadata.deletion_timestamp.is_none() && owner.deletion_timestamp.is_none() {
                     claims.release.push(object);
                 }
             }
             Some(_) => {}
-            None if selected && of.deletion_timestamp.is_none() && owner.deletion_timestamp.is_none() => {
+            None if selected && object_metadata.deletion_timestamp.is_none() && owner.deletion_timestamp.is_none() => {
                 claims.adopt.push(object);
             }
             None => {}

@@ -1,4 +1,4 @@
-//! Namespaces: removes everything in one that is being deleted, then lets it go.
+//! The namespace controller: deletes the contents of a terminating namespace, then removes its finalizer.
 
 use crate::context::Context;
 use crate::custom_resources::CustomKinds;
@@ -18,14 +18,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The finalizer that this controller takes off.
+/// The finalizer that this controller removes.
 const FINALIZER: &str = "kubernetes";
-/// How soon to look again at what has finalizers or a grace period.
-const REMAINING: Duration = Duration::from_secs(1);
+/// Requeue delay while objects with finalizers or grace periods remain.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let namespaces = context.informers.of::<Namespace>();
-    let reconciler = Namespaces {
+    let reconciler = NamespaceReconciler {
         client: context.client.clone(),
         namespaces: namespaces.store().clone(),
         kinds: deletable(&context.options.definitions),
@@ -40,19 +40,19 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
         .spawn(tasks, Arc::new(reconciler));
 }
 
-/// A kind whose objects go with their namespace.
+/// A kind whose objects are deleted with their namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Deletable {
     kind: ApiKind,
-    /// Whether they can be deleted all at once.
+    /// Whether the kind supports `deletecollection`.
     collection: bool,
 }
 
-/// Every namespaced kind that can be listed and deleted, once, whatever its versions.
+/// The namespaced kinds that support list and delete, in one version each.
 fn deletable(definitions: &[ResourceDefinition]) -> Vec<Deletable> {
     let mut kinds = BTreeMap::new();
     for definition in definitions {
-        let has = |verb: &str| definition.verbs.iter().any(|known| known == verb);
+        let has = |verb: &str| definition.verbs.iter().any(|existing| existing == verb);
         if definition.scope != Scope::Namespaced
             || definition.audience != Audience::Every
             || !has("list")
@@ -72,7 +72,7 @@ fn deletable(definitions: &[ResourceDefinition]) -> Vec<Deletable> {
     kinds.into_values().collect()
 }
 
-struct Namespaces {
+struct NamespaceReconciler {
     client: Client,
     namespaces: Store<Namespace>,
     kinds: Vec<Deletable>,
@@ -80,23 +80,23 @@ struct Namespaces {
 }
 
 #[async_trait]
-impl Reconciler for Namespaces {
+impl Reconciler for NamespaceReconciler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         let Some(namespace) = self.namespaces.get(key) else { return Ok(Action::Done) };
         if namespace.metadata.deletion_timestamp.is_none() {
             return Ok(Action::Done);
         }
-        let held = namespace.spec.as_ref().and_then(|spec| spec.finalizers.as_ref());
-        if !held.is_some_and(|held| held.iter().any(|finalizer| finalizer == FINALIZER)) {
+        let finalizers = namespace.spec.as_ref().and_then(|spec| spec.finalizers.as_ref());
+        if !finalizers.is_some_and(|finalizers| finalizers.iter().any(|finalizer| finalizer == FINALIZER)) {
             return Ok(Action::Done);
         }
         let client = self.client.cluster(key.cluster.clone());
         let mut remaining = Remaining::default();
-        let custom = self.custom.of(&key.cluster).into_iter().filter(|kind| kind.namespaced);
+        let custom = self.custom.in_cluster(&key.cluster).into_iter().filter(|kind| kind.namespaced);
         let custom: Vec<Deletable> = custom.map(|kind| Deletable { kind, collection: true }).collect();
         for kind in self.kinds.iter().chain(&custom) {
-            // Of two definitions of one kind, only the first is served.
-            if let Err(error) = empty(&client, &key.name, kind, &mut remaining).await
+            // Ignore 404: if two CRDs define the same kind, only the first is served.
+            if let Err(error) = delete_all(&client, &key.name, kind, &mut remaining).await
                 && !error.is_not_found()
             {
                 remaining.failures.push(format!("{}: {error}", kind.kind.qualified()));
@@ -120,23 +120,23 @@ impl Reconciler for Namespaces {
             }
         }
         if remaining.failures.is_empty() {
-            Ok(Action::After(REMAINING))
+            Ok(Action::After(POLL_INTERVAL))
         } else {
             Err(remaining.failures.join("; ").into())
         }
     }
 }
 
-/// Whether the end of an object is to be asked for, again if it waits for what it owns: all of that ends anyhow, and
-/// may be what waits for the object.
-fn is_to_be_deleted(object: &Value) -> bool {
+/// Whether to send a delete request. An object in foreground or orphan deletion is deleted again in the background: its
+/// dependents are deleted anyway, and may themselves be waiting for it.
+fn needs_delete(object: &Value) -> bool {
     let metadata = &object["metadata"];
     let mut finalizers = metadata["finalizers"].as_array().into_iter().flatten().filter_map(Value::as_str);
     metadata["deletionTimestamp"].is_null() || finalizers.any(|finalizer| matches!(finalizer, FOREGROUND | ORPHAN))
 }
 
-/// Deletes the objects of one kind and notes what stays.
-async fn empty(
+/// Deletes the objects of one kind and records those that remain.
+async fn delete_all(
     client: &Client,
     namespace: &str,
     deletable: &Deletable,
@@ -145,12 +145,12 @@ async fn empty(
     let objects = client.dynamic(deletable.kind.clone());
     let everything = ListOptions::default();
     let options = DeleteOptions::default().with_propagation(Propagation::Background);
-    let mut left = objects.list(namespace, &everything).await?;
-    if left.iter().any(is_to_be_deleted) {
+    let mut items = objects.list(namespace, &everything).await?;
+    if items.iter().any(needs_delete) {
         if deletable.collection {
             objects.delete_collection(namespace, &everything, &options).await?;
         } else {
-            for object in &left {
+            for object in &items {
                 let name = object["metadata"]["name"].as_str().unwrap_or_default();
                 match objects.delete(namespace, name, &options).await {
                     Err(error) if !error.is_not_found() => return Err(error),
@@ -158,13 +158,13 @@ async fn empty(
                 }
             }
         }
-        left = objects.list(namespace, &everything).await?;
+        items = objects.list(namespace, &everything).await?;
     }
-    remaining.note(&deletable.kind, &left);
+    remaining.record(&deletable.kind, &items);
     Ok(())
 }
 
-/// Takes the finalizer off the namespace as it is now.
+/// Removes the finalizer from the latest version of the namespace.
 async fn finalize(client: &Client, name: &str) -> Result<(), ClientError> {
     let namespaces = client.resource::<Namespace>();
     let Some(mut namespace) = namespaces.get("", name).await? else { return Ok(()) };
@@ -177,7 +177,7 @@ async fn finalize(client: &Client, name: &str) -> Result<(), ClientError> {
     namespaces.update_subresource("", name, "finalize", &namespace).await.map(drop)
 }
 
-/// What still is in a namespace that is being deleted.
+/// The remaining contents of a terminating namespace.
 #[derive(Debug, Default)]
 struct Remaining {
     /// Kinds and how many objects of each.
@@ -192,7 +192,7 @@ impl Remaining {
         self.kinds.is_empty() && self.failures.is_empty()
     }
 
-    fn note(&mut self, kind: &ApiKind, objects: &[Value]) {
+    fn record(&mut self, kind: &ApiKind, objects: &[Value]) {
         if objects.is_empty() {
             return;
         }
@@ -211,7 +211,7 @@ impl Remaining {
         let finalizers: Vec<String> =
             self.finalizers.iter().map(|(name, n)| format!("{name} in {n} resource instances")).collect();
         let conditions = status.conditions.get_or_insert_default();
-        set(
+        set_condition(
             conditions,
             "NamespaceDeletionContentFailure",
             self.failures
@@ -225,7 +225,7 @@ impl Remaining {
             ),
             now,
         );
-        set(
+        set_condition(
             conditions,
             "NamespaceContentRemaining",
             kinds.is_empty().then_some(("ContentRemoved", "All content successfully removed")),
@@ -233,7 +233,7 @@ impl Remaining {
             format!("Some resources are remaining: {}", kinds.join(", ")),
             now,
         );
-        set(
+        set_condition(
             conditions,
             "NamespaceFinalizersRemaining",
             finalizers.is_empty().then_some(("ContentHasNoFinalizers", "All content-preserving finalizers finished")),
@@ -245,30 +245,30 @@ impl Remaining {
     }
 }
 
-/// Sets a condition: False with `fine`, or else True with a reason and a message.
-fn set(
+/// Sets a condition to False with the reason and message in `resolved`, or else to True.
+fn set_condition(
     conditions: &mut Vec<NamespaceCondition>,
     type_: &str,
-    fine: Option<(&str, &str)>,
+    resolved: Option<(&str, &str)>,
     reason: &str,
     message: String,
     now: jiff::Timestamp,
 ) {
-    let (status, reason, message) = match fine {
+    let (status, reason, message) = match resolved {
         Some((reason, message)) => ("False", reason, message.to_owned()),
         None => ("True", reason, message),
     };
-    let known = conditions.iter().position(|condition| condition.type_ == type_);
-    let since = known.and_then(|at| conditions.get(at)).filter(|known| known.status == status);
+    let existing = conditions.iter().position(|condition| condition.type_ == type_);
+    let since = existing.and_then(|index| conditions.get(index)).filter(|existing| existing.status == status);
     let condition = NamespaceCondition {
         type_: type_.to_owned(),
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
         message: Some(message),
-        last_transition_time: since.map_or(Some(Time(now)), |known| known.last_transition_time.clone()),
+        last_transition_time: since.map_or(Some(Time(now)), |existing| existing.last_transition_time.clone()),
     };
-    match known {
-        Some(at) => conditions[at] = condition,
+    match existing {
+        Some(index) => conditions[index] = condition,
         None => conditions.push(condition),
     }
 }

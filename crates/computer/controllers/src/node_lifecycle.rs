@@ -1,5 +1,5 @@
-//! Nodes that come and go: whether a node is alive, the taints that follow from its state, the
-//! eviction of Pods that do not tolerate them, and the removal of Pods whose node is gone.
+//! The node lifecycle controller: monitors heartbeats, taints unhealthy nodes, evicts Pods that do not tolerate the
+//! taints, and deletes the Pods of deleted nodes.
 
 mod absent;
 mod controller;

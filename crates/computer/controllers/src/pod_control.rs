@@ -10,10 +10,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Requests for one workload that are under way at a time.
-pub(crate) const CONCURRENT: usize = 16;
+/// Maximum concurrent requests per workload.
+pub(crate) const MAX_CONCURRENT_REQUESTS: usize = 16;
 
-/// The effects on Pods that workload controllers share. They are seen in the store at once.
+/// Pod operations that workload controllers share. Each write also updates the cache.
 #[derive(Clone, Debug)]
 pub(crate) struct PodControl {
     pub(crate) client: Client,
@@ -31,7 +31,7 @@ impl PodControl {
         pods
     }
 
-    /// Creates Pods, ever more at a time as long as that works. The first failure ends it.
+    /// Creates Pods in batches that double in size (slow start). Stops after the first batch with a failure.
     pub(crate) async fn create<K: ApiResource>(
         &self,
         cluster: &Arc<str>,
@@ -40,40 +40,40 @@ impl PodControl {
     ) -> Result<(), ClientError> {
         let client = self.client.cluster(cluster.clone());
         let mut rest = pods.into_iter();
-        let mut batch = 1;
+        let mut batch_size = 1;
         loop {
-            let some: Vec<Pod> = rest.by_ref().take(batch).collect();
-            if some.is_empty() {
+            let batch: Vec<Pod> = rest.by_ref().take(batch_size).collect();
+            if batch.is_empty() {
                 return Ok(());
             }
-            let requests = some.into_iter().map(|pod| {
+            let requests = batch.into_iter().map(|pod| {
                 let client = client.clone();
                 async move { client.create(&pod).await }
             });
-            let answers: Vec<Result<Pod, ClientError>> =
-                futures_util::stream::iter(requests).buffer_unordered(CONCURRENT).collect().await;
-            let mut first = Ok(());
-            for answer in answers {
-                match answer {
+            let results: Vec<Result<Pod, ClientError>> =
+                futures_util::stream::iter(requests).buffer_unordered(MAX_CONCURRENT_REQUESTS).collect().await;
+            let mut outcome = Ok(());
+            for result in results {
+                match result {
                     Ok(pod) => {
                         self.pods.observe(cluster, &pod);
-                        self.recorder.normal(cluster, owner, "SuccessfulCreate", told(owner, "create", &pod));
+                        self.recorder.normal(cluster, owner, "SuccessfulCreate", event_message(owner, "create", &pod));
                     }
                     Err(error) => {
                         if !error.is_gone() {
                             let message = format!("Error creating: {error}");
                             self.recorder.warning(cluster, owner, "FailedCreate", message);
                         }
-                        first = first.and(Err(error));
+                        outcome = outcome.and(Err(error));
                     }
                 }
             }
-            first?;
-            batch = (batch * 2).min(CONCURRENT);
+            outcome?;
+            batch_size = (batch_size * 2).min(MAX_CONCURRENT_REQUESTS);
         }
     }
 
-    /// Deletes Pods. One that is gone already is done.
+    /// Deletes Pods, ignoring those that no longer exist.
     pub(crate) async fn delete<K: ApiResource>(
         &self,
         cluster: &Arc<str>,
@@ -86,36 +86,37 @@ impl PodControl {
             async move {
                 let options = DeleteOptions::of_uid(uid(&pod.metadata));
                 let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-                let answer = client.delete::<Pod>(namespace, name(&pod.metadata), &options).await;
-                (pod, answer)
+                let result = client.delete::<Pod>(namespace, name(&pod.metadata), &options).await;
+                (pod, result)
             }
         });
-        let answers: Vec<_> = futures_util::stream::iter(requests).buffer_unordered(CONCURRENT).collect().await;
-        let mut first = Ok(());
-        for (pod, answer) in answers {
-            match answer {
+        let results: Vec<_> =
+            futures_util::stream::iter(requests).buffer_unordered(MAX_CONCURRENT_REQUESTS).collect().await;
+        let mut outcome = Ok(());
+        for (pod, result) in results {
+            match result {
                 Ok(()) => {
-                    self.pods.doom(&ObjectKey::of(cluster.clone(), &pod.metadata), uid(&pod.metadata));
-                    self.recorder.normal(cluster, owner, "SuccessfulDelete", told(owner, "delete", &pod));
+                    self.pods.assume_deleting(&ObjectKey::of(cluster.clone(), &pod.metadata), uid(&pod.metadata));
+                    self.recorder.normal(cluster, owner, "SuccessfulDelete", event_message(owner, "delete", &pod));
                 }
                 Err(error) if error.is_not_found() => {
-                    self.pods.doom(&ObjectKey::of(cluster.clone(), &pod.metadata), uid(&pod.metadata));
+                    self.pods.assume_deleting(&ObjectKey::of(cluster.clone(), &pod.metadata), uid(&pod.metadata));
                 }
                 Err(error) => {
                     self.recorder.warning(cluster, owner, "FailedDelete", format!("Error deleting: {error}"));
-                    first = first.and(Err(error));
+                    outcome = outcome.and(Err(error));
                 }
             }
         }
-        first
+        outcome
     }
 }
 
-/// What an event tells of a Pod that its owner has had created or deleted; a StatefulSet has words of its own.
-fn told<K: ApiResource>(owner: &K, done: &str, pod: &Pod) -> String {
+/// The event message for a created or deleted Pod. Upstream uses different wording for StatefulSets.
+fn event_message<K: ApiResource>(owner: &K, verb: &str, pod: &Pod) -> String {
     let pod = name(&pod.metadata);
-    match (K::KIND, done) {
-        ("StatefulSet", _) => format!("{done} Pod {pod} in StatefulSet {} successful", name(owner.metadata())),
+    match (K::KIND, verb) {
+        ("StatefulSet", _) => format!("{verb} Pod {pod} in StatefulSet {} successful", name(owner.metadata())),
         (_, "create") => format!("Created pod: {pod}"),
         _ => format!("Deleted pod: {pod}"),
     }
@@ -135,17 +136,20 @@ pub(crate) async fn write_status<K: ApiResource>(
     Ok(true)
 }
 
-/// Makes `owner` the controller of an object that has none, if both are still what they were.
+/// Makes `owner` the controller of an orphan. Fails if the owner was deleted or the object has changed.
 pub(crate) async fn adopt<O: ApiResource, K: ApiResource>(
     client: &Client,
     store: &Store<K>,
     owner: &O,
     object: &K,
 ) -> Result<(), BoxError> {
-    // Only an owner that is there and not being deleted may adopt; the cache may be behind.
-    let of = owner.metadata();
-    let live: Option<O> = client.get(of.namespace.as_deref().unwrap_or_default(), name(of)).await?;
-    if live.is_none_or(|live| uid(live.metadata()) != uid(of) || live.metadata().deletion_timestamp.is_some()) {
+    // The cache may be stale, so confirm that the owner exists and is not terminating.
+    let owner_metadata = owner.metadata();
+    let live: Option<O> =
+        client.get(owner_metadata.namespace.as_deref().unwrap_or_default(), name(owner_metadata)).await?;
+    if live
+        .is_none_or(|live| uid(live.metadata()) != uid(owner_metadata) || live.metadata().deletion_timestamp.is_some())
+    {
         return Err("the owner has changed".into());
     }
     let mut owners = object.metadata().owner_references.clone().unwrap_or_default();
@@ -153,7 +157,7 @@ pub(crate) async fn adopt<O: ApiResource, K: ApiResource>(
     set_owners(client, store, object, &owners).await.map_err(Into::into)
 }
 
-/// Takes the owner with that uid off an object.
+/// Removes an owner reference from an object.
 pub(crate) async fn release<K: ApiResource>(
     client: &Client,
     store: &Store<K>,
@@ -165,7 +169,7 @@ pub(crate) async fn release<K: ApiResource>(
     set_owners(client, store, object, &owners).await
 }
 
-/// Replaces the owners of an object, if it is still what it was. One that is gone is done.
+/// Replaces an object's owner references. Succeeds if the object no longer exists.
 pub(crate) async fn set_owners<K: ApiResource>(
     client: &Client,
     store: &Store<K>,
@@ -173,11 +177,11 @@ pub(crate) async fn set_owners<K: ApiResource>(
     owners: &[OwnerReference],
 ) -> Result<(), ClientError> {
     let owners = if owners.is_empty() { json!(null) } else { json!(owners) };
-    change(client, store, object, json!({"metadata": {"ownerReferences": owners}})).await.map(drop)
+    patch_if_unchanged(client, store, object, json!({"metadata": {"ownerReferences": owners}})).await.map(drop)
 }
 
-/// Changes an object by a merge patch, if it is still what it was; `None` if it is gone.
-pub(crate) async fn change<K: ApiResource>(
+/// Applies a merge patch with uid and resource version preconditions. Returns `None` if the object no longer exists.
+pub(crate) async fn patch_if_unchanged<K: ApiResource>(
     client: &Client,
     store: &Store<K>,
     object: &K,
@@ -199,21 +203,20 @@ pub(crate) async fn change<K: ApiResource>(
 
 #[cfg(test)]
 mod tests {
-    //! What people read in `kubectl describe`.
 
     use super::*;
     use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
     #[test]
-    fn events_are_in_the_words_of_their_controller() {
+    fn event_messages_match_upstream() {
         let named = |name: &str| ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() };
         let pod = Pod { metadata: named("web-0"), ..Pod::default() };
         let set = StatefulSet { metadata: named("web"), ..StatefulSet::default() };
-        assert_eq!(told(&set, "create", &pod), "create Pod web-0 in StatefulSet web successful");
-        assert_eq!(told(&set, "delete", &pod), "delete Pod web-0 in StatefulSet web successful");
+        assert_eq!(event_message(&set, "create", &pod), "create Pod web-0 in StatefulSet web successful");
+        assert_eq!(event_message(&set, "delete", &pod), "delete Pod web-0 in StatefulSet web successful");
         let set = ReplicaSet::default();
-        assert_eq!(told(&set, "create", &pod), "Created pod: web-0");
-        assert_eq!(told(&set, "delete", &pod), "Deleted pod: web-0");
+        assert_eq!(event_message(&set, "create", &pod), "Created pod: web-0");
+        assert_eq!(event_message(&set, "delete", &pod), "Deleted pod: web-0");
     }
 }

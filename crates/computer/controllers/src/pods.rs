@@ -1,4 +1,4 @@
-//! What a controller wants to know of a Pod.
+//! Helpers for inspecting the state of a Pod.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
@@ -9,17 +9,17 @@ pub(crate) fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
 }
 
-/// Whether the Pod has ended, well or not.
+/// Whether the Pod has succeeded or failed.
 pub(crate) fn is_finished(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
-/// Whether the Pod counts as a replica: it has not ended and is not being deleted.
+/// Whether the Pod counts as a replica: it is neither finished nor terminating.
 pub(crate) fn is_active(pod: &Pod) -> bool {
     !is_finished(pod) && pod.metadata.deletion_timestamp.is_none()
 }
 
-/// The node it is on, empty when none.
+/// The Pod's node, or an empty string.
 pub(crate) fn node(pod: &Pod) -> &str {
     pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default()
 }
@@ -35,31 +35,30 @@ pub(crate) fn is_ready(pod: &Pod) -> bool {
     ready_since(pod).is_some()
 }
 
-/// After how long the Pod has been ready for long enough: `None` when it is not ready, zero when it
-/// is available.
+/// The time until the Pod is available: zero if it already is, `None` if it is not ready.
 pub(crate) fn available_in(pod: &Pod, min_ready_seconds: i32, now: Timestamp) -> Option<Duration> {
     let since = ready_since(pod)?;
     if min_ready_seconds <= 0 {
         return Some(Duration::ZERO);
     }
-    let wanted = SignedDuration::from_secs(min_ready_seconds.into());
-    let left = wanted - now.duration_since(since?);
-    Some(Duration::try_from(left).unwrap_or(Duration::ZERO))
+    let min_ready = SignedDuration::from_secs(min_ready_seconds.into());
+    let remaining = min_ready - now.duration_since(since?);
+    Some(Duration::try_from(remaining).unwrap_or(Duration::ZERO))
 }
 
-/// Whether the Pod has been ready for long enough.
+/// Whether the Pod has been ready for `min_ready_seconds`.
 pub(crate) fn is_available(pod: &Pod, min_ready_seconds: i32, now: Timestamp) -> bool {
     available_in(pod, min_ready_seconds, now) == Some(Duration::ZERO)
 }
 
-/// How often the Pod's containers were restarted.
+/// The highest restart count of the Pod's containers.
 pub(crate) fn restarts(pod: &Pod) -> i32 {
     let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref());
     statuses.into_iter().flatten().map(|status| status.restart_count).max().unwrap_or(0)
 }
 
-/// What makes one Pod a better victim than another, in this order: not assigned, not running, not
-/// ready, on a node with more siblings, cheaper, ready for less long, restarted more often, younger.
+/// The sort key for scaling down. Prefers to delete Pods that are, in order: unbound, not running, not ready, on a node
+/// with more replicas, lower in deletion cost, more recently ready, restarted more often, newer.
 pub(crate) fn deletion_rank(pod: &Pod, siblings_on_node: usize) -> impl Ord + use<> {
     let phase = match phase(pod) {
         "Running" => 2,

@@ -1,4 +1,4 @@
-//! ReplicaSets and ReplicationControllers: keep the wanted number of Pods.
+//! The controller for ReplicaSets and ReplicationControllers: maintains the desired number of Pods.
 
 mod decide;
 mod replicated;
@@ -9,7 +9,7 @@ use crate::pod_control::{PodControl, adopt, release, write_status};
 use crate::template;
 use async_trait::async_trait;
 use controller_runtime::{Action, BoxError, Client, Controller, ObjectKey, Reconciler, Store};
-use decide::{Observed, Step, decide, status};
+use decide::{StatusUpdate, Step, decide, status};
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 use replicated::Replicated;
@@ -24,7 +24,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
 fn start_kind<K: Replicated>(context: &Context, tasks: &mut TaskSet) {
     let sets = context.informers.of::<K>();
     let pods = context.informers.of::<Pod>();
-    let reconciler = Replicas {
+    let reconciler = ReplicaReconciler {
         client: context.client.clone(),
         sets: sets.store().clone(),
         control: PodControl {
@@ -34,17 +34,17 @@ fn start_kind<K: Replicated>(context: &Context, tasks: &mut TaskSet) {
         },
         max_pods: context.options.max_pods_per_step,
     };
-    let known = sets.store().clone();
+    let set_store = sets.store().clone();
     Controller::new(K::CONTROLLER, context.options.controller)
         .primary(&sets)
         .watch(&pods, move |change| {
             let mut keys = controllers(change, K::KIND);
-            // A Pod that nothing controls may be for any of them.
+            // Any set whose selector matches may adopt an orphan.
             if let Some(pod) = &change.after
                 && crate::meta::controller_of(&pod.metadata).is_none()
                 && pod.metadata.labels.is_some()
             {
-                keys.extend(selecting(&known, &change.key, pod));
+                keys.extend(matching_sets(&set_store, &change.key, pod));
             }
             keys
         })
@@ -52,7 +52,7 @@ fn start_kind<K: Replicated>(context: &Context, tasks: &mut TaskSet) {
 }
 
 /// The sets of a Pod's namespace that select it.
-fn selecting<K: Replicated>(sets: &Store<K>, pod_key: &ObjectKey, pod: &Pod) -> Vec<ObjectKey> {
+fn matching_sets<K: Replicated>(sets: &Store<K>, pod_key: &ObjectKey, pod: &Pod) -> Vec<ObjectKey> {
     sets.in_namespace(&pod_key.cluster, &pod_key.namespace)
         .into_iter()
         .filter(|set| {
@@ -64,7 +64,7 @@ fn selecting<K: Replicated>(sets: &Store<K>, pod_key: &ObjectKey, pod: &Pod) -> 
         .collect()
 }
 
-struct Replicas<K> {
+struct ReplicaReconciler<K> {
     client: Client,
     sets: Store<K>,
     control: PodControl,
@@ -72,16 +72,16 @@ struct Replicas<K> {
 }
 
 #[async_trait]
-impl<K: Replicated> Reconciler for Replicas<K> {
+impl<K: Replicated> Reconciler for ReplicaReconciler<K> {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
-        let Some(own) = self.sets.get(key) else { return Ok(Action::Done) };
-        let set = own.as_set();
+        let Some(owner) = self.sets.get(key) else { return Ok(Action::Done) };
+        let set = owner.as_set();
         let Some(spec) = &set.spec else { return Ok(Action::Done) };
         let client = self.client.cluster(key.cluster.clone());
         let in_namespace = self.control.pods.in_namespace(&key.cluster, &key.namespace);
         let mut claims = claim(&set.metadata, &selector(&spec.selector), in_namespace, |pod: &Arc<Pod>| &pod.metadata);
         for pod in claims.adopt.extract_if(.., |pod| crate::pods::is_active(pod)) {
-            adopt(&client, &self.control.pods, &*own, &*pod).await?;
+            adopt(&client, &self.control.pods, &*owner, &*pod).await?;
             claims.owned.push(pod);
         }
         for pod in &claims.release {
@@ -95,19 +95,19 @@ impl<K: Replicated> Reconciler for Replicas<K> {
                 Step::Nothing => Ok(()),
                 Step::Create(count) => {
                     let template = spec.template.clone().unwrap_or_default();
-                    let pods = (0..count).map(|_| template::pod(&*own, &template)).collect();
-                    self.control.create(&key.cluster, &*own, pods).await.map_err(|error| ("FailedCreate", error))
+                    let pods = (0..count).map(|_| template::pod(&*owner, &template)).collect();
+                    self.control.create(&key.cluster, &*owner, pods).await.map_err(|error| ("FailedCreate", error))
                 }
                 Step::Delete(pods) => {
-                    self.control.delete(&key.cluster, &*own, &pods).await.map_err(|error| ("FailedDelete", error))
+                    self.control.delete(&key.cluster, &*owner, &pods).await.map_err(|error| ("FailedDelete", error))
                 }
             };
         }
-        // What the step made of it: its own writes are in the store.
-        let owned = self.control.owned(&key.cluster, &*own);
+        // Read the Pods again: the cache now includes the writes above.
+        let owned = self.control.owned(&key.cluster, &*owner);
         let failure = outcome.as_ref().err().map(|(reason, error)| (*reason, error.to_string()));
-        let Observed { status, look_again } = status(&set, &owned, failure, now);
-        if let Some(updated) = own.with_status(status)
+        let StatusUpdate { status, requeue_after } = status(&set, &owned, failure, now);
+        if let Some(updated) = owner.with_status(status)
             && !write_status(&client, &self.sets, &updated).await?
         {
             return Ok(Action::Done);
@@ -115,7 +115,7 @@ impl<K: Replicated> Reconciler for Replicas<K> {
         match outcome {
             Err((_, error)) if error.is_gone() => Ok(Action::Done),
             Err((_, error)) => Err(error.into()),
-            Ok(()) => Ok(look_again.map_or(Action::Done, Action::After)),
+            Ok(()) => Ok(requeue_after.map_or(Action::Done, Action::After)),
         }
     }
 }

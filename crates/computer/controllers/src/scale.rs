@@ -1,15 +1,15 @@
-//! Numbers that a workload's spec gives as a count or as a percentage.
+//! Resolves fields that are either a count or a percentage.
 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-/// How a percentage becomes a count.
+/// The rounding mode for percentages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Round {
     Up,
     Down,
 }
 
-/// The count that a value means out of `total`; anything that is no count is zero.
+/// Resolves a count or a percentage of `total`. Invalid values resolve to zero.
 pub(crate) fn resolve(value: &IntOrString, total: i32, round: Round) -> i32 {
     match value {
         IntOrString::Int(count) => (*count).max(0),
@@ -25,8 +25,9 @@ pub(crate) fn resolve(value: &IntOrString, total: i32, round: Round) -> i32 {
     }
 }
 
-/// `maxSurge` and `maxUnavailable` as counts; never both zero, for nothing could move then.
-pub(crate) fn fenceposts(surge: Option<&IntOrString>, unavailable: Option<&IntOrString>, total: i32) -> (i32, i32) {
+/// Resolves `maxSurge` and `maxUnavailable`. If both are zero, allows one unavailable Pod so that a rollout can
+/// progress.
+pub(crate) fn rollout_limits(surge: Option<&IntOrString>, unavailable: Option<&IntOrString>, total: i32) -> (i32, i32) {
     let quarter = IntOrString::String("25%".to_owned());
     let surge = resolve(surge.unwrap_or(&quarter), total, Round::Up);
     let unavailable = resolve(unavailable.unwrap_or(&quarter), total, Round::Down);
@@ -38,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentages_round_as_asked() {
+    fn percentages_round_up_or_down() {
         let percent = |text: &str| IntOrString::String(text.to_owned());
         for (value, total, up, down) in [
             (percent("25%"), 10, 3, 2),
@@ -54,10 +55,10 @@ mod tests {
     }
 
     #[test]
-    fn something_can_always_move() {
+    fn surge_and_unavailable_are_never_both_zero() {
         let zero = IntOrString::Int(0);
-        assert_eq!(fenceposts(Some(&zero), Some(&zero), 5), (0, 1));
-        assert_eq!(fenceposts(None, None, 1), (1, 0));
-        assert_eq!(fenceposts(None, None, 4), (1, 1));
+        assert_eq!(rollout_limits(Some(&zero), Some(&zero), 5), (0, 1));
+        assert_eq!(rollout_limits(None, None, 1), (1, 0));
+        assert_eq!(rollout_limits(None, None, 4), (1, 1));
     }
 }

@@ -1,9 +1,8 @@
-//! The scheduler: which Pod goes on which node.
+//! The scheduler: assigns Pods to nodes.
 //!
-//! One key is one logical cluster. A step takes a snapshot of the cluster's nodes and Pods, decides on
-//! its waiting Pods in the order of their priority and age, and binds them. A Pod whose claims wait for
-//! that gets its node promised, and is bound when its volumes are. Whatever may change a decision (a Pod,
-//! a node, a volume, the labels of a namespace) brings the cluster back.
+//! The queue key is a logical cluster. A reconcile takes a snapshot of the cluster and binds its pending Pods in order
+//! of priority and age. A Pod with `WaitForFirstConsumer` claims reserves its node, and is bound after its claims. Any
+//! change that can affect placement requeues the cluster.
 
 mod controller;
 mod prepare;

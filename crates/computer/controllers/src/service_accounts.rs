@@ -1,7 +1,7 @@
-//! What every namespace has: the ServiceAccount `default` and the ConfigMap `kube-root-ca.crt`.
+//! Creates the `default` ServiceAccount and the `kube-root-ca.crt` ConfigMap in each namespace.
 //!
-//! The namespaces that every cluster has from birth are in the base layer, with theirs; a stored
-//! namespace is one that a user made, or changed.
+//! The base layer provides both for the built-in namespaces. This controller sees only namespaces that a user created
+//! or modified.
 
 use crate::context::Context;
 use async_trait::async_trait;
@@ -13,7 +13,7 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const ACCOUNT: &str = "default";
+const DEFAULT_ACCOUNT: &str = "default";
 pub(crate) const ROOT_CA: &str = "kube-root-ca.crt";
 const ROOT_CA_KEY: &str = "ca.crt";
 const DESCRIPTION: (&str, &str) = (
@@ -27,25 +27,29 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let namespaces = context.informers.of::<Namespace>();
     let accounts = context.informers.of::<ServiceAccount>();
     let maps = context.informers.of::<ConfigMap>();
-    let reconciler = Contents {
+    let reconciler = NamespaceDefaults {
         client: context.client.clone(),
         namespaces: namespaces.store().clone(),
         accounts: accounts.store().clone(),
         maps: maps.store().clone(),
         root_ca_pem: context.options.root_ca_pem.clone(),
     };
-    let of = |key: &ObjectKey| ObjectKey { namespace: "".into(), name: key.namespace.clone(), ..key.clone() };
+    let namespace_key =
+        |key: &ObjectKey| ObjectKey { namespace: "".into(), name: key.namespace.clone(), ..key.clone() };
     Controller::new("serviceaccounts", context.options.controller)
         .primary(&namespaces)
         .watch(&accounts, move |change| {
-            let lost = &*change.key.name == ACCOUNT && change.after.is_none();
-            if lost { vec![of(&change.key)] } else { Vec::new() }
+            let deleted = &*change.key.name == DEFAULT_ACCOUNT && change.after.is_none();
+            if deleted { vec![namespace_key(&change.key)] } else { Vec::new() }
         })
-        .watch(&maps, move |change| if &*change.key.name == ROOT_CA { vec![of(&change.key)] } else { Vec::new() })
+        .watch(
+            &maps,
+            move |change| if &*change.key.name == ROOT_CA { vec![namespace_key(&change.key)] } else { Vec::new() },
+        )
         .spawn(tasks, Arc::new(reconciler));
 }
 
-struct Contents {
+struct NamespaceDefaults {
     client: Client,
     namespaces: Store<Namespace>,
     accounts: Store<ServiceAccount>,
@@ -54,13 +58,13 @@ struct Contents {
 }
 
 #[async_trait]
-impl Reconciler for Contents {
+impl Reconciler for NamespaceDefaults {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         let Some(namespace) = self.namespaces.get(key) else { return Ok(Action::Done) };
         if namespace.metadata.deletion_timestamp.is_some() {
             return Ok(Action::Done);
         }
-        match self.fill(key).await {
+        match self.ensure_defaults(key).await {
             Err(error) if error.is_gone() => Ok(Action::Done),
             Err(error) => Err(error.into()),
             Ok(()) => Ok(Action::Done),
@@ -68,12 +72,13 @@ impl Reconciler for Contents {
     }
 }
 
-impl Contents {
-    async fn fill(&self, key: &ObjectKey) -> Result<(), ClientError> {
+impl NamespaceDefaults {
+    async fn ensure_defaults(&self, key: &ObjectKey) -> Result<(), ClientError> {
         let client = self.client.cluster(key.cluster.clone());
-        let inside = |name: &str| ObjectKey::new(key.cluster.clone(), key.name.clone(), name);
-        if self.accounts.get(&inside(ACCOUNT)).is_none() {
-            let account = ServiceAccount { metadata: named(&key.name, ACCOUNT), ..ServiceAccount::default() };
+        let key_for = |name: &str| ObjectKey::new(key.cluster.clone(), key.name.clone(), name);
+        if self.accounts.get(&key_for(DEFAULT_ACCOUNT)).is_none() {
+            let account =
+                ServiceAccount { metadata: object_meta(&key.name, DEFAULT_ACCOUNT), ..ServiceAccount::default() };
             match client.create(&account).await {
                 Ok(account) => self.accounts.observe(&key.cluster, &account),
                 Err(error) if error.is_already_exists() => {}
@@ -81,7 +86,7 @@ impl Contents {
             }
         }
         let data = BTreeMap::from([(ROOT_CA_KEY.to_owned(), self.root_ca_pem.clone())]);
-        match self.maps.get(&inside(ROOT_CA)) {
+        match self.maps.get(&key_for(ROOT_CA)) {
             Some(map) if map.data.as_ref() == Some(&data) => {}
             Some(map) => {
                 let patch = json!([{"op": "add", "path": "/data", "value": data}]);
@@ -89,12 +94,12 @@ impl Contents {
                 self.maps.observe(&key.cluster, &patched);
             }
             None => {
-                let mut metadata = named(&key.name, ROOT_CA);
+                let mut metadata = object_meta(&key.name, ROOT_CA);
                 metadata.annotations = Some(BTreeMap::from([(DESCRIPTION.0.to_owned(), DESCRIPTION.1.to_owned())]));
                 let map = ConfigMap { metadata, data: Some(data), ..ConfigMap::default() };
                 match client.create(&map).await {
                     Ok(map) => self.maps.observe(&key.cluster, &map),
-                    // The base layer has it, or it is not seen yet.
+                    // It is in the base layer, or the cache is stale.
                     Err(error) if error.is_already_exists() => {}
                     Err(error) => return Err(error),
                 }
@@ -104,7 +109,7 @@ impl Contents {
     }
 }
 
-fn named(namespace: &str, name: &str) -> ObjectMeta {
+fn object_meta(namespace: &str, name: &str) -> ObjectMeta {
     ObjectMeta { name: Some(name.to_owned()), namespace: Some(namespace.to_owned()), ..ObjectMeta::default() }
 }
 

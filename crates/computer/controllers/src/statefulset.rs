@@ -1,4 +1,4 @@
-//! StatefulSets: Pods with names and volumes that last, which come, change and go in order.
+//! The StatefulSet controller: creates, updates and deletes Pods in order, with stable names and volumes.
 
 mod claim_control;
 mod claims;
@@ -24,7 +24,7 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
     let revisions = context.informers.of::<ControllerRevision>();
     let claims = context.informers.of::<PersistentVolumeClaim>();
     let recorder = context.recorder("statefulset-controller", tasks);
-    let reconciler = StatefulSets {
+    let reconciler = StatefulSetReconciler {
         client: context.client.clone(),
         sets: sets.store().clone(),
         history: History { revisions: revisions.store().clone(), pods: pods.store().clone() },
@@ -32,23 +32,26 @@ pub(crate) fn start(context: &Context, tasks: &mut TaskSet) {
         claims: ClaimControl { claims: claims.store().clone(), recorder },
         max_pods: context.options.max_pods_per_step,
     };
-    let known = sets.store().clone();
+    let cached = sets.store().clone();
     Controller::new("statefulsets", context.options.controller)
         .primary(&sets)
         .watch(&pods, |change| controllers(change, "StatefulSet"))
         .watch(&revisions, |change| controllers(change, "StatefulSet"))
-        .watch(&claims, move |change| if change.after.is_none() { using(&known, &change.key) } else { Vec::new() })
+        .watch(
+            &claims,
+            move |change| if change.after.is_none() { sets_for_claim(&cached, &change.key) } else { Vec::new() },
+        )
         .spawn(tasks, Arc::new(reconciler));
 }
 
-/// The sets whose Pods may lack a claim that is gone, or may have waited for that.
-fn using(sets: &Store<StatefulSet>, claim: &ObjectKey) -> Vec<ObjectKey> {
+/// The sets that a deleted claim may belong to. They may need to recreate it.
+fn sets_for_claim(sets: &Store<StatefulSet>, claim: &ObjectKey) -> Vec<ObjectKey> {
     let sets = sets.in_namespace(&claim.cluster, &claim.namespace).into_iter();
-    let sets = sets.filter(|set| claims::is_named_by(set, &claim.name));
+    let sets = sets.filter(|set| claims::matches_template_name(set, &claim.name));
     sets.map(|set| claim.sibling(crate::meta::name(&set.metadata))).collect()
 }
 
-struct StatefulSets {
+struct StatefulSetReconciler {
     client: Client,
     sets: Store<StatefulSet>,
     history: History,
@@ -58,7 +61,7 @@ struct StatefulSets {
 }
 
 #[async_trait]
-impl Reconciler for StatefulSets {
+impl Reconciler for StatefulSetReconciler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         let Some(set) = self.sets.get(key) else { return Ok(Action::Done) };
         let Some(spec) = &set.spec else { return Ok(Action::Done) };
@@ -76,13 +79,13 @@ impl Reconciler for StatefulSets {
         }
         let update = match self.revision(&client, key, &set, spec).await {
             Err(error) if error.is_gone() => return Ok(Action::Done),
-            answer => answer?,
+            result => result?,
         };
         let current = self.current(key, &set, &update);
         let revisions = Revisions { current: &current, update: &update.name };
         let now = jiff::Timestamp::now();
         let owned = self.control.owned(&key.cluster, &*set);
-        self.keep_claims(&client, key, (&set, spec), &owned).await?;
+        self.sync_claims(&client, key, (&set, spec), &owned).await?;
         let Plan { create, delete } = plan(&set, spec, revisions, &owned, self.max_pods, now);
         let delete: Vec<Arc<Pod>> = delete.into_iter().take(self.max_pods).collect();
         let deleted = self.control.delete(&key.cluster, &*set, &delete).await;
@@ -99,7 +102,7 @@ impl Reconciler for StatefulSets {
         }
         let created = self.control.create(&key.cluster, &*set, pods).await;
 
-        let (status, look_again) = status(&set, spec, revisions, &self.control.owned(&key.cluster, &*set), now);
+        let (status, requeue_after) = status(&set, spec, revisions, &self.control.owned(&key.cluster, &*set), now);
         if set.status.as_ref() != Some(&status) {
             let mut updated = StatefulSet::clone(&set);
             updated.status = Some(status);
@@ -110,15 +113,15 @@ impl Reconciler for StatefulSets {
         match deleted.and(created) {
             Err(error) if error.is_gone() => Ok(Action::Done),
             Err(error) => Err(error.into()),
-            Ok(()) => Ok(look_again.map_or(Action::Done, Action::After)),
+            Ok(()) => Ok(requeue_after.map_or(Action::Done, Action::After)),
         }
     }
 }
 
-impl StatefulSets {
-    /// Keeps the claims of the Pods that there are: those that are lacking are made for a Pod that waits
-    /// for them, and all say with whom they go before anything does.
-    async fn keep_claims(
+impl StatefulSetReconciler {
+    /// Creates the missing claims of pending Pods, and updates claim owners. Must run before Pods are deleted, so that
+    /// the retention policy applies.
+    async fn sync_claims(
         &self,
         client: &Client,
         key: &ObjectKey,
@@ -133,7 +136,7 @@ impl StatefulSets {
             if pod.metadata.deletion_timestamp.is_none() && matches!(phase(pod), "" | "Pending") {
                 self.claims.ensure(client, key, (set, spec), (ordinal, pod)).await?;
             }
-            self.claims.retain(client, key, (set, spec), (ordinal, pod)).await?;
+            self.claims.sync_owners(client, key, (set, spec), (ordinal, pod)).await?;
         }
         Ok(())
     }
@@ -157,14 +160,14 @@ impl StatefulSets {
         self.history.ensure(client, key, &versioned).await
     }
 
-    /// The revision that an update leaves, as long as there is one.
+    /// `status.currentRevision` if it still exists, otherwise the update revision.
     fn current(&self, key: &ObjectKey, set: &StatefulSet, update: &Revision) -> String {
         let before = set.status.as_ref().and_then(|status| status.current_revision.clone()).unwrap_or_default();
-        let known = !before.is_empty() && self.history.revisions.get(&key.sibling(&before)).is_some();
-        if known { before } else { update.name.clone() }
+        let cached = !before.is_empty() && self.history.revisions.get(&key.sibling(&before)).is_some();
+        if cached { before } else { update.name.clone() }
     }
 
-    /// The template of a revision; as it is now when that cannot be known any more.
+    /// The template of a revision. Falls back to `spec.template` if the revision is gone.
     fn template(&self, key: &ObjectKey, spec: &StatefulSetSpec, update: &Revision, revision: &str) -> PodTemplateSpec {
         if revision == update.name {
             return spec.template.clone();

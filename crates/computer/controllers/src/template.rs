@@ -1,14 +1,14 @@
-//! Pod templates: their hash, their equality, and the Pods made of them.
+//! Hashes and compares Pod templates, and builds Pods from them.
 
 use crate::meta::controller_reference;
 use controller_runtime::ApiResource;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-/// The label with which a Deployment tells its ReplicaSets apart.
+/// The label that distinguishes the ReplicaSets of a Deployment.
 pub(crate) const HASH_LABEL: &str = "pod-template-hash";
 
-/// Whether two templates are the same but for the hash label.
+/// Whether two templates are equal, ignoring the hash label.
 pub(crate) fn same(one: &PodTemplateSpec, other: &PodTemplateSpec) -> bool {
     one.spec == other.spec && {
         let (one, other) = (stripped(one), stripped(other));
@@ -25,28 +25,28 @@ fn stripped(template: &PodTemplateSpec) -> ObjectMeta {
     metadata
 }
 
-/// A short name for a template, which differs for another `collisions`.
+/// A short hash of a template, salted with the collision count.
 pub(crate) fn hash(template: &PodTemplateSpec, collisions: i32) -> String {
-    // FNV-1a, 32 bits, over the template's JSON, whose fields have one order.
+    // 32-bit FNV-1a over the template's JSON, whose field order is deterministic.
     let mut json = serde_json::to_vec(template).unwrap_or_default();
     json.extend_from_slice(&collisions.to_le_bytes());
     let hash = json.iter().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193));
-    // Letters and digits that form no words.
-    const SAFE: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
-    hash.to_string().bytes().map(|digit| char::from(SAFE[usize::from(digit) % SAFE.len()])).collect()
+    // The alphabet has no vowels, so a hash cannot spell a word.
+    const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
+    hash.to_string().bytes().map(|digit| char::from(ALPHABET[usize::from(digit) % ALPHABET.len()])).collect()
 }
 
-/// The Pod that `owner` makes of a template. The API server completes the name.
+/// Builds a Pod that `owner` controls. The API server generates its name.
 pub(crate) fn pod<K: ApiResource>(owner: &K, template: &PodTemplateSpec) -> Pod {
-    let wanted = template.metadata.clone().unwrap_or_default();
+    let template_metadata = template.metadata.clone().unwrap_or_default();
     let metadata = owner.metadata();
     Pod {
         metadata: ObjectMeta {
             generate_name: Some(format!("{}-", metadata.name.as_deref().unwrap_or_default())),
             namespace: metadata.namespace.clone(),
-            labels: wanted.labels,
-            annotations: wanted.annotations,
-            finalizers: wanted.finalizers,
+            labels: template_metadata.labels,
+            annotations: template_metadata.annotations,
+            finalizers: template_metadata.finalizers,
             owner_references: Some(vec![controller_reference(owner)]),
             ..ObjectMeta::default()
         },

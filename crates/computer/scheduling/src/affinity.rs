@@ -5,55 +5,61 @@ use super::snapshot::{NodeState, Snapshot};
 use k8s_openapi::api::core::v1::{Affinity, Pod, PodAffinityTerm, WeightedPodAffinityTerm};
 use std::collections::{HashMap, HashSet};
 
-/// A label of nodes and its value: where a topology's domain is.
+/// A topology domain: a node label's key and value.
 type Domain = (String, String);
 
-/// What a Pod that runs weighs for a Pod that it requires to be near.
-const REQUIRED_WEIGHT: i64 = 1;
+/// The score for matching an existing Pod's required affinity term (upstream's `hardPodAffinityWeight`).
+const HARD_AFFINITY_WEIGHT: i64 = 1;
 
-/// What follows from the Pods that run for one Pod that is to be placed.
+/// Inter-Pod affinity state, precomputed for the incoming Pod.
 #[derive(Debug, Default)]
 pub(super) struct PodAffinity {
-    /// Where Pods that run do not want it.
-    refused: HashSet<Domain>,
-    /// Where it does not want to be.
-    avoided: HashSet<Domain>,
-    /// For each term that it requires, the key and the domains that satisfy all terms.
+    /// Domains excluded by the anti-affinity of existing Pods.
+    excluded_by_existing: HashSet<Domain>,
+    /// Domains excluded by the incoming Pod's anti-affinity.
+    excluded_by_incoming: HashSet<Domain>,
+    /// For each required term, its topology key and the domains with a Pod that matches all terms.
     required: Vec<(String, HashSet<String>)>,
-    /// No Pod satisfies its required terms, but it does so itself: it is the first of its group.
-    first: bool,
+    /// No existing Pod matches the required terms, but the incoming Pod matches them itself.
+    first_of_group: bool,
     preferred: HashMap<Domain, i64>,
 }
 
-fn required_near(affinity: Option<&Affinity>) -> &[PodAffinityTerm] {
-    let near = affinity.and_then(|affinity| affinity.pod_affinity.as_ref());
-    near.and_then(|near| near.required_during_scheduling_ignored_during_execution.as_deref()).unwrap_or_default()
+fn required_affinity(affinity: Option<&Affinity>) -> &[PodAffinityTerm] {
+    let pod_affinity = affinity.and_then(|affinity| affinity.pod_affinity.as_ref());
+    pod_affinity
+        .and_then(|pod_affinity| pod_affinity.required_during_scheduling_ignored_during_execution.as_deref())
+        .unwrap_or_default()
 }
 
-fn required_apart(affinity: Option<&Affinity>) -> &[PodAffinityTerm] {
-    let apart = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref());
-    apart.and_then(|apart| apart.required_during_scheduling_ignored_during_execution.as_deref()).unwrap_or_default()
+fn required_anti_affinity(affinity: Option<&Affinity>) -> &[PodAffinityTerm] {
+    let anti_affinity = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref());
+    anti_affinity
+        .and_then(|anti_affinity| anti_affinity.required_during_scheduling_ignored_during_execution.as_deref())
+        .unwrap_or_default()
 }
 
 /// The preferred terms with their weights; negative for anti-affinity.
 fn preferred(affinity: Option<&Affinity>) -> impl Iterator<Item = (&PodAffinityTerm, i64)> {
-    let near = affinity.and_then(|affinity| affinity.pod_affinity.as_ref());
-    let near = near.and_then(|near| near.preferred_during_scheduling_ignored_during_execution.as_deref());
-    let apart = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref());
-    let apart = apart.and_then(|apart| apart.preferred_during_scheduling_ignored_during_execution.as_deref());
+    let pod_affinity = affinity.and_then(|affinity| affinity.pod_affinity.as_ref());
+    let pod_affinity = pod_affinity
+        .and_then(|pod_affinity| pod_affinity.preferred_during_scheduling_ignored_during_execution.as_deref());
+    let anti_affinity = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref());
+    let anti_affinity = anti_affinity
+        .and_then(|anti_affinity| anti_affinity.preferred_during_scheduling_ignored_during_execution.as_deref());
     fn weighted(term: &WeightedPodAffinityTerm) -> (&PodAffinityTerm, i64) {
         (&term.pod_affinity_term, i64::from(term.weight))
     }
-    let apart = apart.unwrap_or_default().iter().map(weighted).map(|(term, weight)| (term, -weight));
-    near.unwrap_or_default().iter().map(weighted).chain(apart)
+    let anti_affinity = anti_affinity.unwrap_or_default().iter().map(weighted).map(|(term, weight)| (term, -weight));
+    pod_affinity.unwrap_or_default().iter().map(weighted).chain(anti_affinity)
 }
 
 fn affinity_of(pod: &Pod) -> Option<&Affinity> {
     pod.spec.as_ref()?.affinity.as_ref()
 }
 
-/// Whether `owner`'s term is about `other`.
-fn about(snapshot: &Snapshot, owner: &Pod, term: &PodAffinityTerm, other: &Pod) -> bool {
+/// Whether a term of `owner` selects `other`.
+fn term_matches(snapshot: &Snapshot, owner: &Pod, term: &PodAffinityTerm, other: &Pod) -> bool {
     let namespace = other.metadata.namespace.as_deref().unwrap_or_default();
     let named = term.namespaces.as_deref().unwrap_or_default();
     let in_scope = if named.is_empty() && term.namespace_selector.is_none() {
@@ -81,62 +87,65 @@ fn domain(node: &NodeState, key: &str) -> Option<Domain> {
 impl PodAffinity {
     pub(super) fn of(snapshot: &Snapshot, pod: &Pod) -> Self {
         let affinity = affinity_of(pod);
-        let (near, apart) = (required_near(affinity), required_apart(affinity));
+        let (pod_affinity, anti_affinity) = (required_affinity(affinity), required_anti_affinity(affinity));
         let mut this = Self {
-            required: near.iter().map(|term| (term.topology_key.clone(), HashSet::new())).collect(),
+            required: pod_affinity.iter().map(|term| (term.topology_key.clone(), HashSet::new())).collect(),
             ..Self::default()
         };
-        let mut someone = false;
+        let mut any_match = false;
         for node in &snapshot.nodes {
             for other in &node.pods {
-                let theirs = affinity_of(other);
-                let refusing = required_apart(theirs).iter().filter(|term| about(snapshot, other, term, pod));
-                this.refused.extend(refusing.filter_map(|term| domain(node, &term.topology_key)));
-                let avoiding = apart.iter().filter(|term| about(snapshot, pod, term, other));
-                this.avoided.extend(avoiding.filter_map(|term| domain(node, &term.topology_key)));
-                if !near.is_empty() && near.iter().all(|term| about(snapshot, pod, term, other)) {
+                let other_affinity = affinity_of(other);
+                let existing_terms = required_anti_affinity(other_affinity)
+                    .iter()
+                    .filter(|term| term_matches(snapshot, other, term, pod));
+                this.excluded_by_existing.extend(existing_terms.filter_map(|term| domain(node, &term.topology_key)));
+                let incoming_terms = anti_affinity.iter().filter(|term| term_matches(snapshot, pod, term, other));
+                this.excluded_by_incoming.extend(incoming_terms.filter_map(|term| domain(node, &term.topology_key)));
+                if !pod_affinity.is_empty() && pod_affinity.iter().all(|term| term_matches(snapshot, pod, term, other))
+                {
                     for (key, domains) in &mut this.required {
                         if let Some(value) = node.label(key) {
                             domains.insert(value.to_owned());
-                            someone = true;
+                            any_match = true;
                         }
                     }
                 }
-                let own = preferred(affinity).filter(|(term, _)| about(snapshot, pod, term, other));
-                let mutual = preferred(theirs)
-                    .chain(required_near(theirs).iter().map(|term| (term, REQUIRED_WEIGHT)))
-                    .filter(|(term, _)| about(snapshot, other, term, pod));
-                for (term, weight) in own.chain(mutual) {
+                let own = preferred(affinity).filter(|(term, _)| term_matches(snapshot, pod, term, other));
+                let symmetric = preferred(other_affinity)
+                    .chain(required_affinity(other_affinity).iter().map(|term| (term, HARD_AFFINITY_WEIGHT)))
+                    .filter(|(term, _)| term_matches(snapshot, other, term, pod));
+                for (term, weight) in own.chain(symmetric) {
                     if let Some(domain) = domain(node, &term.topology_key) {
                         *this.preferred.entry(domain).or_insert(0) += weight;
                     }
                 }
             }
         }
-        this.first = !someone && near.iter().all(|term| about(snapshot, pod, term, pod));
+        this.first_of_group = !any_match && pod_affinity.iter().all(|term| term_matches(snapshot, pod, term, pod));
         this
     }
 
-    /// Why the Pod cannot be on a node.
-    pub(super) fn refusal(&self, node: &NodeState) -> Option<&'static str> {
-        let near = self
+    /// Returns the reason why the Pod does not fit the node, if any.
+    pub(super) fn rejection(&self, node: &NodeState) -> Option<&'static str> {
+        let pod_affinity = self
             .required
             .iter()
-            .all(|(key, domains)| node.label(key).is_some_and(|value| self.first || domains.contains(value)));
+            .all(|(key, domains)| node.label(key).is_some_and(|value| self.first_of_group || domains.contains(value)));
         let within =
             |domains: &HashSet<Domain>| domains.iter().any(|(key, value)| node.label(key) == Some(value.as_str()));
-        if !near {
+        if !pod_affinity {
             Some("node(s) didn't match pod affinity rules")
-        } else if within(&self.avoided) {
+        } else if within(&self.excluded_by_incoming) {
             Some("node(s) didn't match pod anti-affinity rules")
-        } else if within(&self.refused) {
+        } else if within(&self.excluded_by_existing) {
             Some("node(s) didn't satisfy existing pods anti-affinity rules")
         } else {
             None
         }
     }
 
-    /// How much is preferred about a node; any integer.
+    /// The node's score before normalization.
     pub(super) fn preference(&self, node: &NodeState) -> i64 {
         self.preferred
             .iter()

@@ -1,4 +1,4 @@
-//! `decide`: on which node a Pod goes, or why on none. Pure.
+//! Selects a node for a Pod by filtering and scoring.
 
 use super::affinity::PodAffinity;
 use super::matching::{satisfies_node_affinity, tolerates, untolerated};
@@ -12,39 +12,40 @@ use crate::taints::UNSCHEDULABLE;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Taint};
 use std::collections::BTreeMap;
 
-const TAKEN: &str = "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
+const READ_WRITE_ONCE_POD_CONFLICT: &str =
+    "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
 
-/// Why a Pod fits nowhere. Its text is what the Pod's condition and the event say.
+/// The reason why a Pod fits no node. It is displayed in the Pod's condition and in an event.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unschedulable {
     /// The cluster has no nodes.
     #[error("no nodes available to schedule pods")]
     NoNodes,
-    /// No node would do.
+    /// The Pod failed a check that does not depend on the node.
     #[error("0/{nodes} nodes are available: {why}.")]
     Nowhere {
         /// How many nodes there are.
         nodes: usize,
-        /// What the Pod itself lacks.
+        /// The failed check, such as a missing claim.
         why: String,
     },
-    /// Every node is unfit.
-    #[error("0/{nodes} nodes are available: {}.", listed(reasons))]
+    /// The filters rejected every node.
+    #[error("0/{nodes} nodes are available: {}.", format_reasons(reasons))]
     Unfit {
         /// How many nodes there are.
         nodes: usize,
-        /// How many nodes each reason holds for.
+        /// The number of nodes rejected for each reason.
         reasons: BTreeMap<String, usize>,
     },
 }
 
-fn listed(reasons: &BTreeMap<String, usize>) -> String {
-    let mut listed: Vec<String> = reasons.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
-    listed.sort();
-    listed.join(", ")
+fn format_reasons(reasons: &BTreeMap<String, usize>) -> String {
+    let mut parts: Vec<String> = reasons.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
+    parts.sort();
+    parts.join(", ")
 }
 
-/// The node that is best for a Pod. Among equals, the first by name.
+/// Returns the node with the highest score. Ties are broken by name.
 ///
 /// # Errors
 /// When the Pod fits on no node.
@@ -52,22 +53,22 @@ pub fn decide<'a>(snapshot: &'a Snapshot, pod: &Pod) -> Result<&'a str, Unschedu
     if snapshot.nodes.is_empty() {
         return Err(Unschedulable::NoNodes);
     }
-    let absent = PodSpec::default();
-    let spec = pod.spec.as_ref().unwrap_or(&absent);
+    let empty_spec = PodSpec::default();
+    let spec = pod.spec.as_ref().unwrap_or(&empty_spec);
     let nodes = snapshot.nodes.len();
     let filters = Filters::new(snapshot, pod, spec).map_err(|why| Unschedulable::Nowhere { nodes, why })?;
     let mut reasons = BTreeMap::new();
-    let mut fit = Vec::new();
+    let mut feasible = Vec::new();
     for node in &snapshot.nodes {
         let why = filters.apply(node);
         if why.is_empty() {
-            fit.push(node);
+            feasible.push(node);
         }
         for reason in why {
             *reasons.entry(reason).or_insert(0) += 1;
         }
     }
-    score::best(&fit, spec, &filters.affinity, &filters.spread)
+    score::best_node(&feasible, spec, &filters.affinity, &filters.spread)
         .map(NodeState::name)
         .ok_or(Unschedulable::Unfit { nodes, reasons })
 }
@@ -77,10 +78,10 @@ pub fn decide<'a>(snapshot: &'a Snapshot, pod: &Pod) -> Result<&'a str, Unschedu
 /// # Errors
 /// The reasons why the Pod does not fit the node.
 pub fn filter(snapshot: &Snapshot, pod: &Pod, node: &str) -> Result<(), Vec<String>> {
-    let absent = PodSpec::default();
+    let empty_spec = PodSpec::default();
     let node = snapshot.node(node).ok_or_else(|| vec![format!("node {node:?} not found")])?;
     let reasons =
-        Filters::new(snapshot, pod, pod.spec.as_ref().unwrap_or(&absent)).map_err(|why| vec![why])?.apply(node);
+        Filters::new(snapshot, pod, pod.spec.as_ref().unwrap_or(&empty_spec)).map_err(|why| vec![why])?.apply(node);
     if reasons.is_empty() { Ok(()) } else { Err(reasons) }
 }
 
@@ -90,7 +91,7 @@ struct Filters<'a> {
     pod: &'a Pod,
     spec: &'a PodSpec,
     claims: Claims<'a>,
-    claims_taken: bool,
+    claim_conflict: bool,
     disk_nodes: Vec<&'a str>,
     affinity: PodAffinity,
     spread: Spread,
@@ -99,22 +100,23 @@ struct Filters<'a> {
 impl<'a> Filters<'a> {
     fn new(snapshot: &'a Snapshot, pod: &'a Pod, spec: &'a PodSpec) -> Result<Self, String> {
         let claims = Claims::of(&snapshot.storage, pod)?;
-        let (claims_taken, disk_nodes) = (claims.are_taken(snapshot, pod), claims.disk_nodes(snapshot, pod));
+        let (claim_conflict, disk_nodes) =
+            (claims.has_exclusive_conflict(snapshot, pod), claims.disk_nodes(snapshot, pod));
         let (affinity, spread) = (PodAffinity::of(snapshot, pod), Spread::of(snapshot, pod));
-        Ok(Self { snapshot, pod, spec, claims, claims_taken, disk_nodes, affinity, spread })
+        Ok(Self { snapshot, pod, spec, claims, claim_conflict, disk_nodes, affinity, spread })
     }
 
     fn apply(&self, node: &NodeState) -> Vec<String> {
-        let of_volumes = || {
-            if self.claims_taken {
-                vec![TAKEN]
+        let volume_reasons = || {
+            if self.claim_conflict {
+                vec![READ_WRITE_ONCE_POD_CONFLICT]
             } else if self.disk_nodes.iter().any(|other| *other != node.name()) {
                 vec!["node(s) couldn't attach a ReadWriteOnce volume that a pod on another node uses"]
             } else {
-                self.claims.refusals(&self.snapshot.storage, node)
+                self.claims.rejections(&self.snapshot.storage, node)
             }
         };
-        let reasons = refusals(node, self.spec, of_volumes, &self.affinity, &self.spread);
+        let reasons = rejections(node, self.spec, volume_reasons, &self.affinity, &self.spread);
         if reasons.is_empty() && self.exceeds_pod_limit(node) { vec!["Too many pods".to_owned()] } else { reasons }
     }
 
@@ -126,15 +128,15 @@ impl<'a> Filters<'a> {
     }
 }
 
-/// Why a Pod cannot be on a node, of the first kind of reason that there is.
-fn refusals(
+/// Runs the filters in order, and returns the reasons of the first one that fails.
+fn rejections(
     node: &NodeState,
     spec: &PodSpec,
-    of_volumes: impl Fn() -> Vec<&'static str>,
+    volume_reasons: impl Fn() -> Vec<&'static str>,
     affinity: &PodAffinity,
     spread: &Spread,
 ) -> Vec<String> {
-    let refusal = if unschedulable(node, spec) {
+    let rejection = if unschedulable(node, spec) {
         Some("node(s) were unschedulable")
     } else if spec.node_name.as_deref().is_some_and(|name| !name.is_empty() && name != node.name()) {
         Some("node(s) didn't match the requested node name")
@@ -142,20 +144,20 @@ fn refusals(
         Some("node(s) had untolerated taint(s)")
     } else if !satisfies_node_affinity(&node.node, spec) {
         Some("node(s) didn't match Pod's node affinity/selector")
-    } else if host_ports(spec).iter().any(|wanted| node.ports.iter().any(|taken| wanted.collides(taken))) {
+    } else if host_ports(spec).iter().any(|requested| node.ports.iter().any(|used| requested.collides(used))) {
         Some("node(s) didn't have free ports for the requested pod ports")
     } else {
-        let lacking = lacking(node, spec);
-        if !lacking.is_empty() {
-            return lacking;
+        let reasons = insufficient_resources(node, spec);
+        if !reasons.is_empty() {
+            return reasons;
         }
-        let of_volumes = of_volumes();
-        if !of_volumes.is_empty() {
-            return of_volumes.into_iter().map(str::to_owned).collect();
+        let volume_reasons = volume_reasons();
+        if !volume_reasons.is_empty() {
+            return volume_reasons.into_iter().map(str::to_owned).collect();
         }
-        spread.refusal(node).or_else(|| affinity.refusal(node))
+        spread.rejection(node).or_else(|| affinity.rejection(node))
     };
-    refusal.map(str::to_owned).into_iter().collect()
+    rejection.map(str::to_owned).into_iter().collect()
 }
 
 fn unschedulable(node: &NodeState, spec: &PodSpec) -> bool {
@@ -164,18 +166,18 @@ fn unschedulable(node: &NodeState, spec: &PodSpec) -> bool {
         && !spec.tolerations.iter().flatten().any(|toleration| tolerates(toleration, &taint))
 }
 
-/// What a node has too little of.
-fn lacking(node: &NodeState, spec: &PodSpec) -> Vec<String> {
-    let mut lacking = Vec::new();
+/// Returns one reason for each resource that the node has too little of.
+fn insufficient_resources(node: &NodeState, spec: &PodSpec) -> Vec<String> {
+    let mut reasons = Vec::new();
     let pods = i64::try_from(node.pods.len()).unwrap_or(i64::MAX);
     if pods.saturating_add(1) > node.allocatable.get("pods") {
-        lacking.push("Too many pods".to_owned());
+        reasons.push("Too many pods".to_owned());
     }
-    for (name, wanted) in requests(spec).0 {
+    for (name, requested) in requests(spec).0 {
         let free = node.allocatable.get(&name).saturating_sub(node.requested.get(&name));
-        if wanted > 0 && name != "pods" && wanted > free {
-            lacking.push(format!("Insufficient {name}"));
+        if requested > 0 && name != "pods" && requested > free {
+            reasons.push(format!("Insufficient {name}"));
         }
     }
-    lacking
+    reasons
 }

@@ -20,7 +20,7 @@ pub use decide::{Unschedulable, decide, filter};
 pub use matching::{selects, tolerates};
 pub use resources::{Resources, presumed, requests};
 pub use snapshot::Snapshot;
-pub use storage::{DISK_DRIVER, Preparation, Progress, Storage};
+pub use storage::{BindingState, DISK_DRIVER, Preparation, Storage};
 
 /// Node label that limits the number of Pods on the node. DaemonSet Pods and terminating Pods do not count, and a Pod
 /// that is nominated for the node may exceed the limit.

@@ -1,4 +1,4 @@
-//! Whether labels, nodes and taints satisfy what a Pod says: selectors, node affinity, tolerations.
+//! Matching of label selectors, node affinity and tolerations.
 
 use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -12,11 +12,11 @@ pub(super) fn label<'a>(labels: Labels<'a>, key: &str) -> Option<&'a str> {
     labels?.get(key).map(String::as_str)
 }
 
-/// Whether a value satisfies an operator of a selector. An unknown operator is satisfied by nothing.
-fn satisfies(operator: &str, value: Option<&str>, wanted: &[String]) -> bool {
-    let one_of = |value: &str| wanted.iter().any(|wanted| wanted == value);
+/// Evaluates a selector operator. An unknown operator never matches.
+fn satisfies(operator: &str, value: Option<&str>, expected: &[String]) -> bool {
+    let one_of = |value: &str| expected.iter().any(|expected| expected == value);
     let compared = || {
-        let (have, want) = (value?.parse::<i64>().ok()?, wanted.first()?.parse::<i64>().ok()?);
+        let (have, want) = (value?.parse::<i64>().ok()?, expected.first()?.parse::<i64>().ok()?);
         Some(have.cmp(&want))
     };
     match operator {
@@ -36,14 +36,14 @@ pub fn selects(selector: Option<&LabelSelector>, labels: Labels<'_>) -> bool {
     let equal = selector.match_labels.iter().flatten().all(|(key, value)| label(labels, key) == Some(value));
     equal
         && selector.match_expressions.iter().flatten().all(|requirement| {
-            let wanted = requirement.values.as_deref().unwrap_or_default();
+            let expected = requirement.values.as_deref().unwrap_or_default();
             requirement.operator != "Gt"
                 && requirement.operator != "Lt"
-                && satisfies(&requirement.operator, label(labels, &requirement.key), wanted)
+                && satisfies(&requirement.operator, label(labels, &requirement.key), expected)
         })
 }
 
-/// Whether a node satisfies a term. A term without conditions is satisfied by none.
+/// Whether a node matches a term. An empty term matches no node.
 pub(crate) fn satisfies_term(node: &Node, term: &NodeSelectorTerm) -> bool {
     let expressions = term.match_expressions.as_deref().unwrap_or_default();
     let fields = term.match_fields.as_deref().unwrap_or_default();
@@ -51,8 +51,10 @@ pub(crate) fn satisfies_term(node: &Node, term: &NodeSelectorTerm) -> bool {
         satisfies(&requirement.operator, value, requirement.values.as_deref().unwrap_or_default())
     };
     (!expressions.is_empty() || !fields.is_empty())
-        && expressions.iter().all(|wanted| holds(wanted, label(node.metadata.labels.as_ref(), &wanted.key)))
-        && fields.iter().all(|wanted| wanted.key == "metadata.name" && holds(wanted, node.metadata.name.as_deref()))
+        && expressions.iter().all(|expected| holds(expected, label(node.metadata.labels.as_ref(), &expected.key)))
+        && fields
+            .iter()
+            .all(|expected| expected.key == "metadata.name" && holds(expected, node.metadata.name.as_deref()))
 }
 
 /// Whether a node satisfies a Pod's node selector and the node affinity that it requires.
@@ -65,7 +67,7 @@ pub(super) fn satisfies_node_affinity(node: &Node, spec: &PodSpec) -> bool {
         && required.is_none_or(|required| required.node_selector_terms.iter().any(|term| satisfies_term(node, term)))
 }
 
-/// Whether a toleration is for a taint.
+/// Whether a toleration matches a taint.
 #[must_use]
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let effect = toleration.effect.as_deref().unwrap_or_default();
@@ -73,19 +75,19 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     if (!effect.is_empty() && effect != taint.effect) || (!key.is_empty() && key != taint.key) {
         return false;
     }
-    let wanted = toleration.value.as_deref().unwrap_or_default();
+    let expected = toleration.value.as_deref().unwrap_or_default();
     let value = taint.value.as_deref().unwrap_or_default();
-    let ordered = || Some(value.parse::<i64>().ok()?.cmp(&wanted.parse::<i64>().ok()?));
+    let ordered = || Some(value.parse::<i64>().ok()?.cmp(&expected.parse::<i64>().ok()?));
     match toleration.operator.as_deref().unwrap_or_default() {
         "Exists" => true,
-        "" | "Equal" => !key.is_empty() && wanted == value,
+        "" | "Equal" => !key.is_empty() && expected == value,
         "Gt" => ordered().is_some_and(std::cmp::Ordering::is_gt),
         "Lt" => ordered().is_some_and(std::cmp::Ordering::is_lt),
         _ => false,
     }
 }
 
-/// The first taint of one of these effects that no toleration is for.
+/// The first untolerated taint that has one of `effects`.
 pub(super) fn untolerated<'a>(taints: &'a [Taint], spec: &PodSpec, effects: &[&str]) -> Option<&'a Taint> {
     let tolerations = spec.tolerations.as_deref().unwrap_or_default();
     taints

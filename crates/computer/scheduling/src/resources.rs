@@ -1,21 +1,21 @@
-//! `Resources`: what a Pod asks for and what a Node has, in integers.
+//! Pod requests and node capacity as integer amounts.
 
 use apimachinery::quantity;
 use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use std::collections::BTreeMap;
 
-/// What a container without a request counts for when nodes are compared: 100 milli-CPU.
-const PRESUMED_MILLI_CPU: i64 = 100;
-/// What a container without a request counts for when nodes are compared: 200 MiB.
-const PRESUMED_MEMORY_BYTES: i64 = 200 << 20;
+/// The CPU request that scoring assumes for a container without one.
+const DEFAULT_MILLI_CPU: i64 = 100;
+/// The memory request that scoring assumes for a container without one.
+const DEFAULT_MEMORY_BYTES: i64 = 200 << 20;
 
-/// Amounts of resources by name; CPU in thousandths, everything else in units.
+/// Resource amounts by name. CPU is in millicores, and other resources are in their base units.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resources(pub BTreeMap<String, i64>);
 
 impl Resources {
-    /// The amounts of a map of quantities. What does not parse counts as nothing.
+    /// Parses a map of quantities. An invalid quantity counts as zero.
     #[must_use]
     pub fn of(quantities: Option<&BTreeMap<String, Quantity>>) -> Self {
         Self(
@@ -30,7 +30,7 @@ impl Resources {
         )
     }
 
-    /// One amount; zero when it is not named.
+    /// The amount of a resource, or zero if it is absent.
     #[must_use]
     pub fn get(&self, name: &str) -> i64 {
         self.0.get(name).copied().unwrap_or(0)
@@ -44,57 +44,57 @@ impl Resources {
         }
     }
 
-    /// Raises each amount to the other's.
-    fn raise(&mut self, other: &Self) {
+    /// Sets each amount to the maximum of both.
+    fn set_max(&mut self, other: &Self) {
         for (name, amount) in &other.0 {
-            let own = self.0.entry(name.clone()).or_insert(0);
-            *own = (*own).max(*amount);
+            let current = self.0.entry(name.clone()).or_insert(0);
+            *current = (*current).max(*amount);
         }
     }
 }
 
-/// What a Pod asks for: its containers and sidecars together, or the most that it needs while it
-/// initializes, whichever is more; its own request instead, where it states one; and its overhead.
+/// The effective requests of a Pod: the sum over containers and sidecars or the peak during initialization, whichever
+/// is larger. Pod-level requests override that value, and the overhead is added.
 #[must_use]
 pub fn requests(spec: &PodSpec) -> Resources {
-    total(spec, |container| asked(container.resources.as_ref()))
+    total(spec, |container| parse_requests(container.resources.as_ref()))
 }
 
-/// [`requests`], where a container without one counts for something, so that nodes can be compared.
+/// Like [`requests`], with defaults for containers that request no CPU or memory. Used for scoring.
 #[must_use]
 pub fn presumed(spec: &PodSpec) -> Resources {
     total(spec, |container| {
-        let mut asked = asked(container.resources.as_ref());
-        asked.0.entry("cpu".to_owned()).or_insert(PRESUMED_MILLI_CPU);
-        asked.0.entry("memory".to_owned()).or_insert(PRESUMED_MEMORY_BYTES);
-        asked
+        let mut amounts = parse_requests(container.resources.as_ref());
+        amounts.0.entry("cpu".to_owned()).or_insert(DEFAULT_MILLI_CPU);
+        amounts.0.entry("memory".to_owned()).or_insert(DEFAULT_MEMORY_BYTES);
+        amounts
     })
 }
 
-fn asked(resources: Option<&ResourceRequirements>) -> Resources {
+fn parse_requests(resources: Option<&ResourceRequirements>) -> Resources {
     Resources::of(resources.and_then(|resources| resources.requests.as_ref()))
 }
 
-fn total(spec: &PodSpec, of: impl Fn(&Container) -> Resources) -> Resources {
+fn total(spec: &PodSpec, requests_of: impl Fn(&Container) -> Resources) -> Resources {
     let mut running = Resources::default();
     for container in &spec.containers {
-        running.add(&of(container));
+        running.add(&requests_of(container));
     }
     let (mut sidecars, mut initializing) = (Resources::default(), Resources::default());
     for container in spec.init_containers.iter().flatten() {
-        let own = of(container);
+        let current = requests_of(container);
         if container.restart_policy.as_deref() == Some("Always") {
-            running.add(&own);
-            sidecars.add(&own);
-            initializing.raise(&sidecars);
+            running.add(&current);
+            sidecars.add(&current);
+            initializing.set_max(&sidecars);
         } else {
             let mut step = sidecars.clone();
-            step.add(&own);
-            initializing.raise(&step);
+            step.add(&current);
+            initializing.set_max(&step);
         }
     }
-    running.raise(&initializing);
-    running.0.extend(asked(spec.resources.as_ref()).0);
+    running.set_max(&initializing);
+    running.0.extend(parse_requests(spec.resources.as_ref()).0);
     running.add(&Resources::of(spec.overhead.as_ref()));
     running
 }

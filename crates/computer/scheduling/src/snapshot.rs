@@ -1,4 +1,4 @@
-//! `Snapshot`: the nodes of one cluster and what runs on them, at one moment.
+//! A point-in-time view of one cluster's nodes and their Pods.
 
 use super::matching::{Labels, label};
 use super::resources::{Resources, presumed, requests};
@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Container, Node, Pod, PodSpec, Taint};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-/// A port of the node that a Pod takes.
+/// A host port that a Pod uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct HostPort {
     address: String,
@@ -19,24 +19,24 @@ pub(super) struct HostPort {
 }
 
 impl HostPort {
-    /// Whether two Pods cannot have these ports on one node.
+    /// Whether the two ports conflict on the same node.
     pub(super) fn collides(&self, other: &Self) -> bool {
-        let everywhere = |address: &str| address.is_empty() || address == "0.0.0.0" || address == "::";
+        let is_wildcard = |address: &str| address.is_empty() || address == "0.0.0.0" || address == "::";
         self.port == other.port
             && self.protocol == other.protocol
-            && (self.address == other.address || everywhere(&self.address) || everywhere(&other.address))
+            && (self.address == other.address || is_wildcard(&self.address) || is_wildcard(&other.address))
     }
 }
 
-/// A node and what runs on it.
+/// A node and its Pods.
 #[derive(Clone, Debug)]
 pub(super) struct NodeState {
     pub(super) node: Arc<Node>,
-    /// Its taints, as they follow from its state now, whether written already or not.
+    /// Includes taints that the node's conditions imply but that have not been written yet.
     pub(super) taints: Vec<Taint>,
     pub(super) allocatable: Resources,
     pub(super) requested: Resources,
-    /// [`requested`](Self::requested) with presumed requests of containers without.
+    /// Like [`requested`](Self::requested), with defaults for containers without requests.
     pub(super) presumed: Resources,
     pub(super) ports: Vec<HostPort>,
     pub(super) pods: Vec<Arc<Pod>>,
@@ -69,7 +69,7 @@ impl NodeState {
         label(self.labels(), key)
     }
 
-    fn take(&mut self, pod: Arc<Pod>) {
+    fn add_pod(&mut self, pod: Arc<Pod>) {
         if let Some(spec) = &pod.spec {
             self.requested.add(&requests(spec));
             self.presumed.add(&presumed(spec));
@@ -82,16 +82,16 @@ impl NodeState {
 /// The nodes of one cluster and the Pods bound to them.
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot {
-    /// In the order of their names.
+    /// Sorted by name.
     pub(super) nodes: Vec<NodeState>,
     positions: HashMap<String, usize>,
     namespaces: HashMap<String, BTreeMap<String, String>>,
-    /// Of the waiting Pods.
+    /// The claims, volumes and classes that pending Pods refer to.
     pub(super) storage: Storage,
 }
 
 impl Snapshot {
-    /// A snapshot of nodes without Pods. Nodes that are being deleted are not offered.
+    /// Creates a snapshot without Pods. Terminating nodes are omitted.
     #[must_use]
     pub fn new(nodes: impl IntoIterator<Item = Arc<Node>>) -> Self {
         let nodes = nodes.into_iter().filter(|node| node.metadata.deletion_timestamp.is_none());
@@ -102,7 +102,7 @@ impl Snapshot {
 
     fn index_nodes(&mut self) {
         self.nodes.sort_by(|a, b| a.name().cmp(b.name()));
-        self.positions = self.nodes.iter().enumerate().map(|(at, node)| (node.name().to_owned(), at)).collect();
+        self.positions = self.nodes.iter().enumerate().map(|(index, node)| (node.name().to_owned(), index)).collect();
     }
 
     /// Adds a node without Pods.
@@ -139,42 +139,42 @@ impl Snapshot {
         let claims = Claims::of(&self.storage, pod).ok().zip(self.node(&node));
         let needed =
             claims.and_then(|(claims, state)| claims.preparations(&self.storage, &state.node)).unwrap_or_default();
-        self.storage.promise(&node, &needed);
+        self.storage.assume(&node, &needed);
         self.place(pod.clone(), &node);
         Ok((node, needed))
     }
 
-    /// Takes note of the labels of a namespace.
+    /// Records the labels of a namespace.
     pub fn add_namespace(&mut self, name: &str, labels: BTreeMap<String, String>) {
         self.namespaces.insert(name.to_owned(), labels);
     }
 
     /// A node by name.
     pub(super) fn node(&self, name: &str) -> Option<&NodeState> {
-        self.positions.get(name).and_then(|at| self.nodes.get(*at))
+        self.positions.get(name).and_then(|index| self.nodes.get(*index))
     }
 
-    /// Puts a Pod on a node. Ignored when the node is not known or the Pod has ended.
+    /// Adds a Pod to a node. Does nothing if the node is unknown or the Pod has finished.
     pub fn place(&mut self, pod: Arc<Pod>, node: &str) {
         if !is_finished(&pod)
-            && let Some(node) = self.positions.get(node).and_then(|at| self.nodes.get_mut(*at))
+            && let Some(node) = self.positions.get(node).and_then(|index| self.nodes.get_mut(*index))
         {
-            node.take(pod);
+            node.add_pod(pod);
         }
     }
 
     /// Removes a Pod from the node that it is bound to.
     pub fn remove(&mut self, pod: &Pod) {
-        let Some(state) = self.positions.get(node_of(pod)).and_then(|at| self.nodes.get_mut(*at)) else { return };
+        let Some(state) = self.positions.get(node_of(pod)).and_then(|index| self.nodes.get_mut(*index)) else { return };
         let before = std::mem::replace(state, NodeState::new(state.node.clone()));
         before
             .pods
             .into_iter()
             .filter(|other| other.metadata.uid != pod.metadata.uid)
-            .for_each(|other| state.take(other));
+            .for_each(|other| state.add_pod(other));
     }
 
-    /// The labels of a namespace. One that was never changed has those it was made with.
+    /// The labels of a namespace. An unmodified built-in namespace is not recorded and has only its name label.
     pub(super) fn namespace_labels(&self, name: &str) -> BTreeMap<String, String> {
         self.namespaces
             .get(name)
@@ -183,7 +183,7 @@ impl Snapshot {
     }
 }
 
-/// The ports of the node that a Pod takes.
+/// The host ports that a Pod uses.
 pub(super) fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
     let sidecar = |container: &&Container| container.restart_policy.as_deref() == Some("Always");
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten().filter(sidecar));

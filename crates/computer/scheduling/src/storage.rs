@@ -1,9 +1,10 @@
-//! What the claims of a Pod say about where it can go, and what has to be done about them first.
+//! Volume binding: restricts a Pod to nodes that can use its claims, and plans how to bind or provision them.
 
 use super::snapshot::{NodeState, Snapshot};
 use crate::meta::{annotation, name, namespace, uid};
 use crate::volumes::{
-    SELECTED_NODE, Seeker, WITHIN, best, claim_of, claims_of, class_of, is_bound, is_for, is_on, size_of, volume_of,
+    IN_TREE_PREFIX, MatchMode, SELECTED_NODE, best_match, claim_of, claims_of, class_of, is_accessible_from, is_bound,
+    is_reserved_for, size_of, volume_of,
 };
 use k8s_openapi::api::core::v1::{Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -13,7 +14,7 @@ use std::sync::Arc;
 /// The CSI driver name of volumes that are disks, which can be attached to one node at a time.
 pub const DISK_DRIVER: &str = apimachinery::builtin::base::DISK_PROVISIONER;
 
-/// The volumes of one cluster, and what its waiting Pods claim of them.
+/// The claims, volumes and storage classes of one cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Storage {
     /// By namespace and name.
@@ -22,24 +23,24 @@ pub struct Storage {
     classes: BTreeMap<String, Arc<StorageClass>>,
 }
 
-/// Something to do about a claim before a Pod is bound that uses it.
+/// An operation on a claim that must complete before its Pod is bound.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Preparation {
-    /// To bind it to that volume.
+    /// Bind the claim to an existing volume.
     Bind(Arc<PersistentVolumeClaim>, Arc<PersistentVolume>),
-    /// To have a volume made for it, for the Pod's node.
+    /// Provision a volume for the Pod's node.
     Provision(Arc<PersistentVolumeClaim>),
 }
 
-/// How far the volumes are that a Pod was promised on a node.
+/// The binding state of a Pod's volumes on the selected node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
-    /// All there.
+pub enum BindingState {
+    /// All claims are bound.
     Ready,
-    /// Being bound or made.
-    Underway,
-    /// They will not come, or elsewhere.
-    Off,
+    /// Binding or provisioning is in progress.
+    InProgress,
+    /// The volumes will not become available on this node.
+    Failed,
 }
 
 impl Storage {
@@ -62,8 +63,8 @@ impl Storage {
         claims.filter_map(|claim| self.volumes.get(volume_of(claim)))
     }
 
-    /// Takes note of what will be done for a Pod that goes on a node, for the decisions after it.
-    pub(super) fn promise(&mut self, node: &str, preparations: &[Preparation]) {
+    /// Applies planned operations to this copy, so that later decisions take them into account.
+    pub(super) fn assume(&mut self, node: &str, preparations: &[Preparation]) {
         for preparation in preparations {
             match preparation {
                 Preparation::Bind(claim, volume) => {
@@ -86,20 +87,24 @@ impl Storage {
         }
     }
 
-    /// How far the volumes are that a Pod was promised on a node.
-    pub fn progress(&self, pod: &Pod, node: &Node) -> Progress {
-        let Ok(claims) = Claims::of(self, pod) else { return Progress::Off };
-        let on_node = |volume: &Option<&Arc<PersistentVolume>>| volume.is_some_and(|volume| is_on(volume, node));
-        let coming = |claim: &&Arc<PersistentVolumeClaim>| {
+    /// The binding state of a Pod's volumes on a node.
+    pub fn progress(&self, pod: &Pod, node: &Node) -> BindingState {
+        let Ok(claims) = Claims::of(self, pod) else { return BindingState::Failed };
+        let on_node =
+            |volume: &Option<&Arc<PersistentVolume>>| volume.is_some_and(|volume| is_accessible_from(volume, node));
+        let in_progress = |claim: &&Arc<PersistentVolumeClaim>| {
             annotation(&claim.metadata, SELECTED_NODE).is_some_and(|selected| selected == name(&node.metadata))
-                || self.volumes.values().any(|volume| is_for(volume, claim) && is_on(volume, node))
+                || self
+                    .volumes
+                    .values()
+                    .any(|volume| is_reserved_for(volume, claim) && is_accessible_from(volume, node))
         };
-        if !claims.bound.iter().all(on_node) || !claims.open.iter().all(coming) {
-            Progress::Off
-        } else if claims.open.is_empty() {
-            Progress::Ready
+        if !claims.bound.iter().all(on_node) || !claims.unbound.iter().all(in_progress) {
+            BindingState::Failed
+        } else if claims.unbound.is_empty() {
+            BindingState::Ready
         } else {
-            Progress::Underway
+            BindingState::InProgress
         }
     }
 }
@@ -111,47 +116,52 @@ fn key_of(claim: &PersistentVolumeClaim) -> (String, String) {
 /// The claims of one Pod.
 #[derive(Debug, Default)]
 pub(super) struct Claims<'a> {
-    /// The volumes of those that are bound; `None` where there is none any more.
+    /// The volumes of bound claims. `None` stands for a volume that no longer exists.
     bound: Vec<Option<&'a Arc<PersistentVolume>>>,
-    /// Those that wait for the scheduler, the smallest first.
-    open: Vec<&'a Arc<PersistentVolumeClaim>>,
-    /// Those that only one Pod may use at a time.
+    /// Unbound `WaitForFirstConsumer` claims, smallest first.
+    unbound: Vec<&'a Arc<PersistentVolumeClaim>>,
+    /// `ReadWriteOncePod` claims.
     exclusive: Vec<&'a str>,
-    /// Those whose volume is, or will be, a disk.
+    /// Claims whose volume is, or will be, a disk.
     disks: Vec<&'a str>,
 }
 
 impl<'a> Claims<'a> {
-    /// The claims of a Pod.
+    /// Looks up and classifies a Pod's claims.
     ///
     /// # Errors
-    /// When the Pod can be nowhere, whatever the nodes are: why, in upstream's words.
+    /// Upstream's message, if a claim makes the Pod unschedulable on every node.
     pub(super) fn of(storage: &'a Storage, pod: &Pod) -> Result<Self, String> {
         let mut claims = Self::default();
         let namespace = pod.metadata.namespace.clone().unwrap_or_default();
         for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
-            let Some(wanted) = claim_of(pod, volume) else { continue };
-            let Some(claim) = storage.claims.get(&(namespace.clone(), wanted.clone())) else {
+            let Some(claim_name) = claim_of(pod, volume) else { continue };
+            let Some(claim) = storage.claims.get(&(namespace.clone(), claim_name.clone())) else {
                 return Err(if volume.ephemeral.is_some() {
-                    format!("waiting for ephemeral volume controller to create the persistentvolumeclaim {wanted:?}")
+                    format!(
+                        "waiting for ephemeral volume controller to create the persistentvolumeclaim {claim_name:?}"
+                    )
                 } else {
-                    format!("persistentvolumeclaim {wanted:?} not found")
+                    format!("persistentvolumeclaim {claim_name:?} not found")
                 });
             };
-            let of = volume_of(claim);
+            let volume_name = volume_of(claim);
             if claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Lost") {
-                return Err(format!("persistentvolumeclaim {wanted:?} bound to non-existent persistentvolume {of:?}"));
+                return Err(format!(
+                    "persistentvolumeclaim {claim_name:?} bound to non-existent persistentvolume {volume_name:?}"
+                ));
             }
             if claim.metadata.deletion_timestamp.is_some() {
-                return Err(format!("persistentvolumeclaim {wanted:?} is being deleted"));
+                return Err(format!("persistentvolumeclaim {claim_name:?} is being deleted"));
             }
             let modes = claim.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default();
             if modes.iter().any(|mode| mode == "ReadWriteOncePod") {
                 claims.exclusive.push(name(&claim.metadata));
             }
             let class = storage.classes.get(class_of(claim));
-            let waits = class.is_some_and(|class| class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"));
-            let driver = match storage.volumes.get(of) {
+            let delays_binding =
+                class.is_some_and(|class| class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"));
+            let driver = match storage.volumes.get(volume_name) {
                 Some(volume) => volume.spec.as_ref().and_then(|spec| spec.csi.as_ref()).map(|csi| &csi.driver),
                 None => class.map(|class| &class.provisioner),
             };
@@ -159,19 +169,19 @@ impl<'a> Claims<'a> {
                 claims.disks.push(name(&claim.metadata));
             }
             if is_bound(claim) {
-                claims.bound.push(storage.volumes.get(of));
-            } else if waits && of.is_empty() {
-                claims.open.push(claim);
+                claims.bound.push(storage.volumes.get(volume_name));
+            } else if delays_binding && volume_name.is_empty() {
+                claims.unbound.push(claim);
             } else {
                 return Err("pod has unbound immediate PersistentVolumeClaims".to_owned());
             }
         }
-        claims.open.sort_by_key(|claim| (size_of(claim), name(&claim.metadata).to_owned()));
+        claims.unbound.sort_by_key(|claim| (size_of(claim), name(&claim.metadata).to_owned()));
         Ok(claims)
     }
 
-    /// Whether another Pod has a claim that only one may use at a time.
-    pub(super) fn are_taken(&self, snapshot: &Snapshot, pod: &Pod) -> bool {
+    /// Whether another Pod uses one of the `ReadWriteOncePod` claims.
+    pub(super) fn has_exclusive_conflict(&self, snapshot: &Snapshot, pod: &Pod) -> bool {
         !nodes_using(&self.exclusive, snapshot, pod).is_empty()
     }
 
@@ -180,25 +190,25 @@ impl<'a> Claims<'a> {
         nodes_using(&self.disks, snapshot, pod)
     }
 
-    /// Why a node cannot have the Pod.
-    pub(super) fn refusals(&self, storage: &Storage, node: &NodeState) -> Vec<&'static str> {
-        let mut refusals = Vec::new();
-        if self.bound.iter().flatten().any(|volume| !is_on(volume, &node.node)) {
-            refusals.push("node(s) didn't match PersistentVolume's node affinity");
+    /// The reasons why the claims cannot be used on a node.
+    pub(super) fn rejections(&self, storage: &Storage, node: &NodeState) -> Vec<&'static str> {
+        let mut rejections = Vec::new();
+        if self.bound.iter().flatten().any(|volume| !is_accessible_from(volume, &node.node)) {
+            rejections.push("node(s) didn't match PersistentVolume's node affinity");
         }
         if self.preparations(storage, &node.node).is_none() {
-            refusals.push("node(s) didn't find available persistent volumes to bind");
+            rejections.push("node(s) didn't find available persistent volumes to bind");
         }
         if self.bound.iter().any(Option::is_none) {
-            refusals.push("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)");
+            rejections.push("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)");
         }
-        refusals
+        rejections
     }
 
-    /// What has to be done before the Pod can be on a node; `None` when nothing can.
+    /// Plans an operation for each unbound claim. Returns `None` if a claim cannot be satisfied on the node.
     pub(super) fn preparations(&self, storage: &Storage, node: &Node) -> Option<Vec<Preparation>> {
         let mut preparations: Vec<Preparation> = Vec::new();
-        for claim in &self.open {
+        for claim in &self.unbound {
             if let Some(selected) = annotation(&claim.metadata, SELECTED_NODE) {
                 if selected != name(&node.metadata) {
                     return None;
@@ -207,12 +217,12 @@ impl<'a> Claims<'a> {
                 continue;
             }
             let chosen = |volume: &Arc<PersistentVolume>| {
-                preparations.iter().any(|known| matches!(known, Preparation::Bind(_, other) if other == volume))
+                preparations.iter().any(|planned| matches!(planned, Preparation::Bind(_, other) if other == volume))
             };
             let free: Vec<_> = storage.volumes.values().filter(|volume| !chosen(volume)).collect();
-            let preparation = match best(claim, free, Seeker::Scheduler(node)) {
+            let preparation = match best_match(claim, free, MatchMode::Scheduler(node)) {
                 Some(volume) => Preparation::Bind(Arc::clone(claim), Arc::clone(volume)),
-                None if storage.classes.get(class_of(claim)).is_some_and(|class| makes(class, node)) => {
+                None if storage.classes.get(class_of(claim)).is_some_and(|class| can_provision(class, node)) => {
                     Preparation::Provision(Arc::clone(claim))
                 }
                 None => return None,
@@ -236,16 +246,16 @@ fn nodes_using<'s>(claims: &[&str], snapshot: &'s Snapshot, pod: &Pod) -> Vec<&'
     snapshot.nodes.iter().filter(|node| node.pods.iter().any(uses)).map(NodeState::name).collect()
 }
 
-/// Whether volumes of a class are made, and for that node.
-fn makes(class: &StorageClass, node: &Node) -> bool {
+/// Whether the class can dynamically provision a volume for the node.
+fn can_provision(class: &StorageClass, node: &Node) -> bool {
     let label = |key: &str| node.metadata.labels.as_ref().and_then(|labels| labels.get(key));
     let allowed = class.allowed_topologies.as_deref().unwrap_or_default();
     !class.provisioner.is_empty()
-        && !class.provisioner.starts_with(WITHIN)
+        && !class.provisioner.starts_with(IN_TREE_PREFIX)
         && (allowed.is_empty()
             || allowed.iter().any(|term| {
-                let wanted = term.match_label_expressions.iter().flatten();
-                wanted.into_iter().all(|wanted| label(&wanted.key).is_some_and(|value| wanted.values.contains(value)))
+                let expressions = term.match_label_expressions.iter().flatten();
+                expressions.into_iter().all(|expr| label(&expr.key).is_some_and(|value| expr.values.contains(value)))
             }))
 }
 

@@ -1,18 +1,18 @@
-//! The taints that follow from a node's conditions and from whether it is cordoned. Pure.
+//! Derives taints from a node's conditions and `spec.unschedulable`.
 //!
-//! The scheduler asks the same function, so it neither waits for a taint to be written nor is held
-//! up by one that is out of date.
+//! The scheduler and the node lifecycle controller share this code, so scheduling never waits for a taint to be added
+//! or removed.
 
 use crate::SCALE_IN_ANNOTATION;
 use crate::meta::annotation;
 use k8s_openapi::api::core::v1::{Node, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-/// A node that says it is not ready.
+/// Taint of a node that is not Ready.
 pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
-/// A node that says nothing any more.
+/// Taint of a node whose Ready condition is Unknown.
 pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-/// A node that someone has cordoned.
+/// Taint of a cordoned node.
 pub const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 
 /// The status of one of a node's conditions.
@@ -31,70 +31,71 @@ pub fn draining_since(node: &Node) -> Option<i64> {
     annotation(&node.metadata, SCALE_IN_ANNOTATION).filter(|_| is_cordoned(node)).map(|time| time.parse().unwrap_or(0))
 }
 
-/// Conditions that are bad news when true, and their taints.
-const PRESSURES: [(&str, &str); 4] = [
+/// Conditions that taint a node when they are True, with the taint keys.
+const CONDITION_TAINTS: [(&str, &str); 4] = [
     ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
     ("DiskPressure", "node.kubernetes.io/disk-pressure"),
     ("PIDPressure", "node.kubernetes.io/pid-pressure"),
     ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
 ];
 
-fn follows_from_state(taint: &Taint) -> bool {
+fn is_derived(taint: &Taint) -> bool {
     let key = taint.key.as_str();
     match taint.effect.as_str() {
         "NoExecute" => key == NOT_READY || key == UNREACHABLE,
         "NoSchedule" => {
-            [NOT_READY, UNREACHABLE, UNSCHEDULABLE].contains(&key) || PRESSURES.iter().any(|(_, taint)| *taint == key)
+            [NOT_READY, UNREACHABLE, UNSCHEDULABLE].contains(&key)
+                || CONDITION_TAINTS.iter().any(|(_, taint)| *taint == key)
         }
         _ => false,
     }
 }
 
-fn wanted(node: &Node) -> Vec<(&'static str, &'static str)> {
-    let mut wanted = Vec::new();
+fn derived_taints(node: &Node) -> Vec<(&'static str, &'static str)> {
+    let mut derived = Vec::new();
     match condition(node, "Ready") {
         Some("True") => {}
-        Some("Unknown") => wanted.extend([(UNREACHABLE, "NoSchedule"), (UNREACHABLE, "NoExecute")]),
-        Some(_) => wanted.extend([(NOT_READY, "NoSchedule"), (NOT_READY, "NoExecute")]),
-        // It has only just been made; nothing runs on it that would have to leave.
-        None => wanted.push((NOT_READY, "NoSchedule")),
+        Some("Unknown") => derived.extend([(UNREACHABLE, "NoSchedule"), (UNREACHABLE, "NoExecute")]),
+        Some(_) => derived.extend([(NOT_READY, "NoSchedule"), (NOT_READY, "NoExecute")]),
+        // A newly registered node has no Pods to evict.
+        None => derived.push((NOT_READY, "NoSchedule")),
     }
-    for (pressure, taint) in PRESSURES {
+    for (pressure, taint) in CONDITION_TAINTS {
         if condition(node, pressure) == Some("True") {
-            wanted.push((taint, "NoSchedule"));
+            derived.push((taint, "NoSchedule"));
         }
     }
     if is_cordoned(node) {
-        wanted.push((UNSCHEDULABLE, "NoSchedule"));
+        derived.push((UNSCHEDULABLE, "NoSchedule"));
     }
-    wanted
+    derived
 }
 
-/// The taints that a node has by its state now: those that others gave it, and those that follow.
+/// The node's custom taints, plus the taints derived from its current state.
 #[must_use]
 pub fn taints_by_state(node: &Node) -> Vec<Taint> {
-    let known = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
-    let wanted = wanted(node);
-    let is = |taint: &Taint, (key, effect): &(&str, &str)| taint.key == *key && taint.effect == *effect;
-    let keep = |taint: &&Taint| !follows_from_state(taint) || wanted.iter().any(|wanted| is(taint, wanted));
-    let mut taints: Vec<Taint> = known.iter().filter(keep).cloned().collect();
-    for wanted in &wanted {
-        if !taints.iter().any(|taint| is(taint, wanted)) {
-            taints.push(Taint { key: wanted.0.to_owned(), effect: wanted.1.to_owned(), ..Taint::default() });
+    let existing = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
+    let derived = derived_taints(node);
+    let matches = |taint: &Taint, (key, effect): &(&str, &str)| taint.key == *key && taint.effect == *effect;
+    let keep = |taint: &&Taint| !is_derived(taint) || derived.iter().any(|derived| matches(taint, derived));
+    let mut taints: Vec<Taint> = existing.iter().filter(keep).cloned().collect();
+    for derived in &derived {
+        if !taints.iter().any(|taint| matches(taint, derived)) {
+            taints.push(Taint { key: derived.0.to_owned(), effect: derived.1.to_owned(), ..Taint::default() });
         }
     }
     taints
 }
 
-/// The taints to write to a node, with the time of those that are new; `None` when it has them.
+/// The new `spec.taints`, with `timeAdded` set, or `None` if the node is up to date.
 #[must_use]
 pub fn taints_to_write(node: &Node, now: jiff::Timestamp) -> Option<Vec<Taint>> {
     let mut taints = taints_by_state(node);
     for taint in &mut taints {
-        if taint.time_added.is_none() && (follows_from_state(taint) || taint.effect == "NoExecute") {
+        if taint.time_added.is_none() && (is_derived(taint) || taint.effect == "NoExecute") {
             taint.time_added = Some(Time(now));
         }
     }
-    let known = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
-    (taints != known).then_some(taints)
+    let existing = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
+    (taints != existing).then_some(taints)
 }

@@ -1,4 +1,4 @@
-//! Tables and properties of where Pods go.
+//! Table and property tests for Pod placement.
 
 use super::*;
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -6,22 +6,22 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-fn merged(mut base: Value, over: Value) -> Value {
-    fn merge(base: &mut Value, over: Value) {
-        match (base, over) {
-            (Value::Object(base), Value::Object(over)) => {
-                for (key, value) in over {
+fn merged(mut base: Value, overrides: Value) -> Value {
+    fn merge(base: &mut Value, overrides: Value) {
+        match (base, overrides) {
+            (Value::Object(base), Value::Object(overrides)) => {
+                for (key, value) in overrides {
                     merge(base.entry(key).or_insert(Value::Null), value);
                 }
             }
-            (base, over) => *base = over,
+            (base, overrides) => *base = overrides,
         }
     }
-    merge(&mut base, over);
+    merge(&mut base, overrides);
     base
 }
 
-fn node_json(name: &str, over: Value) -> Value {
+fn node_json(name: &str, overrides: Value) -> Value {
     merged(
         json!({
             "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
@@ -31,23 +31,23 @@ fn node_json(name: &str, over: Value) -> Value {
                 "conditions": [{"type": "Ready", "status": "True"}],
             },
         }),
-        over,
+        overrides,
     )
 }
 
-pub(super) fn node(name: &str, over: Value) -> Arc<Node> {
-    Arc::new(test_support::from_value(node_json(name, over)).unwrap())
+pub(super) fn node(name: &str, overrides: Value) -> Arc<Node> {
+    Arc::new(test_support::from_value(node_json(name, overrides)).unwrap())
 }
 
-pub(super) fn pod(name: &str, over: Value) -> Arc<Pod> {
+pub(super) fn pod(name: &str, overrides: Value) -> Arc<Pod> {
     let base = json!({
         "metadata": {"name": name, "namespace": "default", "uid": name},
         "spec": {"containers": [{"name": "c", "image": "i"}]},
     });
-    Arc::new(test_support::from_value(merged(base, over)).unwrap())
+    Arc::new(test_support::from_value(merged(base, overrides)).unwrap())
 }
 
-fn asking(name: &str, cpu: &str, memory: &str) -> Arc<Pod> {
+fn pod_requesting(name: &str, cpu: &str, memory: &str) -> Arc<Pod> {
     let resources = json!({"requests": {"cpu": cpu, "memory": memory}});
     pod(name, json!({"spec": {"containers": [{"name": "c", "resources": resources}]}}))
 }
@@ -56,14 +56,14 @@ pub(super) fn labelled(name: &str, app: &str) -> Arc<Pod> {
     pod(name, json!({"metadata": {"labels": {"app": app}}}))
 }
 
-/// The node, or what is said instead.
-pub(super) fn told(snapshot: &Snapshot, pod: &Pod) -> String {
+/// The selected node, or the error message.
+pub(super) fn placement(snapshot: &Snapshot, pod: &Pod) -> String {
     decide(snapshot, pod).map_or_else(|why| why.to_string(), str::to_owned)
 }
 
 #[test]
 fn no_nodes() {
-    assert_eq!(told(&Snapshot::default(), &pod("p", json!({}))), "no nodes available to schedule pods");
+    assert_eq!(placement(&Snapshot::default(), &pod("p", json!({}))), "no nodes available to schedule pods");
 }
 
 #[test]
@@ -75,13 +75,13 @@ fn reasons_are_counted_and_sorted() {
         node("t2", tainted),
     ]);
     assert_eq!(
-        told(&snapshot, &asking("p", "1", "1Gi")),
+        placement(&snapshot, &pod_requesting("p", "1", "1Gi")),
         "0/3 nodes are available: 1 Insufficient cpu, 2 node(s) had untolerated taint(s)."
     );
 }
 
 #[test]
-fn every_filter_says_why() {
+fn each_filter_reports_its_reason() {
     let taint = |effect: &str| json!({"spec": {"taints": [{"key": "k", "value": "v", "effect": effect}]}});
     let required = |expression: Value| {
         json!({"spec": {"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {
@@ -90,7 +90,7 @@ fn every_filter_says_why() {
     };
     let disk = json!({"metadata": {"labels": {"disk": "ssd", "cores": "8"}}});
     let untolerated = "node(s) had untolerated taint(s)";
-    let unaffine = "node(s) didn't match Pod's node affinity/selector";
+    let affinity_mismatch = "node(s) didn't match Pod's node affinity/selector";
     let table: Vec<(Value, Value, Option<&str>)> = vec![
         (json!({}), json!({}), None),
         (json!({"spec": {"unschedulable": true}}), json!({}), Some("node(s) were unschedulable")),
@@ -113,16 +113,20 @@ fn every_filter_says_why() {
         (json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}}), json!({}), Some(untolerated)),
         (json!({"status": {"conditions": []}}), json!({}), Some(untolerated)),
         (disk.clone(), json!({"spec": {"nodeSelector": {"disk": "ssd"}}}), None),
-        (disk.clone(), json!({"spec": {"nodeSelector": {"disk": "hdd"}}}), Some(unaffine)),
+        (disk.clone(), json!({"spec": {"nodeSelector": {"disk": "hdd"}}}), Some(affinity_mismatch)),
         (disk.clone(), required(json!({"key": "disk", "operator": "In", "values": ["ssd"]})), None),
-        (disk.clone(), required(json!({"key": "disk", "operator": "NotIn", "values": ["ssd"]})), Some(unaffine)),
+        (
+            disk.clone(),
+            required(json!({"key": "disk", "operator": "NotIn", "values": ["ssd"]})),
+            Some(affinity_mismatch),
+        ),
         (disk.clone(), required(json!({"key": "other", "operator": "NotIn", "values": ["ssd"]})), None),
         (disk.clone(), required(json!({"key": "disk", "operator": "Exists"})), None),
-        (disk.clone(), required(json!({"key": "disk", "operator": "DoesNotExist"})), Some(unaffine)),
+        (disk.clone(), required(json!({"key": "disk", "operator": "DoesNotExist"})), Some(affinity_mismatch)),
         (disk.clone(), required(json!({"key": "cores", "operator": "Gt", "values": ["7"]})), None),
-        (disk.clone(), required(json!({"key": "cores", "operator": "Gt", "values": ["8"]})), Some(unaffine)),
+        (disk.clone(), required(json!({"key": "cores", "operator": "Gt", "values": ["8"]})), Some(affinity_mismatch)),
         (disk.clone(), required(json!({"key": "cores", "operator": "Lt", "values": ["9"]})), None),
-        (disk, required(json!({"key": "disk", "operator": "Lt", "values": ["9"]})), Some(unaffine)),
+        (disk, required(json!({"key": "disk", "operator": "Lt", "values": ["9"]})), Some(affinity_mismatch)),
         (
             json!({}),
             json!({"spec": {"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {
@@ -146,10 +150,14 @@ fn every_filter_says_why() {
             Some("Insufficient cpu"),
         ),
     ];
-    for (node_over, pod_over, reason) in table {
-        let snapshot = Snapshot::new([node("n", node_over.clone())]);
+    for (node_overrides, pod_overrides, reason) in table {
+        let snapshot = Snapshot::new([node("n", node_overrides.clone())]);
         let expected = reason.map_or_else(|| "n".to_owned(), |reason| format!("0/1 nodes are available: 1 {reason}."));
-        assert_eq!(told(&snapshot, &pod("p", pod_over.clone())), expected, "{node_over} {pod_over}");
+        assert_eq!(
+            placement(&snapshot, &pod("p", pod_overrides.clone())),
+            expected,
+            "{node_overrides} {pod_overrides}"
+        );
     }
 }
 
@@ -160,20 +168,20 @@ fn a_ready_node_is_used_before_its_old_taints_are_removed() {
         {"key": "node.kubernetes.io/unreachable", "effect": "NoExecute"},
     ]);
     let snapshot = Snapshot::new([node("n", json!({"spec": {"taints": taints}}))]);
-    assert_eq!(told(&snapshot, &pod("p", json!({}))), "n");
+    assert_eq!(placement(&snapshot, &pod("p", json!({}))), "n");
 }
 
 #[test]
-fn all_that_is_lacking_is_said() {
+fn all_insufficient_resources_are_reported() {
     let snapshot = Snapshot::new([node("n", json!({}))]);
     assert_eq!(
-        told(&snapshot, &asking("p", "3", "5Gi")),
+        placement(&snapshot, &pod_requesting("p", "3", "5Gi")),
         "0/1 nodes are available: 1 Insufficient cpu, 1 Insufficient memory."
     );
 }
 
 #[test]
-fn what_a_pod_asks_for() {
+fn effective_requests() {
     let container = |cpu: &str, always: bool| {
         let mut container = json!({"name": "c", "resources": {"requests": {"cpu": cpu}}});
         if always {
@@ -224,7 +232,7 @@ fn host_ports_collide() {
         (json!({"containerPort": 80, "hostPort": 8080, "protocol": "UDP"}), "n"),
         (json!({"containerPort": 8080}), "n"),
     ] {
-        assert_eq!(told(&snapshot, &with_port("b", port.clone())), expected, "{port}");
+        assert_eq!(placement(&snapshot, &with_port("b", port.clone())), expected, "{port}");
     }
 }
 
@@ -232,7 +240,7 @@ fn term(app: &str, key: &str) -> Value {
     json!({"labelSelector": {"matchLabels": {"app": app}}, "topologyKey": key})
 }
 
-fn affine(name: &str, app: &str, kind: &str, term: Value) -> Arc<Pod> {
+fn pod_with_affinity(name: &str, app: &str, kind: &str, term: Value) -> Arc<Pod> {
     pod(
         name,
         json!({
@@ -242,38 +250,38 @@ fn affine(name: &str, app: &str, kind: &str, term: Value) -> Arc<Pod> {
     )
 }
 
-fn zoned() -> Snapshot {
+fn two_zones() -> Snapshot {
     let zone = |zone: &str| json!({"metadata": {"labels": {"zone": zone}}});
     Snapshot::new([node("a1", zone("a")), node("a2", zone("a")), node("b1", zone("b"))])
 }
 
 #[test]
-fn pods_keep_apart() {
+fn required_anti_affinity() {
     let host = "kubernetes.io/hostname";
-    let mut snapshot = zoned();
+    let mut snapshot = two_zones();
     snapshot.place(labelled("w", "web"), "a1");
-    assert_eq!(told(&snapshot, &affine("p", "x", "podAntiAffinity", term("web", "zone"))), "b1");
-    assert_eq!(told(&snapshot, &affine("p", "x", "podAntiAffinity", term("web", host))), "a2");
+    assert_eq!(placement(&snapshot, &pod_with_affinity("p", "x", "podAntiAffinity", term("web", "zone"))), "b1");
+    assert_eq!(placement(&snapshot, &pod_with_affinity("p", "x", "podAntiAffinity", term("web", host))), "a2");
     snapshot.place(labelled("w2", "web"), "b1");
     assert_eq!(
-        told(&snapshot, &affine("p", "x", "podAntiAffinity", term("web", "zone"))),
+        placement(&snapshot, &pod_with_affinity("p", "x", "podAntiAffinity", term("web", "zone"))),
         "0/3 nodes are available: 3 node(s) didn't match pod anti-affinity rules."
     );
 }
 
 #[test]
-fn pods_that_run_keep_others_away() {
-    let mut snapshot = zoned();
-    snapshot.place(affine("w", "web", "podAntiAffinity", term("web", "zone")), "a1");
-    assert_eq!(told(&snapshot, &labelled("p", "web")), "b1");
-    snapshot.place(affine("v", "web", "podAntiAffinity", term("web", "zone")), "b1");
+fn anti_affinity_of_existing_pods() {
+    let mut snapshot = two_zones();
+    snapshot.place(pod_with_affinity("w", "web", "podAntiAffinity", term("web", "zone")), "a1");
+    assert_eq!(placement(&snapshot, &labelled("p", "web")), "b1");
+    snapshot.place(pod_with_affinity("v", "web", "podAntiAffinity", term("web", "zone")), "b1");
     assert_eq!(
-        told(&snapshot, &labelled("p", "web")),
+        placement(&snapshot, &labelled("p", "web")),
         "0/3 nodes are available: 3 node(s) didn't satisfy existing pods anti-affinity rules."
     );
-    // Another namespace is out of its scope.
+    // The term does not apply to other namespaces.
     assert_ne!(
-        told(&snapshot, &pod("p", json!({"metadata": {"namespace": "other", "labels": {"app": "web"}}})))
+        placement(&snapshot, &pod("p", json!({"metadata": {"namespace": "other", "labels": {"app": "web"}}})))
             .chars()
             .next(),
         Some('0')
@@ -281,71 +289,71 @@ fn pods_that_run_keep_others_away() {
 }
 
 #[test]
-fn pods_gather() {
-    let mut snapshot = zoned();
-    let near = affine("p", "x", "podAffinity", term("web", "zone"));
-    assert_eq!(told(&snapshot, &near), "0/3 nodes are available: 3 node(s) didn't match pod affinity rules.");
+fn required_affinity() {
+    let mut snapshot = two_zones();
+    let near = pod_with_affinity("p", "x", "podAffinity", term("web", "zone"));
+    assert_eq!(placement(&snapshot, &near), "0/3 nodes are available: 3 node(s) didn't match pod affinity rules.");
     snapshot.place(labelled("w", "web"), "b1");
-    assert_eq!(told(&snapshot, &near), "b1");
-    // The first of a group that wants to be together may start it.
-    assert_eq!(told(&zoned(), &affine("p", "web", "podAffinity", term("web", "zone"))), "a1");
-    let elsewhere = affine("p", "web", "podAffinity", term("web", "rack"));
-    assert!(told(&zoned(), &elsewhere).contains("didn't match pod affinity rules"));
+    assert_eq!(placement(&snapshot, &near), "b1");
+    // The first Pod of a group may satisfy its own affinity.
+    assert_eq!(placement(&two_zones(), &pod_with_affinity("p", "web", "podAffinity", term("web", "zone"))), "a1");
+    let elsewhere = pod_with_affinity("p", "web", "podAffinity", term("web", "rack"));
+    assert!(placement(&two_zones(), &elsewhere).contains("didn't match pod affinity rules"));
 }
 
 #[test]
 fn other_namespaces_count_when_selected() {
-    let mut snapshot = zoned();
+    let mut snapshot = two_zones();
     snapshot.place(pod("w", json!({"metadata": {"namespace": "shop", "labels": {"app": "web"}}})), "b1");
-    let near = |scope: Value| affine("p", "x", "podAffinity", merged(term("web", "zone"), scope));
-    assert!(told(&snapshot, &near(json!({}))).contains("affinity rules"));
-    assert_eq!(told(&snapshot, &near(json!({"namespaces": ["shop"]}))), "b1");
-    assert_eq!(told(&snapshot, &near(json!({"namespaceSelector": {}}))), "b1");
+    let near = |scope: Value| pod_with_affinity("p", "x", "podAffinity", merged(term("web", "zone"), scope));
+    assert!(placement(&snapshot, &near(json!({}))).contains("affinity rules"));
+    assert_eq!(placement(&snapshot, &near(json!({"namespaces": ["shop"]}))), "b1");
+    assert_eq!(placement(&snapshot, &near(json!({"namespaceSelector": {}}))), "b1");
     let team = json!({"namespaceSelector": {"matchLabels": {"team": "one"}}});
-    assert!(told(&snapshot, &near(team.clone())).contains("affinity rules"));
+    assert!(placement(&snapshot, &near(team.clone())).contains("affinity rules"));
     snapshot.add_namespace("shop", [("team".to_owned(), "one".to_owned())].into());
-    assert_eq!(told(&snapshot, &near(team)), "b1");
+    assert_eq!(placement(&snapshot, &near(team)), "b1");
 }
 
 #[test]
-fn preferences_decide_among_the_fit() {
+fn preferred_affinity_ranks_feasible_nodes() {
     let preferring = |kind: &str, term: Value| pod("p", json!({"spec": {"affinity": {kind: term}}}));
-    let mut snapshot = zoned();
+    let mut snapshot = two_zones();
     let zone_b = json!({"preferredDuringSchedulingIgnoredDuringExecution": [{
         "weight": 10,
         "preference": {"matchExpressions": [{"key": "zone", "operator": "In", "values": ["b"]}]},
     }]});
-    assert_eq!(told(&snapshot, &preferring("nodeAffinity", zone_b)), "b1");
+    assert_eq!(placement(&snapshot, &preferring("nodeAffinity", zone_b)), "b1");
     snapshot.place(labelled("w", "web"), "b1");
     let web = json!({"preferredDuringSchedulingIgnoredDuringExecution": [{
         "weight": 100, "podAffinityTerm": term("web", "zone"),
     }]});
-    assert_eq!(told(&snapshot, &preferring("podAffinity", web.clone())), "b1");
-    assert_eq!(told(&snapshot, &preferring("podAntiAffinity", web)), "a1");
+    assert_eq!(placement(&snapshot, &preferring("podAffinity", web.clone())), "b1");
+    assert_eq!(placement(&snapshot, &preferring("podAntiAffinity", web)), "a1");
 }
 
 #[test]
-fn the_emptier_node_is_better_and_the_first_among_equals() {
+fn least_allocated_node_wins_and_ties_break_by_name() {
     let mut snapshot = Snapshot::new([node("b", json!({})), node("a", json!({}))]);
-    assert_eq!(told(&snapshot, &asking("p", "100m", "100Mi")), "a");
-    snapshot.place(asking("q", "1", "1Gi"), "a");
-    assert_eq!(told(&snapshot, &asking("p", "100m", "100Mi")), "b");
+    assert_eq!(placement(&snapshot, &pod_requesting("p", "100m", "100Mi")), "a");
+    snapshot.place(pod_requesting("q", "1", "1Gi"), "a");
+    assert_eq!(placement(&snapshot, &pod_requesting("p", "100m", "100Mi")), "b");
     let soft = json!({"spec": {"taints": [{"key": "k", "effect": "PreferNoSchedule"}]}});
-    assert_eq!(told(&Snapshot::new([node("a", soft), node("b", json!({}))]), &pod("p", json!({}))), "b");
+    assert_eq!(placement(&Snapshot::new([node("a", soft), node("b", json!({}))]), &pod("p", json!({}))), "b");
 }
 
 #[test]
-fn an_image_that_is_there_counts() {
+fn image_locality_is_preferred() {
     let images = json!({"status": {"images": [{"names": ["docker.io/big:latest"], "sizeBytes": 900 << 20}]}});
     let snapshot = Snapshot::new([node("a", json!({})), node("b", images)]);
     assert_eq!(
-        told(&snapshot, &pod("p", json!({"spec": {"containers": [{"name": "c", "image": "docker.io/big"}]}}))),
+        placement(&snapshot, &pod("p", json!({"spec": {"containers": [{"name": "c", "image": "docker.io/big"}]}}))),
         "b"
     );
 }
 
 #[test]
-fn pods_spread() {
+fn topology_spread() {
     let spread = |when: &str| {
         pod(
             "p",
@@ -358,13 +366,13 @@ fn pods_spread() {
             }),
         )
     };
-    let mut snapshot = zoned();
+    let mut snapshot = two_zones();
     snapshot.place(labelled("w", "web"), "a1");
-    assert_eq!(told(&snapshot, &spread("DoNotSchedule")), "b1");
-    assert_eq!(told(&snapshot, &spread("ScheduleAnyway")), "b1");
-    let nowhere = Snapshot::new([node("n", json!({}))]);
+    assert_eq!(placement(&snapshot, &spread("DoNotSchedule")), "b1");
+    assert_eq!(placement(&snapshot, &spread("ScheduleAnyway")), "b1");
+    let unlabelled = Snapshot::new([node("n", json!({}))]);
     assert_eq!(
-        told(&nowhere, &spread("DoNotSchedule")),
+        placement(&unlabelled, &spread("DoNotSchedule")),
         "0/1 nodes are available: 1 node(s) didn't match pod topology spread constraints (missing required label)."
     );
     let full = Snapshot::new([
@@ -374,34 +382,34 @@ fn pods_spread() {
     let mut full = full;
     full.place(labelled("w", "web"), "a");
     assert_eq!(
-        told(&full, &spread("DoNotSchedule")),
+        placement(&full, &spread("DoNotSchedule")),
         "0/2 nodes are available: 1 Too many pods, 1 node(s) didn't match pod topology spread constraints."
     );
 }
 
 #[test]
-fn ended_pods_take_nothing() {
+fn finished_pods_use_no_resources() {
     let mut snapshot = Snapshot::new([node("n", json!({"status": {"allocatable": {"pods": "1"}}}))]);
     snapshot.place(pod("done", json!({"status": {"phase": "Succeeded"}})), "n");
-    assert_eq!(told(&snapshot, &pod("p", json!({}))), "n");
+    assert_eq!(placement(&snapshot, &pod("p", json!({}))), "n");
     snapshot.place(pod("runs", json!({"status": {"phase": "Running"}})), "n");
-    assert_eq!(told(&snapshot, &pod("p", json!({}))), "0/1 nodes are available: 1 Too many pods.");
+    assert_eq!(placement(&snapshot, &pod("p", json!({}))), "0/1 nodes are available: 1 Too many pods.");
 }
 
 proptest! {
-    /// Whatever is placed, no node ever holds more than it has, and a Pod that is refused fits nowhere.
+    /// No node is overcommitted, and a Pod is unschedulable only if it fits no node.
     #[test]
     fn nodes_are_never_overfilled(
         sizes in proptest::collection::vec((1i64..4000, 1i64..8), 1..5),
-        asked in proptest::collection::vec(1i64..2000, 0..40),
+        cpu_requests in proptest::collection::vec(1i64..2000, 0..40),
     ) {
-        let mut snapshot = Snapshot::new(sizes.iter().enumerate().map(|(at, (cpu, pods))| {
+        let mut snapshot = Snapshot::new(sizes.iter().enumerate().map(|(index, (cpu, pods))| {
             let allocatable = json!({"cpu": format!("{cpu}m"), "pods": pods.to_string()});
-            node(&format!("n{at}"), json!({"status": {"allocatable": allocatable}}))
+            node(&format!("n{index}"), json!({"status": {"allocatable": allocatable}}))
         }));
         let mut left = sizes.clone();
-        for (at, milli) in asked.into_iter().enumerate() {
-            let pod = asking(&format!("p{at}"), &format!("{milli}m"), "1Mi");
+        for (index, milli) in cpu_requests.into_iter().enumerate() {
+            let pod = pod_requesting(&format!("p{index}"), &format!("{milli}m"), "1Mi");
             let fits = left.iter().any(|(cpu, pods)| *cpu >= milli && *pods > 0);
             match decide(&snapshot, &pod).map(str::to_owned) {
                 Ok(name) => {
@@ -420,16 +428,16 @@ proptest! {
         }
     }
 
-    /// Pods that refuse each other are never in one domain, and are refused only when all are taken.
+    /// Mutually anti-affine Pods never share a domain, and are unschedulable only if all domains are occupied.
     #[test]
-    fn rivals_never_share(zones in proptest::collection::vec(0u8..4, 1..8), rivals in 1usize..8) {
-        let mut snapshot = Snapshot::new(zones.iter().enumerate().map(|(at, zone)| {
-            node(&format!("n{at}"), json!({"metadata": {"labels": {"zone": zone.to_string()}}}))
+    fn anti_affine_pods_never_share_a_domain(zones in proptest::collection::vec(0u8..4, 1..8), replicas in 1usize..8) {
+        let mut snapshot = Snapshot::new(zones.iter().enumerate().map(|(index, zone)| {
+            node(&format!("n{index}"), json!({"metadata": {"labels": {"zone": zone.to_string()}}}))
         }));
         let mut taken = std::collections::BTreeSet::new();
         let all: std::collections::BTreeSet<u8> = zones.iter().copied().collect();
-        for at in 0..rivals {
-            let pod = affine(&format!("p{at}"), "rival", "podAntiAffinity", term("rival", "zone"));
+        for index in 0..replicas {
+            let pod = pod_with_affinity(&format!("p{index}"), "rival", "podAntiAffinity", term("rival", "zone"));
             match decide(&snapshot, &pod).map(str::to_owned) {
                 Ok(name) => {
                     let chosen: usize = name[1..].parse().unwrap();
@@ -441,15 +449,14 @@ proptest! {
         }
     }
 
-    /// Neither the order of nodes nor what they are called by the caller changes the decision.
     #[test]
     fn the_order_of_nodes_does_not_matter(cpus in proptest::collection::vec(100i64..4000, 1..8)) {
-        let nodes: Vec<_> = cpus.iter().enumerate().map(|(at, cpu)| {
-            node(&format!("n{at}"), json!({"status": {"allocatable": {"cpu": format!("{cpu}m")}}}))
+        let nodes: Vec<_> = cpus.iter().enumerate().map(|(index, cpu)| {
+            node(&format!("n{index}"), json!({"status": {"allocatable": {"cpu": format!("{cpu}m")}}}))
         }).collect();
-        let pod = asking("p", "50m", "1Mi");
+        let pod = pod_requesting("p", "50m", "1Mi");
         let forward = Snapshot::new(nodes.clone());
         let backward = Snapshot::new(nodes.into_iter().rev());
-        prop_assert_eq!(told(&forward, &pod), told(&backward, &pod));
+        prop_assert_eq!(placement(&forward, &pod), placement(&backward, &pod));
     }
 }

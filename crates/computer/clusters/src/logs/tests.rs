@@ -41,7 +41,7 @@ fn truncation_keeps_the_newest_lines_with_their_timestamps() {
 }
 
 #[test]
-fn the_oldest_logs_make_room_and_deleted_pods_leave_nothing() {
+fn oldest_logs_are_evicted_and_deleted_pods_are_removed() {
     let state = tempfile::tempdir().unwrap();
     let mut archive = LogArchive::new(state.path());
     archive.max_cluster_bytes = 8192;
@@ -54,7 +54,7 @@ fn the_oldest_logs_make_room_and_deleted_pods_leave_nothing() {
     assert!(read("dev", "b").unwrap().is_some() && read("other", "z").unwrap().is_some());
     assert_eq!(read("dev", "c").unwrap(), None);
     assert!(archive.pods("dev").unwrap().contains("c"), "its logs are not copied again");
-    assert!(read("dev", "../../other/logs/z").is_err());
+    assert_eq!(read("dev", "../../other/logs/z").unwrap_err().kind(), std::io::ErrorKind::InvalidInput);
     std::fs::write(state.path().join("clusters/dev/logs/b/main.log"), "pod-log/2\n").unwrap();
     assert!(read("dev", "b").unwrap_err().to_string().contains("unknown format"));
 

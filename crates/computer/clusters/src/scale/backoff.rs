@@ -1,18 +1,16 @@
-//! Waiting longer each time the provider declines, so that an answer of no is not asked for again
-//! at once.
+//! Exponential backoff after the provider declines a claim.
 
-/// The wait of a cluster whose provider declined.
+/// The backoff state of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
-    /// Declines in a row.
+    /// The number of consecutive declines.
     pub declines: u32,
-    /// Nothing is asked for before this time, seconds since the epoch.
+    /// The Unix time before which no machine is requested.
     pub until: i64,
 }
 
 impl Backoff {
-    /// The wait after one more decline, seen at `now`: the base, doubled for each earlier one, at
-    /// most the cap.
+    /// Records a decline at `now`. The delay starts at `base` and doubles each time, up to `cap`.
     #[must_use]
     pub fn after_decline(before: Option<Self>, now: i64, base: i64, cap: i64) -> Self {
         let declines = before.map_or(0, |b| b.declines).saturating_add(1);

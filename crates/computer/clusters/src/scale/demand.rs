@@ -1,66 +1,64 @@
-//! Intent, demand and target: whether anything wants to run, how many Pods, and how many nodes.
+//! Converts Pod counts and requests into a number of nodes. Part of the legacy algorithm.
 
 use super::Options;
-use super::baseline::Narrowed;
+use super::baseline::Demand;
 use super::resources::Resources;
 
-/// Whether anything wants to run. Coarse on purpose: an error in a count must never make zero
-/// unreachable, nor keep work from being seen.
-pub(super) fn intent(left: &Narrowed<'_>) -> bool {
-    !left.bare_pods.is_empty() || left.workloads.iter().any(|(_, wants)| *wants > 0)
+/// Whether there is any work. This is independent of the estimates, so that they cannot hide work or prevent scaling to
+/// zero.
+pub(super) fn has_work(demand: &Demand<'_>) -> bool {
+    !demand.bare_pods.is_empty() || demand.workloads.iter().any(|(_, wants)| *wants > 0)
 }
 
-/// Pods that want to run.
-pub(super) fn demand(left: &Narrowed<'_>) -> u64 {
-    left.bare_pods.len() as u64 + left.workloads.iter().map(|(_, wants)| u64::from(*wants)).sum::<u64>()
+pub(super) fn pod_count(demand: &Demand<'_>) -> u64 {
+    demand.bare_pods.len() as u64 + demand.workloads.iter().map(|(_, wants)| u64::from(*wants)).sum::<u64>()
 }
 
-/// Nodes for that demand: between one and the ceiling when there is intent, zero when there is none.
-pub(super) fn target(left: &Narrowed<'_>, options: &Options) -> u32 {
-    if intent(left) { nodes(left, options).max(1) } else { 0 }
+/// The desired number of nodes: zero without work, otherwise from 1 to `max_nodes`.
+pub(super) fn target(demand: &Demand<'_>, options: &Options) -> u32 {
+    if has_work(demand) { nodes(demand, options).max(1) } else { 0 }
 }
 
-/// Nodes that are of use, at most the ceiling. What no new node could hold asks for no more than those that it can be on.
-pub(super) fn nodes(left: &Narrowed<'_>, options: &Options) -> u32 {
-    let hosts = u32::try_from(left.hosts()).unwrap_or(u32::MAX);
-    let useful = enough(&left.anywhere(), options).saturating_add(hosts);
-    enough(left, options).min(useful).min(options.max_nodes.max(1))
+/// The number of useful nodes, up to `max_nodes`. Pinned Pods need at most the nodes that they are pinned to.
+pub(super) fn nodes(demand: &Demand<'_>, options: &Options) -> u32 {
+    let pinned_nodes = u32::try_from(demand.pinned_nodes()).unwrap_or(u32::MAX);
+    let useful = estimate(&demand.unpinned(), options).saturating_add(pinned_nodes);
+    estimate(demand, options).min(useful).min(options.max_nodes.max(1))
 }
 
-/// Nodes by the Pods that one is asked to hold, and by what they request.
-fn enough(left: &Narrowed<'_>, options: &Options) -> u32 {
-    let by_count = demand(left).div_ceil(u64::from(options.pods_per_node.max(1)));
-    u32::try_from(by_count).unwrap_or(u32::MAX).max(nodes_by_requests(left, options))
+/// The larger of the estimates by Pod count and by requests.
+fn estimate(demand: &Demand<'_>, options: &Options) -> u32 {
+    let by_count = pod_count(demand).div_ceil(u64::from(options.pods_per_node.max(1)));
+    u32::try_from(by_count).unwrap_or(u32::MAX).max(nodes_by_requests(demand, options))
 }
 
-/// Pods of one workload that are laid out, whatever it asks for.
-const MOST_COUNTED: u32 = 10_000;
+/// Limits the Pods per workload that are bin-packed.
+const MAX_PACKED_PODS: u32 = 10_000;
 
-/// Nodes that hold all requests, first fit by decreasing size, at most the ceiling. A Pod that no
-/// node could ever hold asks for none.
-fn nodes_by_requests(left: &Narrowed<'_>, options: &Options) -> u32 {
-    let bare = left.bare_pods.iter().map(|pod| (pod.requests, 1));
+/// Bin-packs the requests with first-fit decreasing, up to `max_nodes`. Ignores Pods that fit no node.
+fn nodes_by_requests(demand: &Demand<'_>, options: &Options) -> u32 {
+    let bare = demand.bare_pods.iter().map(|pod| (pod.requests, 1));
     let mut sizes: Vec<(Resources, u32)> =
-        bare.chain(left.workloads.iter().map(|(workload, wants)| (workload.each, *wants))).collect();
+        bare.chain(demand.workloads.iter().map(|(workload, wants)| (workload.each, *wants))).collect();
     sizes.retain(|(size, _)| options.node.holds(Resources::default(), *size));
     sizes.sort_by(|a, b| b.cmp(a));
     let mut nodes: Vec<Resources> = Vec::new();
-    let ceiling = options.max_nodes.max(1);
-    // More than these fill all nodes by their number.
-    let most = ceiling.saturating_mul(options.pods_per_node.max(1)).min(MOST_COUNTED);
+    let max_nodes = options.max_nodes.max(1);
+    // With more Pods than this, the estimate by count already reaches the maximum.
+    let max_pods = max_nodes.saturating_mul(options.pods_per_node.max(1)).min(MAX_PACKED_PODS);
     for (size, count) in sizes {
         if size == Resources::default() {
             continue;
         }
-        for _ in 0..count.min(most) {
+        for _ in 0..count.min(max_pods) {
             if let Some(used) = nodes.iter_mut().find(|used| options.node.holds(**used, size)) {
                 *used = used.plus(size);
-            } else if nodes.len() < ceiling as usize {
+            } else if nodes.len() < max_nodes as usize {
                 nodes.push(size);
             } else {
-                return ceiling;
+                return max_nodes;
             }
         }
     }
-    u32::try_from(nodes.len()).unwrap_or(ceiling)
+    u32::try_from(nodes.len()).unwrap_or(max_nodes)
 }

@@ -1,10 +1,9 @@
-//! The `nodeExpiry` gate: a teardown that cannot compare must not proceed.
+//! Blocks a teardown if the nodes would expire before it ends, or if their expiry is unknown.
 
 use super::observation::{Claim, ClaimState};
 use compute_api::NodeExpiry;
 
-/// When a cluster's nodes are taken away, rolled up over its joined claims: unknown if any is
-/// unknown, else the earliest end, else never. `None` is unknown.
+/// The earliest expiry of the joined claims, or `None` if any of them is unknown.
 pub fn roll_up<'a>(claims: impl IntoIterator<Item = &'a Claim>) -> Option<NodeExpiry> {
     let mut earliest = NodeExpiry::Unlimited;
     for claim in claims.into_iter().filter(|claim| claim.state == ClaimState::Joined) {
@@ -19,7 +18,7 @@ pub fn roll_up<'a>(claims: impl IntoIterator<Item = &'a Claim>) -> Option<NodeEx
 /// Whether a teardown that ends by `ends_at` (seconds since the epoch) may proceed.
 ///
 /// # Errors
-/// Why not, for people.
+/// A human-readable reason if the teardown is blocked.
 pub fn gate(expiry: Option<NodeExpiry>, ends_at: i64) -> Result<(), String> {
     match expiry {
         None => Err("the provider has not reported when the nodes expire (status.nodeExpiry is absent)".to_owned()),

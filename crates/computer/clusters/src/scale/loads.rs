@@ -1,26 +1,26 @@
-//! What each node holds, for per-node scale-in.
+//! Counts the Pods of each node, for scale-in. Part of the legacy algorithm.
 
 use super::baseline::Baseline;
 use super::observation::{Observation, Pod};
 
-/// What one node holds.
+/// The Pod counts of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Load {
     /// Live Pods beyond the baseline.
     pub busy: usize,
-    /// Live Pods of the baseline: they move when the node goes.
+    /// Live Pods of the baseline, which can move to another node.
     pub evictable: usize,
-    /// Whether a Pod that is not bound yet names this node.
+    /// Whether an unbound Pod targets this node.
     pub incoming: bool,
 }
 
-/// The load of one node. Pods that follow the node and Pods that have ended do not count.
+/// Computes the load of a node, ignoring DaemonSet, static and finished Pods.
 #[must_use]
 pub fn load(observation: &Observation, baseline: &Baseline, node: &str) -> Load {
     let mut load = Load::default();
     for pod in observation.pods.iter().filter(|pod| !pod.terminal && !pod.follows_node) {
         match pod.node.as_deref() {
-            Some(bound) if bound == node && of_baseline(observation, baseline, pod) => load.evictable += 1,
+            Some(bound) if bound == node && in_baseline(observation, baseline, pod) => load.evictable += 1,
             Some(bound) if bound == node => load.busy += 1,
             None if pod.names_node.as_deref() == Some(node) => load.incoming = true,
             _ => {}
@@ -29,15 +29,15 @@ pub fn load(observation: &Observation, baseline: &Baseline, node: &str) -> Load 
     load
 }
 
-/// Until when a Pod that is not bound and names no node is younger than `hold` seconds: the scheduler
-/// may be about to bind it to any idle node. One of unknown age always is.
+/// The time at which the newest unbound Pod without a target node is `hold` seconds old, if that is in the future.
+/// Until then, the scheduler may be about to bind it to an idle node. A Pod of unknown age counts as new.
 pub(super) fn unplaced_until(observation: &Observation, now: i64, hold: i64) -> Option<i64> {
-    let waits = |pod: &&Pod| !pod.terminal && !pod.follows_node && pod.node.is_none() && pod.names_node.is_none();
-    let pods = observation.pods.iter().filter(waits);
+    let is_pending = |pod: &&Pod| !pod.terminal && !pod.follows_node && pod.node.is_none() && pod.names_node.is_none();
+    let pods = observation.pods.iter().filter(is_pending);
     pods.map(|pod| pod.created.unwrap_or(now) + hold).filter(|until| *until > now).max()
 }
 
-fn of_baseline(observation: &Observation, baseline: &Baseline, pod: &Pod) -> bool {
+fn in_baseline(observation: &Observation, baseline: &Baseline, pod: &Pod) -> bool {
     pod.workload.as_ref().is_some_and(|key| {
         observation.workloads.iter().any(|workload| workload.key == *key && baseline.covers(workload))
     })

@@ -1,18 +1,18 @@
-//! What one scale decision is made from: one reading of one cluster, and nothing else.
+//! The input of the legacy scaling algorithm. The server's scaler uses only [`Claim`] and [`ClaimState`].
 
 use crate::scale::resources::Resources;
 use compute_api::NodeExpiry;
 
-/// Everything read of a cluster at one revision of the store.
+/// The state of a cluster at one store revision.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Observation {
-    /// The cluster's own Node objects: what `kubectl get nodes` shows.
+    /// The cluster's Nodes.
     pub nodes: Vec<Node>,
-    /// The claims for its machines, from its home workspace.
+    /// The cluster's NodeClaims.
     pub claims: Vec<Claim>,
-    /// What wants Pods.
+    /// The cluster's workloads.
     pub workloads: Vec<Workload>,
-    /// Pods, each with the workload that stands for it.
+    /// The cluster's Pods.
     pub pods: Vec<Pod>,
 }
 
@@ -25,22 +25,22 @@ pub struct Node {
     pub ready: bool,
     /// Creation, seconds since the epoch.
     pub created: i64,
-    /// Since when it is not Ready, seconds since the epoch.
+    /// The Unix time at which it stopped being Ready.
     pub not_ready_since: Option<i64>,
-    /// Whether it takes no new Pods.
+    /// Whether it is unschedulable.
     pub closed: bool,
-    /// What it offers to Pods, once it has said so.
+    /// Its allocatable resources, or zero if it has not reported them.
     pub offers: Resources,
 }
 
-/// How far a claim has come, as the scale decision cares.
+/// The state of a claim, simplified for scaling decisions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClaimState {
-    /// Written or taken; its node has not joined.
+    /// Pending or provisioning.
     Coming,
     /// Its node has joined.
     Joined,
-    /// The provider declined it, or its machine never came: asking again at once would only loop.
+    /// The provider declined it, or its node never joined. Retries need a backoff.
     Declined,
     /// Its machine was lost after it had joined.
     Failed,
@@ -55,13 +55,13 @@ pub struct Claim {
     pub name: String,
     /// The node that it is for.
     pub node: String,
-    /// Which of the cluster's 256 Pod ranges it took.
+    /// The index of its /24 in the cluster's Pod CIDR.
     pub pod_range: Option<u8>,
-    /// How far it has come.
+    /// Its state.
     pub state: ClaimState,
-    /// Why it is where it is, for people.
+    /// A human-readable reason for the state.
     pub message: String,
-    /// When its machine is taken away; `None` when that is not known.
+    /// When the provider reclaims its machine, if known.
     pub expiry: Option<NodeExpiry>,
 }
 
@@ -74,7 +74,7 @@ pub enum WorkloadKind {
     ReplicaSet,
     /// apps/v1 StatefulSet.
     StatefulSet,
-    /// apps/v1 DaemonSet: follows the nodes, so it never asks for one.
+    /// apps/v1 DaemonSet. It never causes a node to be provisioned.
     DaemonSet,
     /// batch/v1 Job.
     Job,
@@ -91,16 +91,16 @@ pub struct WorkloadKey {
     pub name: String,
 }
 
-/// Something that wants Pods.
+/// An object that manages Pods.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Workload {
     /// Identity.
     pub key: WorkloadKey,
-    /// Pods that it wants running now.
+    /// The desired number of Pods.
     pub wants: u32,
-    /// What each of them requests.
+    /// The requests of each Pod.
     pub each: Resources,
-    /// The nodes that can hold them, when a new one could not.
+    /// The eligible nodes, if a new node would not be eligible.
     pub only_on: Option<Vec<String>>,
     /// SHA-256 of its spec as it is stored, for the baseline.
     pub spec_hash: [u8; 32],
@@ -115,24 +115,24 @@ pub struct Pod {
     pub name: String,
     /// Uid.
     pub uid: String,
-    /// Whether the scheduler finds no place for it.
+    /// Whether the scheduler marked it unschedulable.
     pub refused: bool,
-    /// The workload at the top of its chain of controllers, if that was read too.
+    /// Its top-level controller, if that is an observed workload.
     pub workload: Option<WorkloadKey>,
-    /// Whether it comes and goes with the node: of a DaemonSet, or a mirror of a static Pod.
+    /// Whether it is a DaemonSet Pod or the mirror of a static Pod.
     pub follows_node: bool,
-    /// Whether it has ended.
+    /// Whether it has finished.
     pub terminal: bool,
     /// Whether it is being deleted.
     pub going: bool,
     /// The node that it is bound to.
     pub node: Option<String>,
-    /// The node that it names before it is bound: nominated, or by its selector or affinity.
+    /// The node that an unbound Pod targets by nomination, selector or affinity.
     pub names_node: Option<String>,
     /// Creation, seconds since the epoch.
     pub created: Option<i64>,
-    /// What it requests.
+    /// Its resource requests.
     pub requests: Resources,
-    /// The nodes that can hold it, when a new one could not.
+    /// The eligible nodes, if a new node would not be eligible.
     pub only_on: Option<Vec<String>>,
 }

@@ -1,4 +1,4 @@
-//! What holds for every observation.
+//! Property tests for the legacy scaling algorithm.
 
 use super::*;
 use proptest::prelude::*;
@@ -75,32 +75,32 @@ prop_compose! {
     }
 }
 
-fn step(seen: &Observation, state: &State, now: i64) -> Decision {
-    decide(seen, state, &Baseline::default(), now, &Options::default())
+fn step(observation: &Observation, state: &State, now: i64) -> Decision {
+    decide(observation, state, &Baseline::default(), now, &Options::default())
 }
 
 proptest! {
     #[test]
-    fn the_target_is_zero_exactly_without_intent_and_never_above_the_ceiling(seen in observations()) {
-        let got = step(&seen, &State::default(), 2000);
-        let there = |node: &String| seen.nodes.iter().any(|known| known.name == *node);
-        let has_place = |only_on: &Option<Vec<String>>| only_on.as_ref().is_none_or(|nodes| !nodes.is_empty());
-        let wants = seen.pods.iter().any(|p| !p.follows_node && !p.terminal
-            && p.node.as_ref().map_or_else(|| has_place(&p.only_on), there))
-            || seen.workloads.iter().any(|w| w.key.kind != WorkloadKind::DaemonSet && w.wants > 0
-                && w.each.cpu_milli <= Options::default().machine.cpu_milli && has_place(&w.only_on));
+    fn target_is_bounded_and_zero_only_when_idle(observation in observations()) {
+        let got = step(&observation, &State::default(), 2000);
+        let node_exists = |node: &String| observation.nodes.iter().any(|known| known.name == *node);
+        let has_eligible_node = |only_on: &Option<Vec<String>>| only_on.as_ref().is_none_or(|nodes| !nodes.is_empty());
+        let wants = observation.pods.iter().any(|p| !p.follows_node && !p.terminal
+            && p.node.as_ref().map_or_else(|| has_eligible_node(&p.only_on), node_exists))
+            || observation.workloads.iter().any(|w| w.key.kind != WorkloadKind::DaemonSet && w.wants > 0
+                && w.each.cpu_milli <= Options::default().machine.cpu_milli && has_eligible_node(&w.only_on));
         prop_assert_eq!(got.target > 0, wants);
         prop_assert!(got.target <= Options::default().max_nodes);
     }
 
     #[test]
-    fn nothing_is_released_under_work(seen in observations()) {
+    fn busy_nodes_are_never_released(observation in observations()) {
         let ages = NAMES.iter().map(|n| ((*n).to_owned(), 0)).collect();
         let old = State { idle_since: Some(0), node_idle_since: ages, backoff: None };
-        match step(&seen, &old, 10_000).action {
-            Action::Teardown => prop_assert_eq!(step(&seen, &State::default(), 0).target, 0),
+        match step(&observation, &old, 10_000).action {
+            Action::Teardown => prop_assert_eq!(step(&observation, &State::default(), 0).target, 0),
             Action::Release { node, .. } => {
-                let load = load(&seen, &Baseline::default(), &node);
+                let load = load(&observation, &Baseline::default(), &node);
                 prop_assert!(load.busy == 0 && !load.incoming);
             }
             _ => {}
@@ -108,48 +108,48 @@ proptest! {
     }
 
     #[test]
-    fn provisioning_never_goes_over_the_target_nor_the_ceiling(seen in observations()) {
-        let got = step(&seen, &State::default(), 2000);
+    fn provisioning_respects_target_and_maximum(observation in observations()) {
+        let got = step(&observation, &State::default(), 2000);
         if let Action::Provision(more) = got.action {
-            let staying = |node: &&Node| !seen.claims.iter().any(
+            let staying = |node: &&Node| !observation.claims.iter().any(
                 |claim| claim.node == node.name && claim.state == ClaimState::Releasing);
-            let there = seen.nodes.iter().filter(staying).count();
-            let open = seen.nodes.iter().filter(staying).filter(|node| !node.closed).count();
+            let total = observation.nodes.iter().filter(staying).count();
+            let open = observation.nodes.iter().filter(staying).filter(|node| !node.closed).count();
             prop_assert!(open + more as usize <= got.target as usize);
-            prop_assert!(there + more as usize <= Options::default().max_nodes as usize);
+            prop_assert!(total + more as usize <= Options::default().max_nodes as usize);
             prop_assert!(more > 0);
         }
     }
 
     #[test]
-    fn a_cluster_without_intent_reaches_zero(seen in observations()) {
-        let mut seen = seen;
-        seen.pods.clear();
-        seen.workloads.clear();
-        seen.nodes.retain(|node| seen.claims.iter().any(|claim| claim.node == node.name));
+    fn idle_cluster_scales_to_zero(observation in observations()) {
+        let mut observation = observation;
+        observation.pods.clear();
+        observation.workloads.clear();
+        observation.nodes.retain(|node| observation.claims.iter().any(|claim| claim.node == node.name));
         let (mut state, mut now) = (State::default(), 2000);
         for _ in 0..8 {
-            let got = step(&seen, &state, now);
+            let got = step(&observation, &state, now);
             let gone: Vec<String> = match &got.action {
-                Action::Teardown => seen.claims.iter().map(|claim| claim.name.clone()).collect(),
+                Action::Teardown => observation.claims.iter().map(|claim| claim.name.clone()).collect(),
                 Action::GiveUp(claims) => claims.clone(),
                 _ => Vec::new(),
             };
-            seen.nodes.retain(|node| !gone.contains(&node.name));
-            seen.claims.retain(|claim| !gone.contains(&claim.name) && claim.state != ClaimState::Releasing);
-            seen.nodes.retain(|node| seen.claims.iter().any(|claim| claim.node == node.name));
+            observation.nodes.retain(|node| !gone.contains(&node.name));
+            observation.claims.retain(|claim| !gone.contains(&claim.name) && claim.state != ClaimState::Releasing);
+            observation.nodes.retain(|node| observation.claims.iter().any(|claim| claim.node == node.name));
             state = got.state;
             now = got.wake_at.unwrap_or(now + 1);
         }
-        prop_assert!(seen.claims.is_empty() && seen.nodes.is_empty(), "left: {:?}", seen);
-        prop_assert_eq!(step(&seen, &state, now).state, State::default());
+        prop_assert!(observation.claims.is_empty() && observation.nodes.is_empty(), "left: {:?}", observation);
+        prop_assert_eq!(step(&observation, &state, now).state, State::default());
     }
 
     #[test]
-    fn a_decision_that_does_nothing_is_stable(seen in observations()) {
-        let got = step(&seen, &State::default(), 2000);
+    fn a_decision_that_does_nothing_is_stable(observation in observations()) {
+        let got = step(&observation, &State::default(), 2000);
         if got.action == Action::Nothing {
-            prop_assert_eq!(&step(&seen, &got.state, 2000), &got);
+            prop_assert_eq!(&step(&observation, &got.state, 2000), &got);
         }
     }
 }

@@ -1,9 +1,9 @@
-//! Processor and memory, as requested and as offered.
+//! CPU and memory amounts for the legacy scaling algorithm.
 
 use apimachinery::quantity::{Format, Quantity};
 use std::fmt;
 
-/// An amount of processor and memory.
+/// An amount of CPU and memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Resources {
     /// Thousandths of a CPU.
@@ -13,7 +13,7 @@ pub struct Resources {
 }
 
 impl Resources {
-    /// Whether `other` fits beside what is already `used`.
+    /// Whether `used` plus `other` fits within this capacity.
     #[must_use]
     pub fn holds(&self, used: Self, other: Self) -> bool {
         used.cpu_milli.saturating_add(other.cpu_milli) <= self.cpu_milli
@@ -29,14 +29,14 @@ impl Resources {
         }
     }
 
-    /// The larger of each.
+    /// The component-wise maximum.
     #[must_use]
     pub fn larger(self, other: Self) -> Self {
         Self { cpu_milli: self.cpu_milli.max(other.cpu_milli), memory: self.memory.max(other.memory) }
     }
 }
 
-/// For people, in whole MiB: `cpu 1500m, memory 448Mi`.
+/// Formats as `cpu 1500m, memory 448Mi`, rounding memory down to MiB.
 impl fmt::Display for Resources {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let number = |amount: u64| i64::try_from(amount).unwrap_or(i64::MAX);

@@ -1,27 +1,30 @@
-//! Pods that the scheduler finds no place for: machines are coming, or no node can ever hold them.
+//! Helpers for reporting on unschedulable Pods. Part of the legacy algorithm.
 
 use super::observation::{ClaimState, Observation, Pod};
 use super::resources::Resources;
 use super::{Action, Decision, Options};
 
-/// Pods that wait for a node.
-pub fn waiting(seen: &Observation) -> impl Iterator<Item = &Pod> {
-    seen.pods.iter().filter(|pod| pod.refused && pod.node.is_none() && !pod.terminal && !pod.going && !pod.follows_node)
+/// The Pods that the scheduler marked unschedulable.
+pub fn waiting(observation: &Observation) -> impl Iterator<Item = &Pod> {
+    observation
+        .pods
+        .iter()
+        .filter(|pod| pod.refused && pod.node.is_none() && !pod.terminal && !pod.going && !pod.follows_node)
 }
 
-/// The most that one Pod can have. What a node offers is certain once there is one; before, only that
-/// it is not more than its machine has.
+/// The largest request that a node could satisfy. Until a node reports its allocatable resources, this is the machine
+/// size.
 #[must_use]
-pub fn most(seen: &Observation, options: &Options) -> Resources {
-    let offers = seen.nodes.iter().map(|node| node.offers).filter(|offers| *offers != Resources::default());
+pub fn most(observation: &Observation, options: &Options) -> Resources {
+    let offers = observation.nodes.iter().map(|node| node.offers).filter(|offers| *offers != Resources::default());
     offers.reduce(Resources::larger).map_or(options.machine, |offers| offers.larger(options.node))
 }
 
-/// The number of machines that have joined, and of those there will be.
+/// The number of joined machines, and the expected number once the decision takes effect.
 #[must_use]
-pub fn growth(seen: &Observation, decision: &Decision) -> (usize, usize) {
-    let count = |state| seen.claims.iter().filter(|claim| claim.state == state).count();
-    let asked = if let Action::Provision(asked) = decision.action { asked as usize } else { 0 };
+pub fn growth(observation: &Observation, decision: &Decision) -> (usize, usize) {
+    let count = |state| observation.claims.iter().filter(|claim| claim.state == state).count();
+    let requested = if let Action::Provision(requested) = decision.action { requested as usize } else { 0 };
     let joined = count(ClaimState::Joined);
-    (joined, joined + count(ClaimState::Coming) + asked)
+    (joined, joined + count(ClaimState::Coming) + requested)
 }

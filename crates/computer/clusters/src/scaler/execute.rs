@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 pub(super) struct Executor<'a> {
     pub(super) tenant: &'a Client,
-    pub(super) home: &'a Client,
+    pub(super) workspace: &'a Client,
     pub(super) events: &'a EventRecorder,
     pub(super) cluster: &'a Cluster,
     pub(super) view: &'a View,
@@ -31,14 +31,14 @@ impl Executor<'_> {
             Step::Launch(sizes) => {
                 let claims = plan::claims(self.cluster, self.view, sizes, self.settings.pods_per_node)?;
                 for (claim, size) in claims.iter().zip(sizes) {
-                    self.home.create(claim).await?;
+                    self.workspace.create(claim).await?;
                     tracing::info!(cluster, node = claim.spec.node_name, size = size.to_label(), "claimed");
                 }
                 Ok(())
             }
             Step::Abandon(claim) => {
                 tracing::warn!(cluster, node = claim.node, reason = claim.message, "removing a failed machine");
-                self.home.delete::<NodeClaim>("", &claim.name, &DeleteOptions::default()).await
+                self.workspace.delete::<NodeClaim>("", &claim.name, &DeleteOptions::default()).await
             }
             Step::Release(claim) => self.release(claim).await,
             Step::Cordon(node) => self.set_cordon(node, Some(self.now)).await,
@@ -90,7 +90,7 @@ impl Executor<'_> {
         if is_needed {
             return if cordoned { self.set_cordon(&claim.node, None).await } else { Ok(()) };
         }
-        self.home.delete::<NodeClaim>("", &claim.name, &DeleteOptions::default()).await?;
+        self.workspace.delete::<NodeClaim>("", &claim.name, &DeleteOptions::default()).await?;
         tracing::info!(cluster, node = claim.node, "released an idle node");
         Ok(())
     }

@@ -4,7 +4,7 @@ use apimachinery::quantity::{Format, Quantity};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use node_api::size::NodeSize;
 use scheduling::meta::{labels, name};
-use scheduling::volumes::is_on;
+use scheduling::volumes::is_accessible_from;
 use scheduling::{Resources, Storage};
 use std::collections::BTreeSet;
 
@@ -58,7 +58,7 @@ pub(super) fn too_large(requested: &Resources, free: &Resources) -> Obstacle {
 pub(super) fn constraints(pod: &Pod, reasons: &[String], node: &Node, storage: &Storage) -> Obstacle {
     let mut parts = vec![format!("a new node would not run it: {}", reasons.join(", "))];
     parts.extend(missing_labels(pod, node).into_iter().map(|label| format!("new nodes do not have the label {label}")));
-    parts.extend(storage.volumes_of(pod).filter(|volume| !is_on(volume, node)).map(|volume| {
+    parts.extend(storage.volumes_of(pod).filter(|volume| !is_accessible_from(volume, node)).map(|volume| {
         format!(
             "PersistentVolume {} is tied to particular nodes, and a node's data is deleted with the node; \
              use the default StorageClass instead",

@@ -1,4 +1,4 @@
-//! The claims that a decision to provision becomes: names, addresses, owner.
+//! Builds the NodeClaims for new nodes.
 
 use crate::observe::{CLUSTER_LABEL, View};
 use api::{API_VERSION, Cluster, NODE_CLAIM_FINALIZER, NodeClaim, NodeClaimSpec};
@@ -7,7 +7,7 @@ use node_api::size::NodeSize;
 use scheduling::POD_LIMIT_LABEL;
 use std::fmt::Write;
 
-/// Why no claim can be written.
+/// The reason why claims cannot be built.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     /// The object has no uid or no logical cluster yet.

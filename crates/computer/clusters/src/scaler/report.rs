@@ -31,13 +31,13 @@ impl Report<'_> {
     pub(super) fn record_events(
         &self,
         events: &EventRecorder,
-        home: &Arc<str>,
+        workspace: &Arc<str>,
         tenant: &Arc<str>,
         before: Reported,
     ) -> Reported {
         let Decision { steps, status, scale_out, .. } = self.decision;
         if matches!(steps.first(), Some(Step::Abandon(_))) {
-            events.warning(home, self.cluster, status.reason, &status.message);
+            events.warning(workspace, self.cluster, status.reason, &status.message);
             return before;
         }
         let mut after = Reported::new();
@@ -64,21 +64,21 @@ impl Report<'_> {
             if on_cluster.insert(obstacle.to_string()) {
                 let message =
                     format!("Pod {}/{} is pending: {obstacle}", namespace(&pod.metadata), name(&pod.metadata));
-                events.warning(home, self.cluster, "NotTriggerScaleUp", message);
+                events.warning(workspace, self.cluster, "NotTriggerScaleUp", message);
             }
         }
         after
     }
 
     /// Writes the scaler's part of the Cluster's status, if it has changed.
-    pub(super) async fn write_status(&self, home: &Client) -> Result<(), BoxError> {
+    pub(super) async fn write_status(&self, workspace: &Client) -> Result<(), BoxError> {
         let Status { scaling, reason, message } = &self.decision.status;
         let expiry = roll_up(self.view.machines.iter().map(|machine| &machine.claim)).map(|expiry| match expiry {
             NodeExpiry::Unlimited => 0,
             NodeExpiry::At(at) => at,
         });
         let metadata = &self.cluster.metadata;
-        change(home, name(metadata), metadata.uid.as_deref(), |cluster: &mut Cluster| {
+        change(workspace, name(metadata), metadata.uid.as_deref(), |cluster: &mut Cluster| {
             cluster.status.nodes = Some(i32::try_from(self.view.nodes.len()).unwrap_or(i32::MAX));
             cluster.status.node_expiry = expiry;
             conditions::set(&mut cluster.status.conditions, "Scaling", *scaling, reason, message);

@@ -1,6 +1,6 @@
-//! The claims that a decision becomes.
+//! Tests for building claims and for per-cluster state.
 
-use super::{Remembered, plan};
+use super::{StateMap, plan};
 use crate::observe::{Machine, View};
 use crate::scale::{Claim, ClaimState, State};
 use api::Cluster;
@@ -16,8 +16,8 @@ fn cluster() -> Cluster {
 }
 
 #[test]
-fn each_claim_has_a_name_and_the_lowest_free_range_of_its_own() {
-    let held = |range| Claim {
+fn claims_get_unique_names_and_the_lowest_free_ranges() {
+    let releasing = |range| Claim {
         name: format!("dev-{range}"),
         node: format!("dev-{range}"),
         pod_range: Some(range),
@@ -26,10 +26,11 @@ fn each_claim_has_a_name_and_the_lowest_free_range_of_its_own() {
         expiry: None,
     };
     let size = NodeSize::default();
-    let view = View { machines: [held(0), held(2)].map(|claim| Machine { claim, size }).into(), ..View::default() };
+    let view =
+        View { machines: [releasing(0), releasing(2)].map(|claim| Machine { claim, size }).into(), ..View::default() };
     let claims = plan::claims(&cluster(), &view, &[size; 2], 8).unwrap();
     let ranges: Vec<&str> = claims.iter().map(|claim| claim.spec.pod_cidr.as_str()).collect();
-    assert_eq!(ranges, ["10.244.1.0/24", "10.244.3.0/24"], "a machine that goes still has its range");
+    assert_eq!(ranges, ["10.244.1.0/24", "10.244.3.0/24"], "a releasing machine keeps its range");
     assert_ne!(claims[0].spec.node_name, claims[1].spec.node_name);
     assert!(claims.iter().all(|claim| claim.spec.node_name.len() == "dev-".len() + 5));
     assert!(claims.iter().all(|claim| claim.metadata.owner_references.as_ref().is_some_and(|o| o[0].uid == "u")));
@@ -38,19 +39,19 @@ fn each_claim_has_a_name_and_the_lowest_free_range_of_its_own() {
 #[test]
 fn no_claim_without_a_free_range_or_an_identity() {
     let size = NodeSize::default();
-    assert!(plan::claims(&cluster(), &View::default(), &[size; 257], 8).is_err());
+    assert!(matches!(plan::claims(&cluster(), &View::default(), &[size; 257], 8), Err(plan::Error::NoRange)));
     assert_eq!(plan::claims(&cluster(), &View::default(), &[size; 256], 8).unwrap().len(), 256);
-    assert!(plan::claims(&Cluster::default(), &View::default(), &[size; 1], 8).is_err());
+    assert!(matches!(plan::claims(&Cluster::default(), &View::default(), &[size; 1], 8), Err(plan::Error::NoIdentity)));
 }
 
 #[test]
-fn nothing_is_remembered_of_clusters_that_are_idle_or_gone() {
-    let states = Remembered::default();
+fn idle_clusters_release_memory() {
+    let states = StateMap::default();
     let key = |number: u32| ObjectKey::new("root", "", format!("cluster-{number}"));
     let holding = State { idle_since: Some(1), ..State::default() };
-    (0..5000).for_each(|number| states.remember(&key(number), holding.clone()));
-    assert_eq!(states.of(&key(7)), holding);
-    (0..5000).for_each(|number| states.remember(&key(number), State::default()));
+    (0..5000).for_each(|number| states.set(&key(number), holding.clone()));
+    assert_eq!(states.get(&key(7)), holding);
+    (0..5000).for_each(|number| states.set(&key(number), State::default()));
     let map = states.0.lock().unwrap();
     assert!(map.is_empty() && map.capacity() < 100, "{}", map.capacity());
 }

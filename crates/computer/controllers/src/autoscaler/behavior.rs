@@ -1,156 +1,156 @@
-//! How fast an autoscaler may follow what its metrics ask for: stabilization windows, policies and
-//! limits. Without I/O.
+//! Applies stabilization windows, scaling policies and replica bounds to a recommendation.
 //!
 //! Source: the Kubernetes documentation of horizontal Pod autoscaling, "Configurable scaling behavior".
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscalerBehavior};
 
-/// How long fewer Pods have to be asked for before some go, unless the autoscaler says otherwise.
+/// The default stabilization window for scaling down.
 const DOWN_WINDOW_SECONDS: i32 = 300;
-/// Without a behavior, at most twice as many at a time, or this many.
-const LEAST_LIMIT: i32 = 4;
+/// Without `spec.behavior`, a scale-up is limited to twice the current replicas or this count, whichever is larger.
+const MIN_SCALE_UP_LIMIT: i32 = 4;
 
-/// What an autoscaler did and wanted lately.
+/// The recent recommendations and scale events of an autoscaler.
 #[derive(Debug, Default)]
 pub(super) struct History {
     recommendations: Vec<(Timestamp, i32)>,
-    /// Whether the number that it found counts among them.
-    begun: bool,
+    /// Whether the initial replica count has been recorded as a recommendation.
+    initialized: bool,
     /// Pods added (positive) and removed (negative).
     changes: Vec<(Timestamp, i32)>,
 }
 
 /// A reason and a message for a condition.
-pub(super) type Because = (&'static str, &'static str);
+pub(super) type ConditionReason = (&'static str, &'static str);
 
-/// The number of Pods that is in order now.
+/// A recommendation after stabilization and limits.
 #[derive(Debug, PartialEq)]
 pub(super) struct Limited {
     pub(super) replicas: i32,
-    /// Why it is able to scale.
-    pub(super) able: Because,
-    /// Whether it would be another number without limits, and why.
+    /// The reason of the `AbleToScale` condition.
+    pub(super) able_reason: ConditionReason,
+    /// The status of the `ScalingLimited` condition.
     pub(super) limited: bool,
-    pub(super) because: Because,
+    pub(super) limit_reason: ConditionReason,
 }
 
-/// Between which numbers, and from which.
+/// The minimum, maximum and current replica counts.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
-    pub(super) least: i32,
-    pub(super) most: i32,
+    pub(super) min: i32,
+    pub(super) max: i32,
     pub(super) current: i32,
 }
 
-const READY: Because = ("ReadyForNewScale", "recommended size matches current size");
-const UP_STABILIZED: Because = (
+const READY: ConditionReason = ("ReadyForNewScale", "recommended size matches current size");
+const UP_STABILIZED: ConditionReason = (
     "ScaleUpStabilized",
     "recent recommendations were lower than current one, applying the lowest recent recommendation",
 );
-const DOWN_STABILIZED: Because = (
+const DOWN_STABILIZED: ConditionReason = (
     "ScaleDownStabilized",
     "recent recommendations were higher than current one, applying the highest recent recommendation",
 );
-const TOO_MANY: Because = ("TooManyReplicas", "the desired replica count is more than the maximum replica count");
-const TOO_FEW: Because = ("TooFewReplicas", "the desired replica count is less than the minimum replica count");
-const TOO_FAST_UP: Because =
+const TOO_MANY: ConditionReason =
+    ("TooManyReplicas", "the desired replica count is more than the maximum replica count");
+const TOO_FEW: ConditionReason = ("TooFewReplicas", "the desired replica count is less than the minimum replica count");
+const TOO_FAST_UP: ConditionReason =
     ("ScaleUpLimit", "the desired replica count is increasing faster than the maximum scale rate");
-const TOO_FAST_DOWN: Because =
+const TOO_FAST_DOWN: ConditionReason =
     ("ScaleDownLimit", "the desired replica count is decreasing faster than the maximum scale rate");
-const WITHIN: Because = ("DesiredWithinRange", "the desired count is within the acceptable range");
+const WITHIN_RANGE: ConditionReason = ("DesiredWithinRange", "the desired count is within the acceptable range");
 
 impl History {
-    /// Notes that the number of Pods was changed.
-    pub(super) fn scaled(&mut self, change: i32, now: Timestamp) {
+    /// Records a change in the replica count.
+    pub(super) fn record_scale(&mut self, change: i32, now: Timestamp) {
         self.changes.push((now, change));
     }
 
-    /// What is wanted becomes what is in order now, and is remembered.
+    /// Records a recommendation, and returns it stabilized and limited.
     pub(super) fn limit(
         &mut self,
-        wanted: i32,
+        desired: i32,
         bounds: Bounds,
         behavior: Option<&HorizontalPodAutoscalerBehavior>,
         now: Timestamp,
     ) -> Limited {
         let up = behavior.and_then(|behavior| behavior.scale_up.as_ref());
         let down = behavior.and_then(|behavior| behavior.scale_down.as_ref());
-        let window = |rules: Option<&HPAScalingRules>, otherwise: i32| {
-            rules.and_then(|rules| rules.stabilization_window_seconds).unwrap_or(otherwise)
+        let window = |rules: Option<&HPAScalingRules>, default: i32| {
+            rules.and_then(|rules| rules.stabilization_window_seconds).unwrap_or(default)
         };
         let (up_window, down_window) = (window(up, 0), window(down, DOWN_WINDOW_SECONDS));
-        self.forget(up_window.max(down_window), [up, down], now);
-        if !std::mem::replace(&mut self.begun, true) {
+        self.prune(up_window.max(down_window), [up, down], now);
+        if !std::mem::replace(&mut self.initialized, true) {
             self.recommendations.push((now, bounds.current));
         }
         let recent = |seconds: i32| {
-            let within = move |(at, _): &&(Timestamp, i32)| passed(*at, now) < i64::from(seconds);
+            let within = move |(at, _): &&(Timestamp, i32)| elapsed_seconds(*at, now) < i64::from(seconds);
             self.recommendations.iter().filter(within).map(|(_, recommended)| *recommended)
         };
-        let least = recent(up_window).fold(wanted, i32::min);
-        let most = recent(down_window).fold(wanted, i32::max);
-        // Without a behavior only going down is stabilized.
-        let stable = if behavior.is_some() { bounds.current.max(least).min(most) } else { most };
-        self.recommendations.push((now, wanted));
-        let able = match stable == wanted {
+        let min = recent(up_window).fold(desired, i32::min);
+        let max = recent(down_window).fold(desired, i32::max);
+        // Without `spec.behavior`, only scaling down is stabilized.
+        let stable = if behavior.is_some() { bounds.current.max(min).min(max) } else { max };
+        self.recommendations.push((now, desired));
+        let able_reason = match stable == desired {
             true => READY,
-            false if behavior.is_some() && wanted >= bounds.current => UP_STABILIZED,
+            false if behavior.is_some() && desired >= bounds.current => UP_STABILIZED,
             false => DOWN_STABILIZED,
         };
-        let (replicas, because) = match (up, down) {
-            _ if behavior.is_none() => plain(stable, bounds),
-            (up, down) => self.by_rules(stable, bounds, up, down, now),
+        let (replicas, limit_reason) = match (up, down) {
+            _ if behavior.is_none() => apply_default_limits(stable, bounds),
+            (up, down) => self.apply_policies(stable, bounds, up, down, now),
         };
-        Limited { replicas, able, limited: replicas != stable, because }
+        Limited { replicas, able_reason, limited: replicas != stable, limit_reason }
     }
 
-    /// Drops what no window and no policy looks at any more.
-    fn forget(&mut self, window: i32, rules: [Option<&HPAScalingRules>; 2], now: Timestamp) {
+    /// Removes entries that are older than every window and policy period.
+    fn prune(&mut self, window: i32, rules: [Option<&HPAScalingRules>; 2], now: Timestamp) {
         let policies = rules.into_iter().flatten().flat_map(|rules| rules.policies.iter().flatten());
         let period = policies.map(|policy| policy.period_seconds).max().unwrap_or(0);
-        self.recommendations.retain(|(at, _)| passed(*at, now) < i64::from(window));
-        self.changes.retain(|(at, _)| passed(*at, now) < i64::from(period));
+        self.recommendations.retain(|(at, _)| elapsed_seconds(*at, now) < i64::from(window));
+        self.changes.retain(|(at, _)| elapsed_seconds(*at, now) < i64::from(period));
     }
 
-    fn by_rules(
+    fn apply_policies(
         &self,
-        wanted: i32,
-        Bounds { least, most, current }: Bounds,
+        desired: i32,
+        Bounds { min, max, current }: Bounds,
         up: Option<&HPAScalingRules>,
         down: Option<&HPAScalingRules>,
         now: Timestamp,
-    ) -> (i32, Because) {
-        if wanted > current {
+    ) -> (i32, ConditionReason) {
+        if desired > current {
             let limit = self.up_limit(current, up, now).max(current);
-            let (limit, because) = if most > limit { (limit, TOO_FAST_UP) } else { (most, TOO_MANY) };
-            if wanted > limit {
-                return (limit, because);
+            let (limit, limit_reason) = if max > limit { (limit, TOO_FAST_UP) } else { (max, TOO_MANY) };
+            if desired > limit {
+                return (limit, limit_reason);
             }
-        } else if wanted < current {
+        } else if desired < current {
             let limit = self.down_limit(current, down, now).min(current);
-            let (limit, because) = if least < limit { (limit, TOO_FAST_DOWN) } else { (least, TOO_FEW) };
-            if wanted < limit {
-                return (limit, because);
+            let (limit, limit_reason) = if min < limit { (limit, TOO_FAST_DOWN) } else { (min, TOO_FEW) };
+            if desired < limit {
+                return (limit, limit_reason);
             }
         }
-        (wanted, WITHIN)
+        (desired, WITHIN_RANGE)
     }
 
-    /// How many Pods there were when a period began.
-    fn before(&self, current: i32, period_seconds: i32, now: Timestamp) -> i32 {
-        let recent = self.changes.iter().filter(|(at, _)| passed(*at, now) < i64::from(period_seconds));
+    /// The replica count at the start of a policy period.
+    fn replicas_at_period_start(&self, current: i32, period_seconds: i32, now: Timestamp) -> i32 {
+        let recent = self.changes.iter().filter(|(at, _)| elapsed_seconds(*at, now) < i64::from(period_seconds));
         recent.fold(current, |count, (_, change)| count.saturating_sub(*change))
     }
 
     fn up_limit(&self, current: i32, rules: Option<&HPAScalingRules>, now: Timestamp) -> i32 {
         let Some(rules) = rules else { return i32::MAX };
         let limits = rules.policies.iter().flatten().map(|policy| {
-            let before = self.before(current, policy.period_seconds, now);
+            let before = self.replicas_at_period_start(current, policy.period_seconds, now);
             match policy.type_.as_str() {
                 "Pods" => before.saturating_add(policy.value),
-                // Rounded up, for otherwise few could never become more.
-                _ => share(before, 100 + i64::from(policy.value), true),
+                // Round up, or a small count could never grow.
+                _ => percent_of(before, 100 + i64::from(policy.value), true),
             }
         });
         match rules.select_policy.as_deref() {
@@ -163,40 +163,40 @@ impl History {
     fn down_limit(&self, current: i32, rules: Option<&HPAScalingRules>, now: Timestamp) -> i32 {
         let Some(rules) = rules else { return 0 };
         let limits = rules.policies.iter().flatten().map(|policy| {
-            let before = self.before(current, policy.period_seconds, now);
+            let before = self.replicas_at_period_start(current, policy.period_seconds, now);
             match policy.type_.as_str() {
                 "Pods" => before.saturating_sub(policy.value),
-                _ => share(before, 100 - i64::from(policy.value), false),
+                _ => percent_of(before, 100 - i64::from(policy.value), false),
             }
         });
         match rules.select_policy.as_deref() {
             Some("Disabled") => current,
-            // The least change leaves the most.
+            // The smallest change leaves the most replicas.
             Some("Min") => limits.max().unwrap_or(0),
             _ => limits.min().unwrap_or(current),
         }
     }
 }
 
-fn passed(at: Timestamp, now: Timestamp) -> i64 {
+fn elapsed_seconds(at: Timestamp, now: Timestamp) -> i64 {
     now.duration_since(at).max(SignedDuration::ZERO).as_secs()
 }
 
-fn share(count: i32, percent: i64, up: bool) -> i32 {
-    let scaled = i64::from(count) * percent;
-    let share = scaled / 100 + i64::from(up && scaled % 100 != 0);
-    i32::try_from(share).unwrap_or(i32::MAX)
+fn percent_of(count: i32, percent: i64, up: bool) -> i32 {
+    let record_scale = i64::from(count) * percent;
+    let percent_of = record_scale / 100 + i64::from(up && record_scale % 100 != 0);
+    i32::try_from(percent_of).unwrap_or(i32::MAX)
 }
 
-/// The limits of an autoscaler that says nothing of them.
-fn plain(wanted: i32, Bounds { least, most, current }: Bounds) -> (i32, Because) {
-    let fastest = current.saturating_mul(2).max(LEAST_LIMIT);
-    let (limit, because) = if most > fastest { (fastest, TOO_FAST_UP) } else { (most, TOO_MANY) };
-    if wanted < least {
-        (least, TOO_FEW)
-    } else if wanted > limit {
-        (limit, because)
+/// Applies the limits for an autoscaler without `spec.behavior`.
+fn apply_default_limits(desired: i32, Bounds { min, max, current }: Bounds) -> (i32, ConditionReason) {
+    let rate_limit = current.saturating_mul(2).max(MIN_SCALE_UP_LIMIT);
+    let (limit, limit_reason) = if max > rate_limit { (rate_limit, TOO_FAST_UP) } else { (max, TOO_MANY) };
+    if desired < min {
+        (min, TOO_FEW)
+    } else if desired > limit {
+        (limit, limit_reason)
     } else {
-        (wanted, WITHIN)
+        (desired, WITHIN_RANGE)
     }
 }

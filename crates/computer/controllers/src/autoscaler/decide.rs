@@ -1,11 +1,11 @@
-//! How many replicas an autoscaler wants, and what it says about itself. Without I/O.
+//! Computes an autoscaler's desired replicas and status.
 //!
 //! Source: the Kubernetes documentation of horizontal Pod autoscaling.
 
 use super::behavior::{Bounds, History};
-use super::proposal::{Failure, Reading, Scaled, propose};
+use super::proposal::{Failure, Reading, Workload, propose};
 use super::usage::Tolerances;
-use crate::notice::Notice;
+use crate::event::PlannedEvent;
 use apimachinery::quantity::Quantity;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{
@@ -16,23 +16,23 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use std::sync::Arc;
 
-/// How far a metric may be off, unless the autoscaler says otherwise.
-const TOLERANCE: f64 = 0.1;
+/// The default relative deviation from the target that causes no scaling.
+const DEFAULT_TOLERANCE: f64 = 0.1;
 
-pub(super) const ABLE: &str = "AbleToScale";
-const ACTIVE: &str = "ScalingActive";
-const LIMITED: &str = "ScalingLimited";
+pub(super) const ABLE_TO_SCALE: &str = "AbleToScale";
+const SCALING_ACTIVE: &str = "ScalingActive";
+const SCALING_LIMITED: &str = "ScalingLimited";
 
-/// What an autoscaler's target says of its size.
+/// The replica counts of a scale target.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Size {
-    /// How many replicas are wanted.
-    pub(super) wanted: i32,
-    /// How many there are.
-    pub(super) present: i32,
+pub(super) struct ReplicaCounts {
+    /// `spec.replicas`.
+    pub(super) desired: i32,
+    /// `status.replicas`.
+    pub(super) actual: i32,
 }
 
-/// What is known of the target's Pods.
+/// The target's Pods and metrics.
 #[derive(Debug)]
 pub(super) struct Observation<'a> {
     pub(super) pods: &'a [Arc<Pod>],
@@ -40,158 +40,159 @@ pub(super) struct Observation<'a> {
     pub(super) readings: &'a [Reading],
 }
 
-/// What to do, and what the autoscaler then says.
+/// The scale change, status and events to write.
 #[derive(Debug)]
 pub(super) struct Decision {
-    /// The number of replicas to ask for, and why, when it is another one.
+    /// The new replica count and the reason, if the count changes.
     pub(super) rescale: Option<(i32, String)>,
     pub(super) status: HorizontalPodAutoscalerStatus,
-    pub(super) notices: Vec<Notice>,
+    pub(super) events: Vec<PlannedEvent>,
 }
 
-/// Sets a condition; its time is when its status changed.
-pub(super) fn set(
+/// Sets a condition. `lastTransitionTime` changes only if the status does.
+pub(super) fn set_condition(
     status: &mut HorizontalPodAutoscalerStatus,
     type_: &str,
-    holds: bool,
+    value: bool,
     (reason, message): (&str, impl Into<String>),
     now: Timestamp,
 ) {
-    let holds = if holds { "True" } else { "False" };
+    let value = if value { "True" } else { "False" };
     let conditions = status.conditions.get_or_insert_default();
-    let at = conditions.iter().position(|known| known.type_ == type_).unwrap_or_else(|| {
+    let index = conditions.iter().position(|existing| existing.type_ == type_).unwrap_or_else(|| {
         conditions.push(HorizontalPodAutoscalerCondition { type_: type_.to_owned(), ..Default::default() });
         conditions.len() - 1
     });
-    let condition = &mut conditions[at];
-    if condition.status != holds {
+    let condition = &mut conditions[index];
+    if condition.status != value {
         condition.last_transition_time = Some(Time(now));
     }
-    condition.status = holds.to_owned();
+    condition.status = value.to_owned();
     condition.reason = Some(reason.to_owned());
     condition.message = Some(message.into());
 }
 
-/// Whether metrics have a say: not when the target is off, or has more or fewer than it may have.
-pub(super) fn asks_metrics(spec: &HorizontalPodAutoscalerSpec, size: &Size) -> bool {
-    size.wanted != 0 && (least(spec)..=spec.max_replicas).contains(&size.wanted)
+/// Metrics are not needed if the target is scaled to zero or is outside the replica bounds.
+pub(super) fn needs_metrics(spec: &HorizontalPodAutoscalerSpec, size: &ReplicaCounts) -> bool {
+    size.desired != 0 && (min_replicas(spec)..=spec.max_replicas).contains(&size.desired)
 }
 
-fn least(spec: &HorizontalPodAutoscalerSpec) -> i32 {
+fn min_replicas(spec: &HorizontalPodAutoscalerSpec) -> i32 {
     spec.min_replicas.unwrap_or(1)
 }
 
 fn tolerances(spec: &HorizontalPodAutoscalerSpec) -> Tolerances {
     let behavior = spec.behavior.as_ref();
-    #[allow(clippy::cast_precision_loss, reason = "a share of one")]
-    let of = |rules: Option<&HPAScalingRules>| {
-        let said = rules.and_then(|rules| rules.tolerance.as_ref()).and_then(|said| Quantity::parse(&said.0).ok());
-        said.map_or(TOLERANCE, |said| said.milli_value() as f64 / 1000.0)
+    #[allow(clippy::cast_precision_loss, reason = "tolerances are small")]
+    let tolerance = |rules: Option<&HPAScalingRules>| {
+        let quantity =
+            rules.and_then(|rules| rules.tolerance.as_ref()).and_then(|quantity| Quantity::parse(&quantity.0).ok());
+        quantity.map_or(DEFAULT_TOLERANCE, |quantity| quantity.milli_value() as f64 / 1000.0)
     };
     Tolerances {
-        down: of(behavior.and_then(|behavior| behavior.scale_down.as_ref())),
-        up: of(behavior.and_then(|behavior| behavior.scale_up.as_ref())),
+        down: tolerance(behavior.and_then(|behavior| behavior.scale_down.as_ref())),
+        up: tolerance(behavior.and_then(|behavior| behavior.scale_up.as_ref())),
     }
 }
 
-/// Decides for a target of that size. `seen` is only looked at when [`asks_metrics`].
+/// Computes the next decision. `observed` is used only if [`needs_metrics`] is true.
 pub(super) fn decide(
     autoscaler: &HorizontalPodAutoscaler,
     spec: &HorizontalPodAutoscalerSpec,
-    size: &Size,
-    seen: &Observation<'_>,
+    size: &ReplicaCounts,
+    observed: &Observation<'_>,
     history: &mut History,
     now: Timestamp,
 ) -> Decision {
     let mut status = autoscaler.status.clone().unwrap_or_default();
     let message = "the HPA controller was able to get the target's current scale";
-    set(&mut status, ABLE, true, ("SucceededGetScale", message), now);
-    status.current_replicas = Some(size.wanted);
+    set_condition(&mut status, ABLE_TO_SCALE, true, ("SucceededGetScale", message), now);
+    status.current_replicas = Some(size.desired);
     status.observed_generation = autoscaler.metadata.generation;
     status.current_metrics = None;
-    let (least, most) = (least(spec), spec.max_replicas);
-    let mut decision = Decision { rescale: None, status, notices: Vec::new() };
-    if size.wanted == 0 {
+    let (min, max) = (min_replicas(spec), spec.max_replicas);
+    let mut decision = Decision { rescale: None, status, events: Vec::new() };
+    if size.desired == 0 {
         let message = "scaling is disabled since the replica count of the target is zero";
-        set(&mut decision.status, ACTIVE, false, ("ScalingDisabled", message), now);
+        set_condition(&mut decision.status, SCALING_ACTIVE, false, ("ScalingDisabled", message), now);
         decision.status.desired_replicas = 0;
         return decision;
     }
-    if size.wanted > most {
-        decision.rescale = Some((most, "Current number of replicas above Spec.MaxReplicas".to_owned()));
-    } else if size.wanted < least {
-        decision.rescale = Some((least, "Current number of replicas below Spec.MinReplicas".to_owned()));
-    } else if let Some((wanted, metric)) = by_metrics(&mut decision, autoscaler, spec, size, seen, now) {
-        let bounds = Bounds { least, most, current: size.wanted };
-        let limited = history.limit(wanted, bounds, spec.behavior.as_ref(), now);
-        set(&mut decision.status, ABLE, true, limited.able, now);
-        set(&mut decision.status, LIMITED, limited.limited, limited.because, now);
-        if limited.replicas != size.wanted {
-            let why = match wanted.cmp(&size.wanted) {
+    if size.desired > max {
+        decision.rescale = Some((max, "Current number of replicas above Spec.MaxReplicas".to_owned()));
+    } else if size.desired < min {
+        decision.rescale = Some((min, "Current number of replicas below Spec.MinReplicas".to_owned()));
+    } else if let Some((desired, metric)) = largest_proposal(&mut decision, autoscaler, spec, size, observed, now) {
+        let bounds = Bounds { min, max, current: size.desired };
+        let limited = history.limit(desired, bounds, spec.behavior.as_ref(), now);
+        set_condition(&mut decision.status, ABLE_TO_SCALE, true, limited.able_reason, now);
+        set_condition(&mut decision.status, SCALING_LIMITED, limited.limited, limited.limit_reason, now);
+        if limited.replicas != size.desired {
+            let cause = match desired.cmp(&size.desired) {
                 std::cmp::Ordering::Greater => format!("{metric} above target"),
                 std::cmp::Ordering::Less => "All metrics below target".to_owned(),
                 std::cmp::Ordering::Equal => String::new(),
             };
-            decision.rescale = Some((limited.replicas, why));
+            decision.rescale = Some((limited.replicas, cause));
         }
-        decision.status.desired_replicas = size.wanted;
+        decision.status.desired_replicas = size.desired;
     }
     decision
 }
 
-/// The most that a metric asks for, and its name; `None` when too little is known to say.
-fn by_metrics(
+/// The largest proposal and its metric's name, or `None` if failed metrics prevent a decision.
+fn largest_proposal(
     decision: &mut Decision,
     autoscaler: &HorizontalPodAutoscaler,
     spec: &HorizontalPodAutoscalerSpec,
-    size: &Size,
-    seen: &Observation<'_>,
+    size: &ReplicaCounts,
+    observed: &Observation<'_>,
     now: Timestamp,
 ) -> Option<(i32, String)> {
     let namespace = autoscaler.metadata.namespace.as_deref().unwrap_or_default();
-    let scaled = Scaled { namespace, pods: seen.pods, wanted: size.wanted, present: size.present };
+    let scaled = Workload { namespace, pods: observed.pods, desired: size.desired, actual: size.actual };
     let metrics = spec.metrics.as_deref().unwrap_or_default();
-    let (mut most, mut statuses, mut failures) = (None, Vec::new(), Vec::new());
-    for (metric, reading) in metrics.iter().zip(seen.readings) {
+    let (mut max, mut statuses, mut failures) = (None, Vec::new(), Vec::new());
+    for (metric, reading) in metrics.iter().zip(observed.readings) {
         match propose(metric, reading, scaled, tolerances(spec), now) {
             Ok(proposal) => {
                 statuses.push(proposal.status);
-                if most.as_ref().is_none_or(|(replicas, _)| proposal.replicas > *replicas) {
-                    most = Some((proposal.replicas, proposal.metric));
+                if max.as_ref().is_none_or(|(replicas, _)| proposal.replicas > *replicas) {
+                    max = Some((proposal.replicas, proposal.metric));
                 }
             }
             Err(failure) => {
                 statuses.push(MetricStatus::default());
-                decision.notices.push(Notice::warning(failure.reason, failure.why.clone()));
+                decision.events.push(PlannedEvent::warning(failure.reason, failure.cause.clone()));
                 failures.push(failure);
             }
         }
     }
     decision.status.current_metrics = (!statuses.is_empty()).then_some(statuses);
-    // What is not known might have asked for more.
-    let most = most.filter(|(replicas, _)| failures.is_empty() || *replicas >= size.wanted);
-    match (&most, failures.first()) {
+    // Do not scale down while a metric is unavailable: it might require more replicas.
+    let max = max.filter(|(replicas, _)| failures.is_empty() || *replicas >= size.desired);
+    match (&max, failures.first()) {
         (Some((_, metric)), _) => {
             let message = format!("the HPA was able to successfully calculate a replica count from {metric}");
-            set(&mut decision.status, ACTIVE, true, ("ValidMetricFound", message), now);
+            set_condition(&mut decision.status, SCALING_ACTIVE, true, ("ValidMetricFound", message), now);
         }
-        (None, Some(Failure { reason, why, what })) => {
-            let message = format!("the HPA was unable to compute the replica count: {why}");
-            set(&mut decision.status, ACTIVE, false, (reason, message), now);
-            let first = if what.is_empty() { why.clone() } else { format!("{what}: {why}") };
+        (None, Some(Failure { reason, cause, context })) => {
+            let message = format!("the HPA was unable to compute the replica count: {cause}");
+            set_condition(&mut decision.status, SCALING_ACTIVE, false, (reason, message), now);
+            let first = if context.is_empty() { cause.clone() } else { format!("{context}: {cause}") };
             let (failed, all) = (failures.len(), metrics.len());
             let message = format!("invalid metrics ({failed} invalid out of {all}), first error is: {first}");
-            decision.notices.push(Notice::warning("FailedComputeMetricsReplicas", message));
+            decision.events.push(PlannedEvent::warning("FailedComputeMetricsReplicas", message));
         }
         (None, None) => {}
     }
-    most
+    max
 }
 
-/// What the autoscaler says once its target was told of another size.
-pub(super) fn rescaled(status: &mut HorizontalPodAutoscalerStatus, replicas: i32, now: Timestamp) {
+/// Records a successful rescale in the status.
+pub(super) fn record_rescale(status: &mut HorizontalPodAutoscalerStatus, replicas: i32, now: Timestamp) {
     let message = format!("the HPA controller was able to update the target scale to {replicas}");
-    set(status, ABLE, true, ("SucceededRescale", message), now);
+    set_condition(status, ABLE_TO_SCALE, true, ("SucceededRescale", message), now);
     status.desired_replicas = replicas;
     status.last_scale_time = Some(Time(now));
 }

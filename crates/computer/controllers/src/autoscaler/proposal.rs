@@ -1,6 +1,8 @@
-//! What one metric of an autoscaler asks for. Without I/O.
+//! Computes the replica count that one metric proposes.
 
-use super::usage::{Answer, Measured, Samples, Target, Tolerances, answer, ready, times};
+use super::usage::{
+    Recommendation, ResourceRef, Samples, Target, Tolerances, calculate_replicas, count_ready, scale_count,
+};
 use apimachinery::quantity::{Format, Quantity};
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{
@@ -12,207 +14,222 @@ use k8s_openapi::apimachinery::pkg::api::resource;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use std::sync::Arc;
 
-/// What was read of a metric, or why nothing was.
+/// The fetched value of a metric, or the error message.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Reading {
-    /// Of each Pod.
+    /// One sample per Pod.
     Pods(Result<Samples, String>),
-    /// Of something else, in thousandths; several are added.
+    /// An object or external metric, in milli-units. Multiple series are summed.
     Value(Result<i64, String>),
 }
 
-/// The Pods that are scaled.
+/// The scale target and its Pods.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Scaled<'a> {
+pub(super) struct Workload<'a> {
     pub(super) namespace: &'a str,
     pub(super) pods: &'a [Arc<Pod>],
-    /// How many are wanted now.
-    pub(super) wanted: i32,
-    /// How many there are.
-    pub(super) present: i32,
+    /// `spec.replicas`.
+    pub(super) desired: i32,
+    /// `status.replicas`.
+    pub(super) actual: i32,
 }
 
-/// What a metric asks for.
+/// The replica count that a metric proposes.
 #[derive(Debug, PartialEq)]
 pub(super) struct Proposal {
     pub(super) replicas: i32,
-    /// How the metric is called where its influence is told.
+    /// The metric's description in conditions and events.
     pub(super) metric: String,
     pub(super) status: MetricStatus,
 }
 
-/// Why a metric asks for nothing.
+/// The error of a metric that could not be evaluated.
 #[derive(Debug, PartialEq)]
 pub(super) struct Failure {
-    /// Of the condition.
+    /// The reason of the `ScalingActive` condition.
     pub(super) reason: &'static str,
-    pub(super) why: String,
-    /// How the event about all metrics calls it.
-    pub(super) what: String,
+    pub(super) cause: String,
+    /// The prefix of the error in the `FailedComputeMetricsReplicas` event.
+    pub(super) context: String,
 }
 
-/// What a metric asks for, given what was read of it.
+/// Evaluates one metric.
 pub(super) fn propose(
     metric: &MetricSpec,
     reading: &Reading,
-    scaled: Scaled<'_>,
+    workload: Workload<'_>,
     tolerances: Tolerances,
     now: Timestamp,
 ) -> Result<Proposal, Failure> {
     let type_ = metric.type_.clone();
     let status = MetricStatus { type_, ..MetricStatus::default() };
     if let Some(source) = &metric.resource {
-        let of = Measured { resource: &source.name, container: "" };
-        let failed = |why| Failure {
+        let measured = ResourceRef { resource: &source.name, container: "" };
+        let failed = |cause| Failure {
             reason: "FailedGetResourceMetric",
-            what: format!("failed to get {} resource metric value", source.name),
-            why,
+            context: format!("failed to get {} resource metric value", source.name),
+            cause,
         };
         let (replicas, current, kind) =
-            resource(of, &source.target, reading, scaled, tolerances, now).map_err(failed)?;
-        let of_resource = ResourceMetricStatus { current, name: source.name.clone() };
-        let status = MetricStatus { resource: Some(of_resource), ..status };
+            evaluate_resource(measured, &source.target, reading, workload, tolerances, now).map_err(failed)?;
+        let resource_status = ResourceMetricStatus { current, name: source.name.clone() };
+        let status = MetricStatus { resource: Some(resource_status), ..status };
         return Ok(Proposal { replicas, metric: format!("{} resource{kind}", source.name), status });
     }
     if let Some(source) = &metric.container_resource {
-        let of = Measured { resource: &source.name, container: &source.container };
-        let failed = |why| Failure {
+        let measured = ResourceRef { resource: &source.name, container: &source.container };
+        let failed = |cause| Failure {
             reason: "FailedGetContainerResourceMetric",
-            what: format!("failed to get {} container metric value", source.container),
-            why,
+            context: format!("failed to get {} container metric value", source.container),
+            cause,
         };
         let (replicas, current, kind) =
-            resource(of, &source.target, reading, scaled, tolerances, now).map_err(failed)?;
+            evaluate_resource(measured, &source.target, reading, workload, tolerances, now).map_err(failed)?;
         let (name, container) = (source.name.clone(), source.container.clone());
-        let of_container = ContainerResourceMetricStatus { container, current, name };
-        let status = MetricStatus { container_resource: Some(of_container), ..status };
+        let container_status = ContainerResourceMetricStatus { container, current, name };
+        let status = MetricStatus { container_resource: Some(container_status), ..status };
         let within = if kind.is_empty() { "" } else { " container" };
         return Ok(Proposal { replicas, metric: format!("{}{within} resource{kind}", source.name), status });
     }
     if let Some(source) = &metric.pods {
         let name = &source.metric.name;
-        let failed =
-            |why| Failure { reason: "FailedGetPodsMetric", what: "failed to get pods metric value".to_owned(), why };
-        let samples = of_pods(reading).map_err(|why| failed(format!("unable to get metric {name}: {why}")))?;
+        let failed = |cause| Failure {
+            reason: "FailedGetPodsMetric",
+            context: "failed to get pods metric value".to_owned(),
+            cause,
+        };
+        let samples = pod_samples(reading).map_err(|cause| failed(format!("unable to get metric {name}: {cause}")))?;
         let target = Target::Average(milli(source.target.average_value.as_ref()).unwrap_or(1));
-        let of = Measured { resource: "", container: "" };
-        let Answer { replicas, average, .. } =
-            answer(target, of, scaled.wanted, scaled.pods, samples, tolerances, now).map_err(failed)?;
-        let of_pods = PodsMetricStatus { current: averaged(average, Format::DecimalSi), metric: source.metric.clone() };
-        let status = MetricStatus { pods: Some(of_pods), ..status };
+        let measured = ResourceRef { resource: "", container: "" };
+        let Recommendation { replicas, average, .. } =
+            calculate_replicas(target, measured, workload.desired, workload.pods, samples, tolerances, now)
+                .map_err(failed)?;
+        let pods_status =
+            PodsMetricStatus { current: averaged(average, Format::DecimalSi), metric: source.metric.clone() };
+        let status = MetricStatus { pods: Some(pods_status), ..status };
         return Ok(Proposal { replicas, metric: format!("pods metric {name}"), status });
     }
     if let Some(source) = &metric.object {
         let (name, object) = (&source.metric.name, &source.described_object);
-        let failed = |why| Failure {
+        let failed = |cause| Failure {
             reason: "FailedGetObjectMetric",
-            what: "failed to get object metric value".to_owned(),
-            why,
+            context: "failed to get object metric value".to_owned(),
+            cause,
         };
-        let value = of_all(reading).map_err(|why| {
-            let of = format!("{} {}/{}", object.kind, scaled.namespace, object.name);
-            let why = format!("unable to get metric {name}: {why} on {of}");
-            failed(if is_averaged(&source.target) { format!("failed to get {name} object metric: {why}") } else { why })
+        let value = single_value(reading).map_err(|cause| {
+            let subject = format!("{} {}/{}", object.kind, workload.namespace, object.name);
+            let cause = format!("unable to get metric {name}: {cause} on {subject}");
+            failed(if is_averaged(&source.target) {
+                format!("failed to get {name} object metric: {cause}")
+            } else {
+                cause
+            })
         })?;
-        let (replicas, current) = whole(value, &source.target, scaled, tolerances).map_err(failed)?;
+        let (replicas, current) = evaluate_value(value, &source.target, workload, tolerances).map_err(failed)?;
         let metric = match is_averaged(&source.target) {
             true => external(&source.metric),
             false => format!("{} metric {name}", object.kind),
         };
-        let of_object = ObjectMetricStatus { current, described_object: object.clone(), metric: source.metric.clone() };
-        return Ok(Proposal { replicas, metric, status: MetricStatus { object: Some(of_object), ..status } });
+        let object_status =
+            ObjectMetricStatus { current, described_object: object.clone(), metric: source.metric.clone() };
+        return Ok(Proposal { replicas, metric, status: MetricStatus { object: Some(object_status), ..status } });
     }
     if let Some(source) = &metric.external {
         let name = &source.metric.name;
-        let failed = |why| Failure {
+        let failed = |cause| Failure {
             reason: "FailedGetExternalMetric",
-            what: format!("failed to get {name} external metric value"),
-            why,
+            context: format!("failed to get {name} external metric value"),
+            cause,
         };
-        let value = of_all(reading).map_err(|why| {
+        let value = single_value(reading).map_err(|cause| {
             let selector = selector_text(source.metric.selector.as_ref());
-            let why = format!("unable to get external metric {}/{name}/{selector}: {why}", scaled.namespace);
+            let cause = format!("unable to get external metric {}/{name}/{selector}: {cause}", workload.namespace);
             failed(match is_averaged(&source.target) {
-                true => format!("failed to get {name} external metric: {why}"),
-                false => format!("failed to get external metric {name}: {why}"),
+                true => format!("failed to get {name} external metric: {cause}"),
+                false => format!("failed to get external metric {name}: {cause}"),
             })
         })?;
-        let (replicas, current) = whole(value, &source.target, scaled, tolerances).map_err(failed)?;
-        let of_external = ExternalMetricStatus { current, metric: source.metric.clone() };
-        let status = MetricStatus { external: Some(of_external), ..status };
+        let (replicas, current) = evaluate_value(value, &source.target, workload, tolerances).map_err(failed)?;
+        let external_status = ExternalMetricStatus { current, metric: source.metric.clone() };
+        let status = MetricStatus { external: Some(external_status), ..status };
         return Ok(Proposal { replicas, metric: external(&source.metric), status });
     }
-    let why = format!("unknown metric source type {:?}", metric.type_);
-    Err(Failure { reason: "InvalidMetricSourceType", what: String::new(), why })
+    let cause = format!("unknown metric source type {:?}", metric.type_);
+    Err(Failure { reason: "InvalidMetricSourceType", context: String::new(), cause })
 }
 
-fn of_pods(reading: &Reading) -> Result<&Samples, String> {
+fn pod_samples(reading: &Reading) -> Result<&Samples, String> {
     match reading {
         Reading::Pods(samples) => samples.as_ref().map_err(Clone::clone),
         Reading::Value(_) => Err("no metrics of Pods were read".to_owned()),
     }
 }
 
-fn of_all(reading: &Reading) -> Result<i64, String> {
+fn single_value(reading: &Reading) -> Result<i64, String> {
     match reading {
         Reading::Value(value) => value.clone(),
         Reading::Pods(_) => Err("no value was read".to_owned()),
     }
 }
 
-/// What a resource of the Pods asks for, how it is, and what its name is followed by.
-fn resource(
-    of: Measured<'_>,
+/// Evaluates a resource metric. Returns the replicas, the current value and a suffix for the metric's description.
+fn evaluate_resource(
+    measured: ResourceRef<'_>,
     target: &MetricTarget,
     reading: &Reading,
-    scaled: Scaled<'_>,
+    workload: Workload<'_>,
     tolerances: Tolerances,
     now: Timestamp,
 ) -> Result<(i32, MetricValueStatus, &'static str), String> {
-    const OF_REQUEST: &str = " utilization (percentage of request)";
-    let name = of.resource;
-    let (target, what) = match (milli(target.average_value.as_ref()), target.average_utilization) {
+    const UTILIZATION_SUFFIX: &str = " utilization (percentage of request)";
+    let name = measured.resource;
+    let (target, context) = match (milli(target.average_value.as_ref()), target.average_utilization) {
         (Some(average), _) => (Target::Average(average), "usage"),
         (None, Some(utilization)) => (Target::Utilization(utilization), "utilization"),
         (None, None) => {
-            let why = "invalid resource metric source: neither an average utilization target nor an average value \
+            let cause = "invalid resource metric source: neither an average utilization target nor an average value \
                        (usage) target was set";
-            return Err(why.to_owned());
+            return Err(cause.to_owned());
         }
     };
-    let failed = |why: String| format!("failed to get {name} {what}: {why}");
+    let failed = |cause: String| format!("failed to get {name} {context}: {cause}");
     let samples =
-        of_pods(reading).map_err(|why| failed(format!("unable to get metrics for resource {name}: {why}")))?;
-    let answer = answer(target, of, scaled.wanted, scaled.pods, samples, tolerances, now).map_err(failed)?;
+        pod_samples(reading).map_err(|cause| failed(format!("unable to get metrics for resource {name}: {cause}")))?;
+    let recommendation =
+        calculate_replicas(target, measured, workload.desired, workload.pods, samples, tolerances, now)
+            .map_err(failed)?;
     let format = if name == "memory" { Format::BinarySi } else { Format::DecimalSi };
-    let status = MetricValueStatus { average_utilization: answer.utilization, ..averaged(answer.average, format) };
-    Ok((answer.replicas, status, if answer.utilization.is_some() { OF_REQUEST } else { "" }))
+    let status = MetricValueStatus {
+        average_utilization: recommendation.utilization,
+        ..averaged(recommendation.average, format)
+    };
+    Ok((recommendation.replicas, status, if recommendation.utilization.is_some() { UTILIZATION_SUFFIX } else { "" }))
 }
 
-/// What a metric that is not of the Pods asks for, and how it is.
-#[allow(clippy::cast_precision_loss, clippy::cast_possible_truncation, reason = "a ratio needs no more")]
-fn whole(
+/// Evaluates an object or external metric. Returns the replicas and the current value.
+#[allow(clippy::cast_precision_loss, clippy::cast_possible_truncation, reason = "the ratio is approximate")]
+fn evaluate_value(
     value: i64,
     target: &MetricTarget,
-    scaled: Scaled<'_>,
+    workload: Workload<'_>,
     tolerances: Tolerances,
 ) -> Result<(i32, MetricValueStatus), String> {
     if let Some(average) = milli(target.average_value.as_ref()).filter(|_| is_averaged(target)) {
-        let wanted = value as f64 / average.max(1) as f64;
-        let within = tolerances.allow(wanted / f64::from(scaled.present));
-        let replicas = if within { scaled.present } else { wanted.ceil() as i32 };
-        let each = (value as f64 / f64::from(scaled.present.max(1))).ceil() as i64;
-        return Ok((replicas, averaged(each, Format::DecimalSi)));
+        let desired = value as f64 / average.max(1) as f64;
+        let within = tolerances.allow(desired / f64::from(workload.actual));
+        let replicas = if within { workload.actual } else { desired.ceil() as i32 };
+        let per_pod = (value as f64 / f64::from(workload.actual.max(1))).ceil() as i64;
+        return Ok((replicas, averaged(per_pod, Format::DecimalSi)));
     }
     let Some(target) = milli(target.value.as_ref()) else {
-        let why = "invalid metric source: neither a value target nor an average value target was set";
-        return Err(why.to_owned());
+        let cause = "invalid metric source: neither a value target nor an average value target was set";
+        return Err(cause.to_owned());
     };
     let ratio = value as f64 / target.max(1) as f64;
-    let replicas = match scaled.pods.len() {
-        _ if tolerances.allow(ratio) => scaled.wanted,
+    let replicas = match workload.pods.len() {
+        _ if tolerances.allow(ratio) => workload.desired,
         0 => return Err("no pods returned by selector while calculating replica count".to_owned()),
-        _ => times(ratio, ready(scaled.pods)),
+        _ => scale_count(ratio, count_ready(workload.pods)),
     };
     let value = Some(quantity(value, Format::DecimalSi));
     Ok((replicas, MetricValueStatus { value, ..MetricValueStatus::default() }))
@@ -238,7 +255,7 @@ fn external(metric: &MetricIdentifier) -> String {
     format!("external metric {}({})", metric.name, selector_text(metric.selector.as_ref()))
 }
 
-/// A selector as upstream's messages have it.
+/// Formats a selector like Go's `String()`, to match upstream's messages.
 fn selector_text(selector: Option<&LabelSelector>) -> String {
     let Some(selector) = selector else { return "nil".to_owned() };
     let labels: String =
@@ -247,9 +264,9 @@ fn selector_text(selector: Option<&LabelSelector>) -> String {
         .match_expressions
         .iter()
         .flatten()
-        .map(|wanted| {
-            let values = wanted.values.as_deref().unwrap_or_default().join(" ");
-            format!("LabelSelectorRequirement{{Key:{},Operator:{},Values:[{values}],}},", wanted.key, wanted.operator)
+        .map(|expr| {
+            let values = expr.values.as_deref().unwrap_or_default().join(" ");
+            format!("LabelSelectorRequirement{{Key:{},Operator:{},Values:[{values}],}},", expr.key, expr.operator)
         })
         .collect();
     let expressions = format!("[]LabelSelectorRequirement{{{expressions}}}");

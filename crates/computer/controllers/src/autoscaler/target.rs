@@ -1,6 +1,6 @@
-//! What an autoscaler scales: any kind with a scale subresource, found by its kind.
+//! Reads and updates the scale subresource of an autoscaler's target.
 
-use super::decide::Size;
+use super::decide::ReplicaCounts;
 use apimachinery::definition::{ResourceDefinition, Scope};
 use controller_runtime::{ApiKind, Client, ClientError, Patch};
 use k8s_openapi::api::autoscaling::v2::CrossVersionObjectReference;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// Finds and changes the scale of targets.
 #[derive(Debug)]
-pub(super) struct Targets {
+pub(super) struct ScaleClient {
     pub(super) definitions: Arc<[ResourceDefinition]>,
 }
 
@@ -19,11 +19,11 @@ pub(super) struct Targets {
 pub(super) struct Scale {
     pub(super) kind: ApiKind,
     version: Option<String>,
-    pub(super) size: Size,
+    pub(super) size: ReplicaCounts,
     pub(super) selector: String,
 }
 
-/// Why there is no scale.
+/// The error of resolving a target or reading its scale.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TargetError {
     #[error("no matches for kind {kind:?} in group {group:?}")]
@@ -40,29 +40,29 @@ struct Metadata {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Wanted {
+struct ScaleSpec {
     replicas: i32,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Present {
+struct ScaleStatus {
     replicas: i32,
     selector: Option<String>,
 }
 
 #[derive(Deserialize)]
-struct Answer {
+struct ScaleResponse {
     metadata: Metadata,
     #[serde(default)]
-    spec: Wanted,
+    spec: ScaleSpec,
     #[serde(default)]
-    status: Present,
+    status: ScaleStatus,
 }
 
-/// The kinds that a group serves, as far as they are read.
+/// The needed part of a discovery response.
 #[derive(Deserialize)]
-struct Served {
+struct ResourceList {
     resources: Option<Vec<Resource>>,
 }
 
@@ -73,8 +73,8 @@ struct Resource {
     namespaced: bool,
 }
 
-impl Targets {
-    /// Asks for the scale of a target.
+impl ScaleClient {
+    /// Gets the scale of a target.
     pub(super) async fn scale(
         &self,
         client: &Client,
@@ -83,16 +83,16 @@ impl Targets {
     ) -> Result<Scale, TargetError> {
         let kind = self.kind(client, target).await?;
         let path = format!("{}/{}/scale", kind.path(namespace), target.name);
-        let answer: Answer = client.get_json(&path).await?;
+        let response: ScaleResponse = client.get_json(&path).await?;
         Ok(Scale {
             kind,
-            version: answer.metadata.resource_version,
-            size: Size { wanted: answer.spec.replicas, present: answer.status.replicas },
-            selector: answer.status.selector.unwrap_or_default(),
+            version: response.metadata.resource_version,
+            size: ReplicaCounts { desired: response.spec.replicas, actual: response.status.replicas },
+            selector: response.status.selector.unwrap_or_default(),
         })
     }
 
-    /// Finds what a reference is to.
+    /// Resolves a reference to its API resource.
     pub(super) async fn kind(
         &self,
         client: &Client,
@@ -106,17 +106,17 @@ impl Targets {
 
     fn built_in(&self, object: &CrossVersionObjectReference) -> Option<ApiKind> {
         let (group, _) = group_version(object);
-        let known = self.definitions.iter().find(|known| known.gvk.group == group && known.gvk.kind == object.kind)?;
+        let entry = self.definitions.iter().find(|entry| entry.gvk.group == group && entry.gvk.kind == object.kind)?;
         Some(ApiKind {
-            group: known.gvk.group.clone().into(),
-            version: known.gvk.version.clone().into(),
-            kind: known.gvk.kind.clone().into(),
-            plural: known.names.plural.clone().into(),
-            namespaced: known.scope == Scope::Namespaced,
+            group: entry.gvk.group.clone().into(),
+            version: entry.gvk.version.clone().into(),
+            kind: entry.gvk.kind.clone().into(),
+            plural: entry.names.plural.clone().into(),
+            namespaced: entry.scope == Scope::Namespaced,
         })
     }
 
-    /// Asks for another number of replicas, if the target is still what it was.
+    /// Sets the replica count. Fails with a conflict if the target has changed since `scale` was read.
     pub(super) async fn rescale(
         &self,
         client: &Client,
@@ -136,25 +136,25 @@ fn group_version(target: &CrossVersionObjectReference) -> (&str, &str) {
     version.split_once('/').unwrap_or(("", version))
 }
 
-/// Finds a kind that the cluster brought itself.
+/// Resolves a kind that is not built in through API discovery.
 async fn discover(client: &Client, target: &CrossVersionObjectReference) -> Result<ApiKind, TargetError> {
     let (group, version) = group_version(target);
     let unknown = || TargetError::Unknown { kind: target.kind.clone(), group: group.to_owned() };
     if group.is_empty() {
         return Err(unknown());
     }
-    let answer: Result<Served, ClientError> = client.get_json(&format!("/apis/{group}/{version}")).await;
-    let served = match answer {
+    let response: Result<ResourceList, ClientError> = client.get_json(&format!("/apis/{group}/{version}")).await;
+    let list = match response {
         Err(error) if error.is_not_found() => return Err(unknown()),
-        served => served?,
+        list => list?,
     };
-    let mut resources = served.resources.into_iter().flatten();
-    let known = resources.find(|known| known.kind == target.kind && !known.name.contains('/')).ok_or_else(unknown)?;
+    let mut resources = list.resources.into_iter().flatten();
+    let entry = resources.find(|entry| entry.kind == target.kind && !entry.name.contains('/')).ok_or_else(unknown)?;
     Ok(ApiKind {
         group: group.to_owned().into(),
         version: version.to_owned().into(),
         kind: target.kind.clone().into(),
-        plural: known.name.into(),
-        namespaced: known.namespaced,
+        plural: entry.name.into(),
+        namespaced: entry.namespaced,
     })
 }

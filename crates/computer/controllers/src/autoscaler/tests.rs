@@ -1,10 +1,10 @@
-//! Tables and properties of how many replicas there should be, and the controller on its own.
+//! Tests for the replica calculation and the autoscaler controller.
 
 use super::behavior::{Bounds, Limited};
-use super::decide::{Decision, Size};
+use super::decide::{Decision, ReplicaCounts};
 use super::proposal::Reading;
 use super::source::{List, PodUsage, samples};
-use super::usage::{Answer, Measured, Sample, Samples, Target, Tolerances, answer};
+use super::usage::{Recommendation, ResourceRef, Sample, Samples, Target, Tolerances, calculate_replicas};
 use super::*;
 use controller_runtime::{ApiKind, FakeApi, InformerOptions, Informers, Patch};
 use jiff::SignedDuration;
@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use runtime::Shutdown;
 use serde_json::{Value, json};
 
-mod served;
+mod custom_metrics;
 
 const TOLERANCES: Tolerances = Tolerances { down: 0.1, up: 0.1 };
 
@@ -21,8 +21,8 @@ fn at(second: i64) -> Timestamp {
     Timestamp::from_second(10_000 + second).unwrap()
 }
 
-/// A Pod that requests one CPU: `r` ready since long, `s` ready since a moment, `n` not ready, `p`
-/// pending, `t` going.
+/// A Pod that requests one CPU. States: `r` long ready, `s` recently ready, `n` not ready, `p` pending, `t`
+/// terminating.
 fn pod(index: usize, state: char) -> Arc<Pod> {
     let (start, since) = if matches!(state, 's' | 'n') { (at(-60), at(-5)) } else { (at(-9000), at(-8000)) };
     let mut pod = json!({
@@ -41,20 +41,28 @@ fn pods(states: &str) -> Vec<Arc<Pod>> {
     states.chars().enumerate().map(|(index, state)| pod(index, state)).collect()
 }
 
-/// What each Pod uses, in thousandths; `-1` is unknown.
-fn used(values: &[i64]) -> Samples {
+/// One sample per Pod, in milli-units. `-1` means no sample.
+fn samples_of(values: &[i64]) -> Samples {
     let sample = |value: i64| Sample { value, at: at(-10), window: SignedDuration::from_secs(30) };
-    let known = values.iter().enumerate().filter(|(_, value)| **value >= 0);
-    known.map(|(index, value)| (format!("p{index}"), sample(*value))).collect()
+    let existing = values.iter().enumerate().filter(|(_, value)| **value >= 0);
+    existing.map(|(index, value)| (format!("p{index}"), sample(*value))).collect()
 }
 
-const CPU: Measured<'_> = Measured { resource: "cpu", container: "" };
+const CPU: ResourceRef<'_> = ResourceRef { resource: "cpu", container: "" };
 
 #[test]
 fn replicas_follow_utilization() {
-    let of = |states: &str, values: &[i64], target: i32| {
+    let compute = |states: &str, values: &[i64], target: i32| {
         let current = i32::try_from(states.len()).unwrap();
-        answer(Target::Utilization(target), CPU, current, &pods(states), &used(values), TOLERANCES, at(0))
+        calculate_replicas(
+            Target::Utilization(target),
+            CPU,
+            current,
+            &pods(states),
+            &samples_of(values),
+            TOLERANCES,
+            at(0),
+        )
     };
     for (states, values, target, replicas, utilization) in [
         ("rrr", &[500, 500, 500][..], 50, 3, 50),
@@ -62,59 +70,64 @@ fn replicas_follow_utilization() {
         ("rrr", &[1000, 1000, 1000], 50, 6, 100),
         ("rrr", &[200, 200, 200], 50, 2, 20),
         ("rrrr", &[100, 100, 100, 100], 50, 1, 10),
-        ("rrt", &[1000, 1000, 1000], 50, 4, 100), // what is going does not count
-        // What is not known uses nothing when there would be more, and everything when there would be fewer.
+        ("rrt", &[1000, 1000, 1000], 50, 4, 100), // terminating Pods are ignored
+        // A missing sample counts as 0% when scaling up and as 100% when scaling down.
         ("rrr", &[1000, 1000, -1], 50, 4, 100),
         ("rrr", &[200, 200, -1], 50, 3, 20),
-        // Pods that just start say nothing yet, and need nothing.
+        // The samples of starting Pods are ignored.
         ("rrp", &[1000, 1000, -1], 50, 4, 100),
         ("rrs", &[1000, 1000, 1000], 50, 4, 100),
         ("rrn", &[200, 200, 1000], 50, 1, 20),
     ] {
-        let answer = of(states, values, target).unwrap();
-        assert_eq!((answer.replicas, answer.utilization), (replicas, Some(utilization)), "{states} {values:?}");
+        let recommendation = compute(states, values, target).unwrap();
+        assert_eq!(
+            (recommendation.replicas, recommendation.utilization),
+            (replicas, Some(utilization)),
+            "{states} {values:?}"
+        );
     }
     let unready = "did not receive metrics for targeted pods (pods might be unready)";
-    assert_eq!(of("pp", &[-1, -1], 50).unwrap_err(), unready);
-    assert_eq!(of("", &[], 50).unwrap_err(), "no pods returned by selector while calculating replica count");
-    let memory = Measured { resource: "memory", container: "" };
-    let missing = answer(Target::Utilization(50), memory, 1, &pods("r"), &used(&[1]), TOLERANCES, at(0));
+    assert_eq!(compute("pp", &[-1, -1], 50).unwrap_err(), unready);
+    assert_eq!(compute("", &[], 50).unwrap_err(), "no pods returned by selector while calculating replica count");
+    let memory = ResourceRef { resource: "memory", container: "" };
+    let missing =
+        calculate_replicas(Target::Utilization(50), memory, 1, &pods("r"), &samples_of(&[1]), TOLERANCES, at(0));
     assert_eq!(missing.unwrap_err(), "missing request for memory in container c of Pod p0");
 }
 
 #[test]
 fn replicas_follow_an_average() {
-    let of = |values: &[i64]| {
-        let any = Measured { resource: "", container: "" };
-        answer(Target::Average(100), any, 2, &pods("rr"), &used(values), TOLERANCES, at(0)).unwrap()
+    let compute = |values: &[i64]| {
+        let any = ResourceRef { resource: "", container: "" };
+        calculate_replicas(Target::Average(100), any, 2, &pods("rr"), &samples_of(values), TOLERANCES, at(0)).unwrap()
     };
-    assert_eq!(of(&[300, 100]), Answer { replicas: 4, utilization: None, average: 200 });
-    assert_eq!(of(&[105, 105]).replicas, 2);
-    assert_eq!(of(&[20, 20]).replicas, 1);
+    assert_eq!(compute(&[300, 100]), Recommendation { replicas: 4, utilization: None, average: 200 });
+    assert_eq!(compute(&[105, 105]).replicas, 2);
+    assert_eq!(compute(&[20, 20]).replicas, 1);
 }
 
-const BOUNDS: Bounds = Bounds { least: 1, most: 100, current: 10 };
+const BOUNDS: Bounds = Bounds { min: 1, max: 100, current: 10 };
 
 #[test]
 fn without_a_behavior() {
-    let limit = |wanted: i32, bounds: Bounds| {
+    let limit = |desired: i32, bounds: Bounds| {
         let mut history = History::default();
-        // The first look is long ago.
+        // Move the initial recommendation out of the stabilization window.
         history.limit(bounds.current, bounds, None, at(-1000));
-        let Limited { replicas, able, limited, because } = history.limit(wanted, bounds, None, at(0));
-        (replicas, able.0, limited, because.0)
+        let Limited { replicas, able_reason, limited, limit_reason } = history.limit(desired, bounds, None, at(0));
+        (replicas, able_reason.0, limited, limit_reason.0)
     };
     assert_eq!(limit(12, BOUNDS), (12, "ReadyForNewScale", false, "DesiredWithinRange"));
     assert_eq!(limit(40, BOUNDS), (20, "ReadyForNewScale", true, "ScaleUpLimit"));
-    assert_eq!(limit(40, Bounds { most: 15, ..BOUNDS }), (15, "ReadyForNewScale", true, "TooManyReplicas"));
-    assert_eq!(limit(1, Bounds { least: 3, ..BOUNDS }), (3, "ReadyForNewScale", true, "TooFewReplicas"));
+    assert_eq!(limit(40, Bounds { max: 15, ..BOUNDS }), (15, "ReadyForNewScale", true, "TooManyReplicas"));
+    assert_eq!(limit(1, Bounds { min: 3, ..BOUNDS }), (3, "ReadyForNewScale", true, "TooFewReplicas"));
     assert_eq!(limit(9, Bounds { current: 1, ..BOUNDS }).0, 4);
 
     let mut history = History::default();
     let stable = history.limit(2, BOUNDS, None, at(0));
-    assert_eq!((stable.replicas, stable.able.0), (10, "ScaleDownStabilized"), "not before it is asked for long enough");
+    assert_eq!((stable.replicas, stable.able_reason.0), (10, "ScaleDownStabilized"), "the window has not passed");
     assert_eq!(history.limit(5, BOUNDS, None, at(200)).replicas, 10);
-    assert_eq!(history.limit(2, BOUNDS, None, at(301)).replicas, 5, "the most of the last five minutes");
+    assert_eq!(history.limit(2, BOUNDS, None, at(301)).replicas, 5, "the maximum of the last five minutes");
     assert_eq!(history.limit(2, BOUNDS, None, at(501)).replicas, 2);
 }
 
@@ -123,13 +136,13 @@ fn behavior(value: Value) -> HorizontalPodAutoscalerBehavior {
 }
 
 #[test]
-fn policies_limit_how_fast() {
+fn policies_limit_the_scaling_rate() {
     let policies = json!([{"type": "Pods", "value": 4, "periodSeconds": 60}, {"type": "Percent", "value": 10, "periodSeconds": 60}]);
     let rules = |select: &str| {
         let rules = json!({"stabilizationWindowSeconds": 0, "selectPolicy": select, "policies": policies});
         behavior(json!({"scaleUp": rules, "scaleDown": rules}))
     };
-    for (select, wanted, expected) in [
+    for (select, desired, expected) in [
         ("Max", 50, 24),
         ("Min", 50, 22),
         ("Disabled", 50, 20),
@@ -139,32 +152,32 @@ fn policies_limit_how_fast() {
         ("Disabled", 1, 20),
     ] {
         let bounds = Bounds { current: 20, ..BOUNDS };
-        let limited = History::default().limit(wanted, bounds, Some(&rules(select)), at(0));
-        assert_eq!(limited.replicas, expected, "{select} {wanted}");
+        let limited = History::default().limit(desired, bounds, Some(&rules(select)), at(0));
+        assert_eq!(limited.replicas, expected, "{select} {desired}");
     }
-    // What was added in the period counts.
+    // Earlier changes in the period count toward the limit.
     let mut history = History::default();
     let rules = rules("Max");
     assert_eq!(history.limit(50, BOUNDS, Some(&rules), at(0)).replicas, 14);
-    history.scaled(4, at(0));
+    history.record_scale(4, at(0));
     let after = Bounds { current: 14, ..BOUNDS };
     assert_eq!(history.limit(50, after, Some(&rules), at(30)).replicas, 14);
     assert_eq!(history.limit(50, after, Some(&rules), at(60)).replicas, 18);
 }
 
 #[test]
-fn windows_hold_in_both_directions() {
+fn stabilization_applies_in_both_directions() {
     let fast = json!([{"type": "Percent", "value": 100, "periodSeconds": 15}]);
-    let of = behavior(json!({
+    let rules = behavior(json!({
         "scaleUp": {"stabilizationWindowSeconds": 60, "policies": fast},
         "scaleDown": {"stabilizationWindowSeconds": 120, "policies": fast},
     }));
     let mut history = History::default();
-    let up = history.limit(15, BOUNDS, Some(&of), at(0));
-    assert_eq!((up.replicas, up.able.0), (10, "ScaleUpStabilized"));
-    assert_eq!(history.limit(12, BOUNDS, Some(&of), at(70)).replicas, 12);
-    let down = history.limit(3, BOUNDS, Some(&of), at(100));
-    assert_eq!((down.replicas, down.able.0), (10, "ScaleDownStabilized"));
+    let up = history.limit(15, BOUNDS, Some(&rules), at(0));
+    assert_eq!((up.replicas, up.able_reason.0), (10, "ScaleUpStabilized"));
+    assert_eq!(history.limit(12, BOUNDS, Some(&rules), at(70)).replicas, 12);
+    let down = history.limit(3, BOUNDS, Some(&rules), at(100));
+    assert_eq!((down.replicas, down.able_reason.0), (10, "ScaleDownStabilized"));
 }
 
 fn autoscaler(metrics: Value) -> HorizontalPodAutoscaler {
@@ -180,25 +193,26 @@ fn cpu(target: Value) -> Value {
     json!({"type": "Resource", "resource": {"name": "cpu", "target": target}})
 }
 
-fn decided(of: &HorizontalPodAutoscaler, wanted: i32, readings: &[Reading]) -> Decision {
-    let (pods, size) = (pods(&"r".repeat(usize::try_from(wanted).unwrap())), Size { wanted, present: wanted });
-    let seen = Observation { pods: &pods, readings };
-    decide(of, &of.spec, &size, &seen, &mut History::default(), at(0))
+fn decided(hpa: &HorizontalPodAutoscaler, desired: i32, readings: &[Reading]) -> Decision {
+    let (pods, size) =
+        (pods(&"r".repeat(usize::try_from(desired).unwrap())), ReplicaCounts { desired, actual: desired });
+    let observed = Observation { pods: &pods, readings };
+    decide(hpa, &hpa.spec, &size, &observed, &mut History::default(), at(0))
 }
 
 fn condition(decision: &Decision, type_: &str) -> (String, String, String) {
     let conditions = decision.status.conditions.as_ref().unwrap();
-    let found = conditions.iter().find(|known| known.type_ == type_).unwrap().clone();
+    let found = conditions.iter().find(|existing| existing.type_ == type_).unwrap().clone();
     (found.status, found.reason.unwrap(), found.message.unwrap())
 }
 
 #[test]
-fn the_metric_that_asks_for_most_decides() {
+fn largest_proposal_wins() {
     let queue = json!({"type": "External", "external": {"metric": {"name": "queue", "selector": {"matchLabels": {"q": "a"}}},
         "target": {"type": "AverageValue", "averageValue": "10"}}});
-    let of = autoscaler(json!([cpu(json!({"type": "Utilization", "averageUtilization": 50})), queue]));
-    let readings = [Reading::Pods(Ok(used(&[500, 500, 500]))), Reading::Value(Ok(42_000))];
-    let decision = decided(&of, 3, &readings);
+    let hpa = autoscaler(json!([cpu(json!({"type": "Utilization", "averageUtilization": 50})), queue]));
+    let readings = [Reading::Pods(Ok(samples_of(&[500, 500, 500]))), Reading::Value(Ok(42_000))];
+    let decision = decided(&hpa, 3, &readings);
     let selector =
         "&LabelSelector{MatchLabels:map[string]string{q: a,},MatchExpressions:[]LabelSelectorRequirement{},}";
     assert_eq!(decision.rescale, Some((5, format!("external metric queue({selector}) above target"))));
@@ -207,49 +221,50 @@ fn the_metric_that_asks_for_most_decides() {
     assert_eq!(metrics[0].resource.as_ref().unwrap().current.average_utilization, Some(50));
     assert_eq!(metrics[1].external.as_ref().unwrap().current.average_value.as_ref().unwrap().0, "14");
 
-    // With one of them unknown there may be more, not fewer.
+    // A failed metric allows scaling up, but not down.
     let unknown = Reading::Value(Err("gone".into()));
-    let more = decided(&of, 3, &[Reading::Pods(Ok(used(&[1000, 1000, 1000]))), unknown.clone()]);
+    let more = decided(&hpa, 3, &[Reading::Pods(Ok(samples_of(&[1000, 1000, 1000]))), unknown.clone()]);
     assert_eq!(more.rescale.unwrap().0, 6);
-    let fewer = decided(&of, 3, &[Reading::Pods(Ok(used(&[10, 10, 10]))), unknown]);
+    let fewer = decided(&hpa, 3, &[Reading::Pods(Ok(samples_of(&[10, 10, 10]))), unknown]);
     assert_eq!((fewer.rescale.as_ref(), condition(&fewer, "ScalingActive").0.as_str()), (None, "False"));
 }
 
 #[test]
 fn without_a_metrics_api_nothing_is_scaled() {
-    let of = autoscaler(json!([cpu(json!({"type": "Utilization", "averageUtilization": 80}))]));
+    let hpa = autoscaler(json!([cpu(json!({"type": "Utilization", "averageUtilization": 80}))]));
     let gone = "unable to fetch metrics from resource metrics API: the server could not find the requested resource \
                 (get pods.metrics.k8s.io)";
-    let decision = decided(&of, 3, &[Reading::Pods(Err(gone.into()))]);
+    let decision = decided(&hpa, 3, &[Reading::Pods(Err(gone.into()))]);
     assert_eq!(decision.rescale, None);
-    let why = format!("failed to get cpu utilization: unable to get metrics for resource cpu: {gone}");
-    let message = format!("the HPA was unable to compute the replica count: {why}");
+    let cause = format!("failed to get cpu utilization: unable to get metrics for resource cpu: {gone}");
+    let message = format!("the HPA was unable to compute the replica count: {cause}");
     let expected = ("False".to_owned(), "FailedGetResourceMetric".to_owned(), message);
     assert_eq!(condition(&decision, "ScalingActive"), expected);
     assert_eq!(condition(&decision, "AbleToScale").1, "SucceededGetScale");
-    let told: Vec<_> = decision.notices.iter().map(|notice| (notice.reason, notice.message.clone())).collect();
-    let all =
-        format!("invalid metrics (1 invalid out of 1), first error is: failed to get cpu resource metric value: {why}");
-    assert_eq!(told, [("FailedGetResourceMetric", why), ("FailedComputeMetricsReplicas", all)]);
+    let reported: Vec<_> = decision.events.iter().map(|event| (event.reason, event.message.clone())).collect();
+    let all = format!(
+        "invalid metrics (1 invalid out of 1), first error is: failed to get cpu resource metric value: {cause}"
+    );
+    assert_eq!(reported, [("FailedGetResourceMetric", cause), ("FailedComputeMetricsReplicas", all)]);
 }
 
 #[test]
 fn bounds_hold_without_metrics() {
-    let of = autoscaler(json!([]));
-    for (wanted, expected, why) in [
+    let hpa = autoscaler(json!([]));
+    for (desired, expected, cause) in [
         (1, Some(2), "Current number of replicas below Spec.MinReplicas"),
         (11, Some(10), "Current number of replicas above Spec.MaxReplicas"),
         (0, None, ""),
     ] {
-        let decision = decided(&of, wanted, &[]);
-        assert!(!asks_metrics(&of.spec, &Size { wanted, present: wanted }));
-        assert_eq!(decision.rescale, expected.map(|replicas| (replicas, why.to_owned())));
+        let decision = decided(&hpa, desired, &[]);
+        assert!(!needs_metrics(&hpa.spec, &ReplicaCounts { desired, actual: desired }));
+        assert_eq!(decision.rescale, expected.map(|replicas| (replicas, cause.to_owned())));
     }
-    assert_eq!(condition(&decided(&of, 0, &[]), "ScalingActive").1, "ScalingDisabled");
+    assert_eq!(condition(&decided(&hpa, 0, &[]), "ScalingActive").1, "ScalingDisabled");
 }
 
-/// The items of a list that says that.
-fn listed(items: &Value) -> serde_json::Result<Vec<PodUsage>> {
+/// Decodes `items` as a resource metrics response.
+fn decode_items(items: &Value) -> serde_json::Result<Vec<PodUsage>> {
     serde_json::from_str::<List<_>>(&json!({"items": items}).to_string()).map(|list| list.items.unwrap_or_default())
 }
 
@@ -259,53 +274,54 @@ fn the_metrics_api_is_read() {
         "metadata": {"name": "p0", "namespace": "n"}, "timestamp": "2026-01-01T00:00:00Z", "window": "1m2.5s",
         "containers": [{"name": "a", "usage": {"cpu": "250m"}}, {"name": "b", "usage": {"cpu": 1}}],
     });
-    let pods = listed(&json!([pod])).unwrap();
-    let of = |container: &str| samples(&pods, "cpu", container).map(|samples| samples["p0"]);
-    assert_eq!((of("").unwrap().value, of("b").unwrap().value), (1250, 1000));
-    assert_eq!(of("").unwrap().window, SignedDuration::from_millis(62_500));
+    let pods = decode_items(&json!([pod])).unwrap();
+    let compute = |container: &str| samples(&pods, "cpu", container).map(|samples| samples["p0"]);
+    assert_eq!((compute("").unwrap().value, compute("b").unwrap().value), (1250, 1000));
+    assert_eq!(compute("").unwrap().window, SignedDuration::from_millis(62_500));
     assert!(samples(&pods, "memory", "").unwrap().is_empty());
-    // One whose container does not run, or that has none yet, does not keep the others from being measured.
-    let of = |name: &str, all: Value| json!({"metadata": {"name": name}, "timestamp": at(0), "containers": all});
+    // Pods without data for the container are skipped.
+    let pod_usage = |name: &str, all: Value| json!({"metadata": {"name": name}, "timestamp": at(0), "containers": all});
     let some = json!([{"name": "b", "usage": {"cpu": "1"}}]);
-    let pods = listed(&json!([pod, of("p1", some), of("p2", json!([])), of("p3", Value::Null)])).unwrap();
-    let known = |container: &str| samples(&pods, "cpu", container).unwrap().into_keys().collect::<Vec<_>>();
-    assert_eq!((known("a"), known("")), (vec!["p0".to_owned()], vec!["p0".to_owned(), "p1".to_owned()]));
+    let pods =
+        decode_items(&json!([pod, pod_usage("p1", some), pod_usage("p2", json!([])), pod_usage("p3", Value::Null)]))
+            .unwrap();
+    let existing = |container: &str| samples(&pods, "cpu", container).unwrap().into_keys().collect::<Vec<_>>();
+    assert_eq!((existing("a"), existing("")), (vec!["p0".to_owned()], vec!["p0".to_owned(), "p1".to_owned()]));
     assert_eq!(
-        samples(&listed(&Value::Null).unwrap(), "cpu", "").unwrap_err(),
+        samples(&decode_items(&Value::Null).unwrap(), "cpu", "").unwrap_err(),
         "no metrics returned from resource metrics API"
     );
 }
 
-/// A short text shall not become much in memory.
+/// Strict decoding keeps a small response from expanding into a large allocation.
 #[test]
-fn what_is_no_metric_is_refused() {
+fn malformed_metrics_are_rejected() {
     let pod = |containers: Value| json!([{"metadata": {}, "containers": containers}]);
     for items in [json!([0]), json!([[]]), json!([{}]), json!({}), pod(json!([0])), pod(json!([{}]))] {
-        assert!(listed(&items).is_err(), "{items}");
+        assert!(decode_items(&items).unwrap_err().is_data(), "{items}");
     }
-    let usage = |amount: Value| listed(&pod(json!([{"name": "a", "usage": {"cpu": amount}}])));
+    let usage = |amount: Value| decode_items(&pod(json!([{"name": "a", "usage": {"cpu": amount}}])));
     assert!(usage(json!("1")).is_ok());
     for amount in [json!([0, 0]), json!({"a": 0}), json!("much"), json!(null)] {
-        assert!(usage(amount.clone()).is_err(), "{amount}");
+        assert!(usage(amount.clone()).unwrap_err().is_data(), "{amount}");
     }
 }
 
 proptest! {
-    /// Whatever is asked for and whatever was before, the number stays within its bounds, and does not
-    /// go the other way.
+    /// For any history, the result is within the bounds, and a recommendation to scale up never scales down.
     #[test]
-    fn bounds_are_kept(asked in proptest::collection::vec((0i32..200, 0i64..400), 1..20), behaves: bool) {
+    fn bounds_are_kept(steps in proptest::collection::vec((0i32..200, 0i64..400), 1..20), has_behavior: bool) {
         let fast = json!([{"type": "Percent", "value": 100, "periodSeconds": 15}, {"type": "Pods", "value": 4, "periodSeconds": 15}]);
-        let of = behavior(json!({"scaleUp": {"stabilizationWindowSeconds": 0, "policies": fast}, "scaleDown": {"policies": fast}}));
+        let rules = behavior(json!({"scaleUp": {"stabilizationWindowSeconds": 0, "policies": fast}, "scaleDown": {"policies": fast}}));
         let (mut history, mut current, mut now) = (History::default(), 5, 0);
-        for (wanted, passed) in asked {
-            now += passed;
-            let bounds = Bounds { least: 2, most: 50, current };
-            let next = history.limit(wanted, bounds, behaves.then_some(&of), at(now)).replicas;
+        for (desired, elapsed) in steps {
+            now += elapsed;
+            let bounds = Bounds { min: 2, max: 50, current };
+            let next = history.limit(desired, bounds, has_behavior.then_some(&rules), at(now)).replicas;
             prop_assert!((2..=50).contains(&next));
-            prop_assert!(wanted < current || next >= current, "{} {} {}", wanted, current, next);
+            prop_assert!(desired < current || next >= current, "{} {} {}", desired, current, next);
             if next != current {
-                history.scaled(next - current, at(now));
+                history.record_scale(next - current, at(now));
                 current = next;
             }
         }
@@ -321,7 +337,7 @@ async fn a_target_grows_with_its_metric() {
     start(&Context { client: client.clone(), informers: informers.clone(), options }, &mut tasks);
     informers.start(&mut tasks);
     let sets = ApiKind::of::<StatefulSet>();
-    // The server in memory shows an object as its scale.
+    // `FakeApi` serves the object itself as its scale subresource.
     let set = json!({"metadata": {"name": "web"}, "spec": {"replicas": 2, "selector": {}, "serviceName": "",
         "template": {}}, "status": {"replicas": 2, "selector": "app=web"}});
     client.dynamic(sets.clone()).create("n", &set).await.unwrap();
@@ -338,31 +354,31 @@ async fn a_target_grows_with_its_metric() {
         client.dynamic(metrics.clone()).create("n", &usage).await.unwrap();
         client.create(&*pod).await.unwrap();
     }
-    let mut of = autoscaler(json!([cpu(json!({"type": "Utilization", "averageUtilization": 60}))]));
-    of.spec.scale_target_ref.kind = "StatefulSet".into();
-    client.create(&of).await.unwrap();
+    let mut hpa = autoscaler(json!([cpu(json!({"type": "Utilization", "averageUtilization": 60}))]));
+    hpa.spec.scale_target_ref.kind = "StatefulSet".into();
+    client.create(&hpa).await.unwrap();
     let replicas =
         || async { client.dynamic(sets.clone()).get("n", "web").await.unwrap().unwrap()["spec"]["replicas"].clone() };
-    let mut told = None;
+    let mut reported = None;
     for _ in 0..1000 {
-        told = client.get::<HorizontalPodAutoscaler>("n", "web").await.unwrap().unwrap().status;
-        if replicas().await == 3 && told.as_ref().is_some_and(|told| told.desired_replicas == 3) {
+        reported = client.get::<HorizontalPodAutoscaler>("n", "web").await.unwrap().unwrap().status;
+        if replicas().await == 3 && reported.as_ref().is_some_and(|reported| reported.desired_replicas == 3) {
             break;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!((replicas().await, told.unwrap().desired_replicas), (json!(3), 3));
+    assert_eq!((replicas().await, reported.unwrap().desired_replicas), (json!(3), 3));
     client.dynamic(sets.clone()).patch("n", "web", &Patch::Merge(json!({"spec": {"replicas": 30}}))).await.unwrap();
-    let mut left = replicas().await;
+    let mut remaining = replicas().await;
     for _ in 0..1000 {
-        if left != 30 {
+        if remaining != 30 {
             break;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
-        left = replicas().await;
+        remaining = replicas().await;
     }
-    // Its limit at once, and from there what the metric asks for.
-    assert!(left == 10 || left == 3, "never more than it may have: {left}");
+    // The count is first clamped to the maximum, and then follows the metric.
+    assert!(remaining == 10 || remaining == 3, "clamped to maxReplicas: {remaining}");
     tasks.shutdown().trigger();
     tasks.join(Duration::from_secs(10)).await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! How many Pods a metric of each Pod asks for. Without I/O.
+//! Calculates the replica count for a per-Pod metric.
 //!
 //! Source: the Kubernetes documentation of horizontal Pod autoscaling, "Algorithm details".
 
@@ -10,24 +10,24 @@ use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// For so long after its start a Pod's CPU says little: it counts only when it was taken while ready.
-const CPU_INITIALIZATION: SignedDuration = SignedDuration::from_secs(300);
-/// A Pod that was last unready so soon after its start has never been ready.
-const FIRST_READINESS: SignedDuration = SignedDuration::from_secs(30);
+/// For this long after a Pod starts, a CPU sample counts only if it was taken while the Pod was ready.
+const CPU_INITIALIZATION_PERIOD: SignedDuration = SignedDuration::from_secs(300);
+/// An unready Pod whose last transition was within this time of its start has never been ready.
+const INITIAL_READINESS_DELAY: SignedDuration = SignedDuration::from_secs(30);
 
-/// What was measured of one Pod, in thousandths.
+/// One Pod's metric value, in milli-units.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Sample {
     pub(super) value: i64,
     pub(super) at: Timestamp,
-    /// Over how long.
+    /// The duration that the sample covers.
     pub(super) window: SignedDuration,
 }
 
-/// What was measured, by Pod.
+/// Samples by Pod name.
 pub(super) type Samples = BTreeMap<String, Sample>;
 
-/// How far a metric may be off before anything is scaled, as parts of one.
+/// The relative deviations from the target that cause no scaling.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tolerances {
     pub(super) down: f64,
@@ -40,64 +40,64 @@ impl Tolerances {
     }
 }
 
-/// What a metric of each Pod should be.
+/// The target value of a per-Pod metric.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Target {
-    /// Percent of what the Pods request.
+    /// A percentage of the Pods' requests.
     Utilization(i32),
-    /// On average, in thousandths.
+    /// An average value, in milli-units.
     Average(i64),
 }
 
-/// What is measured.
+/// The resource and container that a metric refers to.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Measured<'a> {
+pub(super) struct ResourceRef<'a> {
     /// A resource, or empty when it is some other metric.
     pub(super) resource: &'a str,
-    /// One container of every Pod; empty is all.
+    /// A container name, or empty for all containers.
     pub(super) container: &'a str,
 }
 
-/// How many Pods there should be, and what the metric is.
+/// The recommended replica count and the metric's current value.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Answer {
+pub(super) struct Recommendation {
     pub(super) replicas: i32,
-    /// Percent of what is requested, when that is the target.
+    /// A percentage of the requests. Set only for a utilization target.
     pub(super) utilization: Option<i32>,
     pub(super) average: i64,
 }
 
-/// How many Pods a metric asks for, in upstream's words where it cannot be said.
-pub(super) fn answer(
+/// Calculates the replica count. Error messages match upstream.
+pub(super) fn calculate_replicas(
     target: Target,
-    of: Measured<'_>,
+    measured: ResourceRef<'_>,
     current: i32,
     pods: &[Arc<Pod>],
     samples: &Samples,
     tolerances: Tolerances,
     now: Timestamp,
-) -> Result<Answer, String> {
+) -> Result<Recommendation, String> {
     if pods.is_empty() {
         return Err("no pods returned by selector while calculating replica count".to_owned());
     }
-    let Groups { mut values, unready, missing } = group(pods, samples, of.resource, now);
+    let Groups { mut values, unready, missing } = group(pods, samples, measured.resource, now);
     if values.is_empty() {
         return Err("did not receive metrics for targeted pods (pods might be unready)".to_owned());
     }
     let ready = values.len();
     let requests = match target {
-        Target::Utilization(_) => requests(pods, of)?,
+        Target::Utilization(_) => requests(pods, measured)?,
         Target::Average(_) => BTreeMap::new(),
     };
-    let (ratio, utilization, average) = compare(target, &values, &requests)?;
-    let answer = |replicas: i32| Answer { replicas, utilization, average };
-    let grows_unready = !unready.is_empty() && ratio > 1.0;
-    if !grows_unready && missing.is_empty() {
-        return Ok(answer(if tolerances.allow(ratio) { current } else { times(ratio, ready) }));
+    let (ratio, utilization, average) = usage_ratio(target, &values, &requests)?;
+    let recommend = |replicas: i32| Recommendation { replicas, utilization, average };
+    let scale_up_with_unready = !unready.is_empty() && ratio > 1.0;
+    if !scale_up_with_unready && missing.is_empty() {
+        return Ok(recommend(if tolerances.allow(ratio) { current } else { scale_count(ratio, ready) }));
     }
-    // What is not known is taken to speak against the change.
+    // Fill in missing samples conservatively, so that they dampen the change.
     for pod in missing {
-        let presumed = match target {
+        let assumed = match target {
             _ if ratio > 1.0 => 0,
             _ if ratio >= 1.0 => continue,
             Target::Utilization(target) => {
@@ -106,33 +106,38 @@ pub(super) fn answer(
             }
             Target::Average(target) => target,
         };
-        values.insert(pod, presumed);
+        values.insert(pod, assumed);
     }
-    if grows_unready {
+    if scale_up_with_unready {
         values.extend(unready.into_iter().map(|pod| (pod, 0)));
     }
-    let (again, _, _) = compare(target, &values, &requests)?;
-    let replicas = times(again, values.len());
-    let turned = (ratio < 1.0 && again > 1.0) || (ratio > 1.0 && again < 1.0);
-    let against = (again < 1.0 && replicas > current) || (again > 1.0 && replicas < current);
-    Ok(answer(if tolerances.allow(again) || turned || against { current } else { replicas }))
+    let (adjusted_ratio, _, _) = usage_ratio(target, &values, &requests)?;
+    let replicas = scale_count(adjusted_ratio, values.len());
+    let direction_flipped = (ratio < 1.0 && adjusted_ratio > 1.0) || (ratio > 1.0 && adjusted_ratio < 1.0);
+    let contradicts_ratio =
+        (adjusted_ratio < 1.0 && replicas > current) || (adjusted_ratio > 1.0 && replicas < current);
+    Ok(recommend(if tolerances.allow(adjusted_ratio) || direction_flipped || contradicts_ratio {
+        current
+    } else {
+        replicas
+    }))
 }
 
-/// So many times as many, rounded up.
+/// Multiplies `count` by `ratio` and rounds up.
 #[allow(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "casts of floats saturate")]
-pub(super) fn times(ratio: f64, count: usize) -> i32 {
+pub(super) fn scale_count(ratio: f64, count: usize) -> i32 {
     (ratio * count as f64).ceil() as i32
 }
 
-/// How many Pods run and are ready.
-pub(super) fn ready(pods: &[Arc<Pod>]) -> usize {
+/// Counts the Pods that are running and ready.
+pub(super) fn count_ready(pods: &[Arc<Pod>]) -> usize {
     pods.iter().filter(|pod| phase(pod) == "Running" && is_ready(pod)).count()
 }
 
-/// The Pods by what can be said of them. Those that are going are in none.
+/// Pods grouped by the state of their sample. Terminating and failed Pods are omitted.
 #[derive(Debug, Default)]
 struct Groups<'a> {
-    /// What was measured of those that count.
+    /// The usable samples.
     values: BTreeMap<&'a str, i64>,
     unready: Vec<&'a str>,
     missing: Vec<&'a str>,
@@ -141,66 +146,70 @@ struct Groups<'a> {
 fn group<'a>(pods: &'a [Arc<Pod>], samples: &Samples, resource: &str, now: Timestamp) -> Groups<'a> {
     let mut groups = Groups::default();
     for pod in pods {
-        let of = name(&pod.metadata);
+        let pod_name = name(&pod.metadata);
         if pod.metadata.deletion_timestamp.is_some() || phase(pod) == "Failed" {
             continue;
         }
-        match samples.get(of) {
-            _ if phase(pod) == "Pending" => groups.unready.push(of),
-            None => groups.missing.push(of),
-            Some(sample) if resource == "cpu" && !says_something(pod, sample, now) => groups.unready.push(of),
+        match samples.get(pod_name) {
+            _ if phase(pod) == "Pending" => groups.unready.push(pod_name),
+            None => groups.missing.push(pod_name),
+            Some(sample) if resource == "cpu" && !is_cpu_sample_usable(pod, sample, now) => {
+                groups.unready.push(pod_name)
+            }
             Some(sample) => {
-                groups.values.insert(of, sample.value);
+                groups.values.insert(pod_name, sample.value);
             }
         }
     }
     groups
 }
 
-/// Whether the CPU that a Pod used is what it will go on using: not while it starts.
-fn says_something(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
+/// Whether a CPU sample is representative, which it is not during startup.
+fn is_cpu_sample_usable(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
     let Some(status) = &pod.status else { return false };
     let ready = status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready");
     let (Some(ready), Some(start)) = (ready, &status.start_time) else { return false };
     let since = ready.last_transition_time.as_ref().map_or(Timestamp::MIN, |time| time.0);
-    if now.duration_since(start.0) < CPU_INITIALIZATION {
+    if now.duration_since(start.0) < CPU_INITIALIZATION_PERIOD {
         return ready.status != "False" && sample.at.duration_since(since) >= sample.window;
     }
-    ready.status != "False" || since.duration_since(start.0) >= FIRST_READINESS
+    ready.status != "False" || since.duration_since(start.0) >= INITIAL_READINESS_DELAY
 }
 
-/// What every Pod requests of a resource, in thousandths.
-fn requests<'a>(pods: &'a [Arc<Pod>], of: Measured<'_>) -> Result<BTreeMap<&'a str, i64>, String> {
-    pods.iter().map(|pod| Ok((name(&pod.metadata), request(pod, of)?))).collect()
+/// Each Pod's request for a resource, in milli-units.
+fn requests<'a>(pods: &'a [Arc<Pod>], measured: ResourceRef<'_>) -> Result<BTreeMap<&'a str, i64>, String> {
+    pods.iter().map(|pod| Ok((name(&pod.metadata), request(pod, measured)?))).collect()
 }
 
-fn request(pod: &Pod, Measured { resource, container }: Measured<'_>) -> Result<i64, String> {
-    let of_pod = name(&pod.metadata);
+fn request(pod: &Pod, ResourceRef { resource, container }: ResourceRef<'_>) -> Result<i64, String> {
+    let pod_name = name(&pod.metadata);
     let Some(spec) = &pod.spec else { return Ok(0) };
-    let asked = |resources: Option<&ResourceRequirements>| {
+    let requested = |resources: Option<&ResourceRequirements>| {
         let amount = resources?.requests.as_ref()?.get(resource)?;
         Quantity::parse(&amount.0).ok().map(Quantity::milli_value)
     };
-    let whole = spec.resources.as_ref().filter(|own| own.requests.as_ref().is_some_and(|own| !own.is_empty()));
-    if container.is_empty() && whole.is_some() {
-        return asked(whole).ok_or_else(|| format!("missing pod-level request for {resource} in Pod {of_pod}"));
+    let pod_level =
+        spec.resources.as_ref().filter(|value| value.requests.as_ref().is_some_and(|value| !value.is_empty()));
+    if container.is_empty() && pod_level.is_some() {
+        return requested(pod_level)
+            .ok_or_else(|| format!("missing pod-level request for {resource} in Pod {pod_name}"));
     }
     let sidecar = |container: &&Container| container.restart_policy.as_deref() == Some("Always");
     let all = spec.containers.iter().chain(spec.init_containers.iter().flatten().filter(sidecar));
-    let mut wanted = all.filter(|known| container.is_empty() || known.name == container).peekable();
-    if !container.is_empty() && wanted.peek().is_none() {
-        return Err(format!("container {container} not found in Pod {of_pod}"));
+    let mut matching = all.filter(|entry| container.is_empty() || entry.name == container).peekable();
+    if !container.is_empty() && matching.peek().is_none() {
+        return Err(format!("container {container} not found in Pod {pod_name}"));
     }
-    wanted.try_fold(0_i64, |sum, known| {
-        let asked = asked(known.resources.as_ref());
-        let missing = || format!("missing request for {resource} in container {} of Pod {of_pod}", known.name);
-        Ok(sum.saturating_add(asked.ok_or_else(missing)?))
+    matching.try_fold(0_i64, |sum, entry| {
+        let requested = requested(entry.resources.as_ref());
+        let missing = || format!("missing request for {resource} in container {} of Pod {pod_name}", entry.name);
+        Ok(sum.saturating_add(requested.ok_or_else(missing)?))
     })
 }
 
-/// How what is compares with what should be, the utilization if that is the target, and the average.
-#[allow(clippy::cast_precision_loss, reason = "a ratio needs no more")]
-fn compare(
+/// Returns the ratio of the current value to the target, the utilization (for a utilization target), and the average.
+#[allow(clippy::cast_precision_loss, reason = "the ratio is approximate")]
+fn usage_ratio(
     target: Target,
     values: &BTreeMap<&str, i64>,
     requests: &BTreeMap<&str, i64>,

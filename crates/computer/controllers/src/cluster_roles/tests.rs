@@ -1,27 +1,27 @@
 use super::*;
 use serde_json::Value;
 
-fn role(name: &str, part_of: &str, gathers: Option<&str>, resources: &[&str]) -> ClusterRole {
+fn role(name: &str, part_of: &str, aggregates: Option<&str>, resources: &[&str]) -> ClusterRole {
     let rules: Vec<Value> = resources
         .iter()
         .map(|resource| json!({"verbs": ["get"], "apiGroups": [""], "resources": [resource]}))
         .collect();
-    let gathers = gathers.map(|label| json!({"clusterRoleSelectors": [{"matchLabels": {"part-of": label}}]}));
+    let aggregates = aggregates.map(|label| json!({"clusterRoleSelectors": [{"matchLabels": {"part-of": label}}]}));
     let labels = json!({"part-of": part_of});
     test_support::from_value(json!({
-        "metadata": {"name": name, "labels": labels}, "aggregationRule": gathers, "rules": rules,
+        "metadata": {"name": name, "labels": labels}, "aggregationRule": aggregates, "rules": rules,
     }))
     .unwrap()
 }
 
 #[test]
-fn a_role_has_what_its_parts_allow() {
+fn rules_are_aggregated_transitively() {
     let all = [
         role("all", "", Some("all"), &["stale"]),
         role("some", "all", Some("some"), &["stale", "pods"]),
         role("one", "some", None, &["pods", "services"]),
         role("two", "all", None, &["services", "nodes"]),
-        // They gather each other.
+        // These two roles form a cycle.
         role("this", "that", Some("this"), &["stale"]),
         role("that", "this", Some("that"), &["stale"]),
         role("other", "other", None, &["secrets"]),
@@ -30,7 +30,7 @@ fn a_role_has_what_its_parts_allow() {
         all.iter().zip([vec!["services", "nodes", "pods"], vec!["pods", "services"], vec![], vec![], vec![], vec![]])
     {
         if role.aggregation_rule.is_some() {
-            let rules = gathered(role, &all);
+            let rules = aggregated_rules(role, &all);
             let resources: Vec<&str> =
                 rules.iter().flat_map(|rule| rule.resources.iter().flatten()).map(String::as_str).collect();
             assert_eq!(resources, expected, "{:?}", role.metadata.name);

@@ -1,9 +1,9 @@
-//! When a CronJob runs its next Job, and which Jobs it keeps. Without I/O.
+//! Decides which Jobs a CronJob creates and deletes.
 //!
 //! Source: the Kubernetes documentation of CronJobs.
 
+use crate::event::PlannedEvent;
 use crate::meta::{controller_reference, name, uid};
-use crate::notice::Notice;
 use apimachinery::cron::{MANY, Passed, Schedule};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
@@ -14,32 +14,33 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use std::sync::Arc;
 use std::time::Duration;
 
-const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
+const SCHEDULED_ANNOTATION: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
-/// What to do now.
+/// The changes of one reconcile.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// The Job to run, and for which time.
+    /// The Job to create, and its scheduled time.
     pub(super) run: Option<(Job, Timestamp)>,
-    /// Jobs that make room for it, and old ones that are not kept.
+    /// Jobs that are replaced or exceed the history limits.
     pub(super) delete: Vec<Arc<Job>>,
     pub(super) status: CronJobStatus,
-    pub(super) notices: Vec<Notice>,
-    pub(super) look_again: Option<Duration>,
+    pub(super) events: Vec<PlannedEvent>,
+    pub(super) requeue_after: Option<Duration>,
 }
 
-/// `Complete` or `Failed` once a Job has ended.
-fn ended(job: &Job) -> Option<&str> {
+/// `Complete` or `Failed` if the Job has finished.
+fn finished_condition(job: &Job) -> Option<&str> {
     let conditions = job.status.as_ref()?.conditions.as_ref()?;
-    let over =
-        conditions.iter().find(|one| one.status == "True" && matches!(one.type_.as_str(), "Complete" | "Failed"));
-    over.map(|condition| condition.type_.as_str())
+    let terminal = conditions
+        .iter()
+        .find(|condition| condition.status == "True" && matches!(condition.type_.as_str(), "Complete" | "Failed"));
+    terminal.map(|condition| condition.type_.as_str())
 }
 
-/// What to do about a CronJob whose Jobs are `owned`.
+/// Plans a reconcile. `owned` holds the CronJob's Jobs.
 pub(super) fn plan(cron_job: &CronJob, spec: &CronJobSpec, owned: &[Arc<Job>], now: Timestamp) -> Plan {
     let before = cron_job.status.clone().unwrap_or_default();
-    let running: Vec<&Arc<Job>> = owned.iter().filter(|job| ended(job).is_none()).collect();
+    let running: Vec<&Arc<Job>> = owned.iter().filter(|job| finished_condition(job).is_none()).collect();
     let finished = owned.iter().filter_map(|job| job.status.as_ref()?.completion_time.as_ref().map(|time| time.0));
     let mut plan = Plan {
         status: CronJobStatus {
@@ -47,15 +48,15 @@ pub(super) fn plan(cron_job: &CronJob, spec: &CronJobSpec, owned: &[Arc<Job>], n
             last_successful_time: finished.max().max(before.last_successful_time.map(|time| time.0)).map(Time),
             last_schedule_time: before.last_schedule_time.clone(),
         },
-        delete: surplus(spec, owned),
+        delete: excess_history(spec, owned),
         ..Plan::default()
     };
-    for job in owned.iter().filter(|job| ended(job).is_some()) {
+    for job in owned.iter().filter(|job| finished_condition(job).is_some()) {
         if before.active.iter().flatten().any(|active| active.uid.as_deref() == Some(uid(&job.metadata))) {
-            let how = ended(job).unwrap_or_default();
-            plan.notices.push(Notice::normal(
+            let outcome = finished_condition(job).unwrap_or_default();
+            plan.events.push(PlannedEvent::normal(
                 "SawCompletedJob",
-                format!("Saw completed job: {}, condition: {how}", name(&job.metadata)),
+                format!("Saw completed job: {}, condition: {outcome}", name(&job.metadata)),
             ));
         }
     }
@@ -67,35 +68,36 @@ pub(super) fn plan(cron_job: &CronJob, spec: &CronJobSpec, owned: &[Arc<Job>], n
         Some(name) => match TimeZone::get(name) {
             Ok(zone) => zone,
             Err(error) => {
-                plan.notices.push(Notice::warning("UnknownTimeZone", format!("invalid timeZone: {name:?}: {error}")));
+                plan.events
+                    .push(PlannedEvent::warning("UnknownTimeZone", format!("invalid timeZone: {name:?}: {error}")));
                 return plan;
             }
         },
     };
     let schedule = match Schedule::parse(&spec.schedule) {
         Ok(schedule) => schedule,
-        Err(why) => {
-            plan.notices.push(Notice::warning(
+        Err(cause) => {
+            plan.events.push(PlannedEvent::warning(
                 "UnparseableSchedule",
-                format!("unparseable schedule: {:?} : {why}", spec.schedule),
+                format!("unparseable schedule: {:?} : {cause}", spec.schedule),
             ));
             return plan;
         }
     };
-    plan.look_again = schedule.next(now, &zone).map(|next| until(next, now));
+    plan.requeue_after = schedule.next(now, &zone).map(|next| delay_until(next, now));
     let Some(Passed { last: due, count }) = due(cron_job, spec, &schedule, &zone, now) else { return plan };
     if count > MANY {
         let message = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
-        plan.notices.push(Notice::warning("TooManyMissedTimes", message));
+        plan.events.push(PlannedEvent::warning("TooManyMissedTimes", message));
     }
     let job = job(cron_job, spec, due, &zone);
-    if owned.iter().any(|known| name(&known.metadata) == name(&job.metadata)) {
+    if owned.iter().any(|existing| name(&existing.metadata) == name(&job.metadata)) {
         return plan;
     }
     match spec.concurrency_policy.as_deref() {
         Some("Forbid") if !running.is_empty() => {
             let message = "Not starting job because prior execution is running and concurrency policy is Forbid";
-            plan.notices.push(Notice::normal("JobAlreadyActive", message));
+            plan.events.push(PlannedEvent::normal("JobAlreadyActive", message));
             return plan;
         }
         Some("Replace") => plan.delete.extend(running.into_iter().cloned()),
@@ -105,12 +107,12 @@ pub(super) fn plan(cron_job: &CronJob, spec: &CronJobSpec, owned: &[Arc<Job>], n
     plan
 }
 
-/// How long until then, and a little, so that it is over.
-fn until(next: Timestamp, now: Timestamp) -> Duration {
+/// The delay until `next`, plus a margin so that the timer does not fire early.
+fn delay_until(next: Timestamp, now: Timestamp) -> Duration {
     Duration::try_from(next.duration_since(now)).unwrap_or_default() + Duration::from_millis(100)
 }
 
-/// The times that were due and were not acted upon.
+/// The scheduled times that have passed since the last run and are within the starting deadline.
 fn due(cron_job: &CronJob, spec: &CronJobSpec, schedule: &Schedule, zone: &TimeZone, now: Timestamp) -> Option<Passed> {
     let last = cron_job.status.as_ref().and_then(|status| status.last_schedule_time.as_ref());
     let mut earliest = last.or(cron_job.metadata.creation_timestamp.as_ref()).map(|time| time.0)?;
@@ -120,17 +122,17 @@ fn due(cron_job: &CronJob, spec: &CronJobSpec, schedule: &Schedule, zone: &TimeZ
     schedule.passed(earliest, now, zone)
 }
 
-/// The Job for a time. One time has one name, so that it is not run twice.
+/// Builds the Job for a scheduled time. The name derives from the time, which prevents duplicates.
 fn job(cron_job: &CronJob, spec: &CronJobSpec, due: Timestamp, zone: &TimeZone) -> Job {
-    let wanted = spec.job_template.metadata.clone().unwrap_or_default();
-    let mut annotations = wanted.annotations.unwrap_or_default();
+    let template = spec.job_template.metadata.clone().unwrap_or_default();
+    let mut annotations = template.annotations.unwrap_or_default();
     let due_text = due.to_zoned(zone.clone()).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string();
-    annotations.insert(SCHEDULED.to_owned(), due_text.replace("+00:00", "Z"));
+    annotations.insert(SCHEDULED_ANNOTATION.to_owned(), due_text.replace("+00:00", "Z"));
     Job {
         metadata: ObjectMeta {
             name: Some(format!("{}-{}", name(&cron_job.metadata), due.as_second() / 60)),
             namespace: cron_job.metadata.namespace.clone(),
-            labels: wanted.labels,
+            labels: template.labels,
             annotations: Some(annotations),
             owner_references: Some(vec![controller_reference(cron_job)]),
             ..ObjectMeta::default()
@@ -140,11 +142,12 @@ fn job(cron_job: &CronJob, spec: &CronJobSpec, due: Timestamp, zone: &TimeZone) 
     }
 }
 
-/// Jobs that have ended and are more than the history keeps, the oldest first.
-fn surplus(spec: &CronJobSpec, owned: &[Arc<Job>]) -> Vec<Arc<Job>> {
-    let beyond = |how: &str, limit: Option<i32>| {
+/// The finished Jobs that exceed the history limits, oldest first.
+fn excess_history(spec: &CronJobSpec, owned: &[Arc<Job>]) -> Vec<Arc<Job>> {
+    let excess = |outcome: &str, limit: Option<i32>| {
         let Some(limit) = limit.and_then(|limit| usize::try_from(limit).ok()) else { return Vec::new() };
-        let mut jobs: Vec<Arc<Job>> = owned.iter().filter(|job| ended(job) == Some(how)).cloned().collect();
+        let mut jobs: Vec<Arc<Job>> =
+            owned.iter().filter(|job| finished_condition(job) == Some(outcome)).cloned().collect();
         jobs.sort_by_key(|job| {
             let started = job.status.as_ref().and_then(|status| status.start_time.as_ref()).map(|time| time.0);
             (started, name(&job.metadata).to_owned())
@@ -152,20 +155,19 @@ fn surplus(spec: &CronJobSpec, owned: &[Arc<Job>]) -> Vec<Arc<Job>> {
         jobs.truncate(jobs.len().saturating_sub(limit));
         jobs
     };
-    let mut jobs = beyond("Complete", spec.successful_jobs_history_limit);
-    jobs.extend(beyond("Failed", spec.failed_jobs_history_limit));
+    let mut jobs = excess("Complete", spec.successful_jobs_history_limit);
+    jobs.extend(excess("Failed", spec.failed_jobs_history_limit));
     jobs
 }
 
-/// References to Jobs, in the order of their names: as they are known, or else new.
-fn references(known: &[ObjectReference], jobs: &[&Arc<Job>]) -> Option<Vec<ObjectReference>> {
-    let of = |job: &Job| known.iter().find(|known| known.uid == job.metadata.uid).cloned();
-    let mut references: Vec<_> = jobs.iter().map(|job| of(job).unwrap_or_else(|| reference(job))).collect();
+/// Builds `status.active`, sorted by name. Existing references are reused.
+fn references(existing: &[ObjectReference], jobs: &[&Arc<Job>]) -> Option<Vec<ObjectReference>> {
+    let find = |job: &Job| existing.iter().find(|existing| existing.uid == job.metadata.uid).cloned();
+    let mut references: Vec<_> = jobs.iter().map(|job| find(job).unwrap_or_else(|| reference(job))).collect();
     references.sort_by(|a, b| a.name.cmp(&b.name));
     (!references.is_empty()).then_some(references)
 }
 
-/// A reference to a Job.
 pub(super) fn reference(job: &Job) -> ObjectReference {
     ObjectReference {
         api_version: Some(Job::API_VERSION.to_owned()),

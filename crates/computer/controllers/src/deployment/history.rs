@@ -1,6 +1,6 @@
 //! Revisions of a Deployment: their numbers, annotations, new ReplicaSets and the history's limit.
 
-use super::rollout::{actual, fenceposts, replicas, wanted};
+use super::rollout::{actual, desired_replicas, replicas, rollout_limits};
 use crate::meta::{annotation, controller_reference, name, uid};
 use crate::template::{self, HASH_LABEL};
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet, ReplicaSetSpec};
@@ -12,8 +12,8 @@ pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
 pub(super) const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
 pub(super) const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
 const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
-/// Annotations of a Deployment that are not its ReplicaSets'.
-const OWN: &[&str] = &[
+/// Deployment annotations that are not copied to ReplicaSets.
+const SKIPPED_ANNOTATIONS: &[&str] = &[
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
     REVISION_HISTORY,
@@ -30,12 +30,12 @@ pub(super) fn revision(set: &ReplicaSet) -> i64 {
     revision_of(&set.metadata)
 }
 
-/// The replicas that the Deployment wanted when it last scaled the ReplicaSet.
-pub(super) fn desired(set: &ReplicaSet) -> Option<i32> {
+/// The Deployment's `spec.replicas` when it last scaled the ReplicaSet.
+pub(super) fn recorded_replicas(set: &ReplicaSet) -> Option<i32> {
     annotation(&set.metadata, DESIRED_REPLICAS)?.parse().ok()
 }
 
-/// One more than the newest revision of the others.
+/// One more than the highest revision of the old ReplicaSets.
 pub(super) fn next_revision(sets: &[Arc<ReplicaSet>], current: Option<&Arc<ReplicaSet>>) -> i64 {
     let others = sets.iter().filter(|set| current.is_none_or(|current| uid(&current.metadata) != uid(&set.metadata)));
     others.map(|set| revision(set)).max().unwrap_or(0) + 1
@@ -43,43 +43,48 @@ pub(super) fn next_revision(sets: &[Arc<ReplicaSet>], current: Option<&Arc<Repli
 
 fn inherited(deployment: &Deployment) -> BTreeMap<String, String> {
     let mut annotations = deployment.metadata.annotations.clone().unwrap_or_default();
-    annotations.retain(|key, _| !OWN.contains(&key.as_str()));
+    annotations.retain(|key, _| !SKIPPED_ANNOTATIONS.contains(&key.as_str()));
     annotations
 }
 
-/// The annotations to set on the current ReplicaSet; `None` when they are as they should be.
-pub(super) fn annotations_of(
+/// The annotations to set on the current ReplicaSet, or `None` if it is up to date.
+pub(super) fn updated_annotations(
     deployment: &Deployment,
     current: &ReplicaSet,
     next: i64,
     spec: &DeploymentSpec,
 ) -> Option<BTreeMap<String, String>> {
-    let mut wanted = inherited(deployment);
-    let own = revision(current);
-    if own < next {
-        wanted.insert(REVISION.to_owned(), next.to_string());
-        if own > 0 {
+    let mut desired = inherited(deployment);
+    let current_revision = revision(current);
+    if current_revision < next {
+        desired.insert(REVISION.to_owned(), next.to_string());
+        if current_revision > 0 {
             let mut history = annotation(&current.metadata, REVISION_HISTORY).unwrap_or_default().to_owned();
             if !history.is_empty() {
                 history.push(',');
             }
-            history.push_str(&own.to_string());
-            // The newest part is kept when a Deployment goes back and forth for ever.
+            history.push_str(&current_revision.to_string());
+            // Drop the oldest entries, so that repeated rollbacks cannot grow the annotation without limit.
             while history.len() > 2000 {
                 let Some((_, rest)) = history.split_once(',') else { break };
                 history = rest.to_owned();
             }
-            wanted.insert(REVISION_HISTORY.to_owned(), history);
+            desired.insert(REVISION_HISTORY.to_owned(), history);
         }
     }
     let min_ready = current.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or(0);
-    let same = wanted.iter().all(|(key, value)| annotation(&current.metadata, key) == Some(value))
+    let same = desired.iter().all(|(key, value)| annotation(&current.metadata, key) == Some(value))
         && min_ready == spec.min_ready_seconds.unwrap_or(0);
-    (!same).then_some(wanted)
+    (!same).then_some(desired)
 }
 
-/// A ReplicaSet of the Deployment's template.
-pub(super) fn make(deployment: &Deployment, spec: &DeploymentSpec, replicas: i32, revision: i64) -> ReplicaSet {
+/// Builds a ReplicaSet for the Deployment's template.
+pub(super) fn new_replica_set(
+    deployment: &Deployment,
+    spec: &DeploymentSpec,
+    replicas: i32,
+    revision: i64,
+) -> ReplicaSet {
     let collisions = deployment.status.as_ref().and_then(|status| status.collision_count).unwrap_or(0);
     let hash = template::hash(&spec.template, collisions);
     let mut template = spec.template.clone();
@@ -89,10 +94,10 @@ pub(super) fn make(deployment: &Deployment, spec: &DeploymentSpec, replicas: i32
     let mut selector = spec.selector.clone();
     selector.match_labels.get_or_insert_default().insert(HASH_LABEL.to_owned(), hash.clone());
     let mut annotations = inherited(deployment);
-    let most = wanted(spec).saturating_add(fenceposts(spec).0);
+    let max_replicas = desired_replicas(spec).saturating_add(rollout_limits(spec).0);
     annotations.insert(REVISION.to_owned(), revision.to_string());
-    annotations.insert(DESIRED_REPLICAS.to_owned(), wanted(spec).to_string());
-    annotations.insert(MAX_REPLICAS.to_owned(), most.to_string());
+    annotations.insert(DESIRED_REPLICAS.to_owned(), desired_replicas(spec).to_string());
+    annotations.insert(MAX_REPLICAS.to_owned(), max_replicas.to_string());
     ReplicaSet {
         metadata: ObjectMeta {
             name: Some(format!("{}-{hash}", name(&deployment.metadata))),
@@ -113,7 +118,7 @@ pub(super) fn make(deployment: &Deployment, spec: &DeploymentSpec, replicas: i32
 }
 
 /// The oldest empty ReplicaSets beyond the history's limit.
-pub(super) fn superfluous<'a>(spec: &DeploymentSpec, sets: &'a [Arc<ReplicaSet>]) -> Vec<&'a Arc<ReplicaSet>> {
+pub(super) fn excess_history<'a>(spec: &DeploymentSpec, sets: &'a [Arc<ReplicaSet>]) -> Vec<&'a Arc<ReplicaSet>> {
     let limit = usize::try_from(spec.revision_history_limit.unwrap_or(10)).unwrap_or(0);
     let current = super::rollout::current(spec, sets);
     let mut old: Vec<&Arc<ReplicaSet>> = sets

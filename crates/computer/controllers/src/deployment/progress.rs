@@ -1,6 +1,6 @@
-//! The status of a Deployment: its counts, and how its rollout progresses. Without I/O.
+//! Computes the replica counts and conditions of a Deployment's status.
 
-use super::rollout::{actual, available, current, fenceposts, is_complete, replicas, wanted};
+use super::rollout::{actual, available, current, desired_replicas, is_complete, replicas, rollout_limits};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentSpec, DeploymentStatus, ReplicaSet};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -11,7 +11,7 @@ const AVAILABLE: &str = "NewReplicaSetAvailable";
 const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 const PAUSED: &str = "DeploymentPaused";
 
-/// The status, and when it changes by the mere passing of time.
+/// Computes the status, and the time left until the progress deadline.
 pub(super) fn status(
     deployment: &Deployment,
     spec: &DeploymentSpec,
@@ -26,30 +26,30 @@ pub(super) fn status(
     let total = sum(actual);
     let available_now = sum(available);
     let updated = current(spec, sets).map_or(0, |set| actual(set));
-    let some = |count: i32| (count != 0).then_some(count);
+    let non_zero = |count: i32| (count != 0).then_some(count);
     let mut status = DeploymentStatus {
         observed_generation: deployment.metadata.generation,
-        replicas: some(total),
-        updated_replicas: some(updated),
-        ready_replicas: some(sum(ready)),
-        available_replicas: some(available_now),
-        unavailable_replicas: some((sum(replicas) - available_now).max(0)),
+        replicas: non_zero(total),
+        updated_replicas: non_zero(updated),
+        ready_replicas: non_zero(sum(ready)),
+        available_replicas: non_zero(available_now),
+        unavailable_replicas: non_zero((sum(replicas) - available_now).max(0)),
         terminating_replicas: Some(sum(terminating)),
         collision_count: before.collision_count,
         conditions: None,
     };
     let mut conditions = Conditions { list: before.conditions.clone().unwrap_or_default(), now };
-    let least = wanted(spec) - fenceposts(spec).1;
-    if available_now >= least {
+    let min_available = desired_replicas(spec) - rollout_limits(spec).1;
+    if available_now >= min_available {
         conditions.set("Available", "True", "MinimumReplicasAvailable", "Deployment has minimum availability.");
     } else {
         let message = "Deployment does not have minimum availability.";
         conditions.set("Available", "False", "MinimumReplicasUnavailable", message);
     }
-    let look_again = progressing(deployment, spec, sets, &before, &status, &mut conditions);
-    failure(sets, &mut conditions);
+    let requeue_after = sync_progressing(deployment, spec, sets, &before, &status, &mut conditions);
+    sync_replica_failure(sets, &mut conditions);
     status.conditions = Some(conditions.list);
-    (status, look_again)
+    (status, requeue_after)
 }
 
 struct Conditions {
@@ -66,19 +66,22 @@ impl Conditions {
         self.get(type_).and_then(|condition| condition.reason.as_deref()).unwrap_or_default()
     }
 
-    /// Sets a condition; its times move only when it says something new.
+    /// Sets a condition, unless its status and reason are unchanged.
     fn set(&mut self, type_: &str, status: &str, reason: &str, message: &str) {
-        let said =
-            self.get(type_).is_some_and(|known| known.status == status && known.reason.as_deref() == Some(reason));
-        if !said {
+        let unchanged = self
+            .get(type_)
+            .is_some_and(|existing| existing.status == status && existing.reason.as_deref() == Some(reason));
+        if !unchanged {
             self.touch(type_, status, reason, message);
         }
     }
 
-    /// Sets a condition as of now.
+    /// Sets a condition and its `lastUpdateTime`.
     fn touch(&mut self, type_: &str, status: &str, reason: &str, message: &str) {
-        let since =
-            self.get(type_).filter(|known| known.status == status).map(|known| known.last_transition_time.clone());
+        let since = self
+            .get(type_)
+            .filter(|existing| existing.status == status)
+            .map(|existing| existing.last_transition_time.clone());
         let condition = DeploymentCondition {
             type_: type_.to_owned(),
             status: status.to_owned(),
@@ -87,14 +90,14 @@ impl Conditions {
             last_update_time: Some(Time(self.now)),
             last_transition_time: since.unwrap_or(Some(Time(self.now))),
         };
-        match self.list.iter_mut().find(|known| known.type_ == type_) {
-            Some(known) => *known = condition,
+        match self.list.iter_mut().find(|existing| existing.type_ == type_) {
+            Some(existing) => *existing = condition,
             None => self.list.push(condition),
         }
     }
 }
 
-fn progressing(
+fn sync_progressing(
     deployment: &Deployment,
     spec: &DeploymentSpec,
     sets: &[Arc<ReplicaSet>],
@@ -103,7 +106,7 @@ fn progressing(
     conditions: &mut Conditions,
 ) -> Option<Duration> {
     const TYPE: &str = "Progressing";
-    // No deadline is written as the largest number.
+    // `i32::MAX` means no deadline.
     let deadline = spec.progress_deadline_seconds.filter(|seconds| *seconds != i32::MAX)?;
     if spec.paused == Some(true) {
         if conditions.reason(TYPE) != PAUSED {
@@ -123,8 +126,8 @@ fn progressing(
     let complete = is_complete(spec, sets) && deployment.metadata.deletion_timestamp.is_none();
     if complete {
         let message = format!("{subject} has successfully progressed.");
-        // Without replicas a new template is complete at once, after another that was.
-        if conditions.get(TYPE).and_then(|known| known.message.as_deref()) != Some(&message) {
+        // With zero replicas, a new rollout completes immediately and only the message changes.
+        if conditions.get(TYPE).and_then(|existing| existing.message.as_deref()) != Some(&message) {
             conditions.touch(TYPE, "True", AVAILABLE, &message);
         }
         return None;
@@ -143,8 +146,8 @@ fn progressing(
         }
         None => conditions.touch(TYPE, "True", "ReplicaSetUpdated", &message),
         Some(_) if progressed => conditions.touch(TYPE, "True", "ReplicaSetUpdated", &message),
-        // A rollout after one that had ended: the deadline begins anew.
-        Some(known) if known.reason.as_deref() == Some(AVAILABLE) && new_rollout(before, status, current) => {
+        // A new rollout restarts the deadline.
+        Some(existing) if existing.reason.as_deref() == Some(AVAILABLE) && is_new_rollout(before, status, current) => {
             conditions.touch(TYPE, "True", "ReplicaSetUpdated", &message);
         }
         Some(_) => {}
@@ -152,24 +155,25 @@ fn progressing(
     if matches!(conditions.reason(TYPE), AVAILABLE | TIMED_OUT) {
         return None;
     }
-    let since = conditions.get(TYPE).and_then(|known| known.last_update_time.as_ref()).map_or(conditions.now, |t| t.0);
-    let left = SignedDuration::from_secs(deadline.into()) - conditions.now.duration_since(since);
-    if left > SignedDuration::ZERO {
-        return Some(Duration::try_from(left).unwrap_or(Duration::ZERO));
+    let since =
+        conditions.get(TYPE).and_then(|existing| existing.last_update_time.as_ref()).map_or(conditions.now, |t| t.0);
+    let remaining = SignedDuration::from_secs(deadline.into()) - conditions.now.duration_since(since);
+    if remaining > SignedDuration::ZERO {
+        return Some(Duration::try_from(remaining).unwrap_or(Duration::ZERO));
     }
     conditions.set(TYPE, "False", TIMED_OUT, &format!("{subject} has timed out progressing."));
     None
 }
 
-/// Whether replicas that are missing are a new template's and not merely ones that have failed.
-fn new_rollout(before: &DeploymentStatus, status: &DeploymentStatus, current: Option<&Arc<ReplicaSet>>) -> bool {
+/// Distinguishes a new rollout from replicas that failed after a completed one.
+fn is_new_rollout(before: &DeploymentStatus, status: &DeploymentStatus, current: Option<&Arc<ReplicaSet>>) -> bool {
     before.observed_generation != status.observed_generation
         || current.is_none()
         || status.updated_replicas.unwrap_or(0) < before.updated_replicas.unwrap_or(0)
 }
 
-/// Tells of Pods that could not be created.
-fn failure(sets: &[Arc<ReplicaSet>], conditions: &mut Conditions) {
+/// Copies the `ReplicaFailure` condition from the ReplicaSets.
+fn sync_replica_failure(sets: &[Arc<ReplicaSet>], conditions: &mut Conditions) {
     let failed = sets
         .iter()
         .rev()

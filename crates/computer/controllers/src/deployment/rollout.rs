@@ -1,12 +1,12 @@
-//! How many replicas each ReplicaSet of a Deployment is to have next. Without I/O.
+//! Computes the next replica count of each ReplicaSet of a Deployment.
 
-use super::history::{MAX_REPLICAS, desired};
+use super::history::{MAX_REPLICAS, recorded_replicas};
 use crate::meta::{annotation, name, uid};
 use crate::template;
 use k8s_openapi::api::apps::v1::{DeploymentSpec, ReplicaSet};
 use std::sync::Arc;
 
-/// The replicas that one ReplicaSet is to have.
+/// The new replica count of a ReplicaSet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Scale {
     pub(super) name: String,
@@ -15,7 +15,7 @@ pub(super) struct Scale {
 
 type Sets = [Arc<ReplicaSet>];
 
-pub(super) fn wanted(spec: &DeploymentSpec) -> i32 {
+pub(super) fn desired_replicas(spec: &DeploymentSpec) -> i32 {
     spec.replicas.unwrap_or(1).max(0)
 }
 
@@ -24,25 +24,25 @@ pub(super) fn is_recreate(spec: &DeploymentSpec) -> bool {
 }
 
 /// `maxSurge` and `maxUnavailable` as counts; zero surge and all unavailable for Recreate.
-pub(super) fn fenceposts(spec: &DeploymentSpec) -> (i32, i32) {
+pub(super) fn rollout_limits(spec: &DeploymentSpec) -> (i32, i32) {
     if is_recreate(spec) {
-        return (0, wanted(spec));
+        return (0, desired_replicas(spec));
     }
     let rolling = spec.strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
-    let (surge, unavailable) = crate::scale::fenceposts(
+    let (surge, unavailable) = crate::scale::rollout_limits(
         rolling.and_then(|rolling| rolling.max_surge.as_ref()),
         rolling.and_then(|rolling| rolling.max_unavailable.as_ref()),
-        wanted(spec),
+        desired_replicas(spec),
     );
-    (surge, unavailable.min(wanted(spec)))
+    (surge, unavailable.min(desired_replicas(spec)))
 }
 
-/// The replicas that a ReplicaSet was told to have.
+/// The ReplicaSet's `spec.replicas`.
 pub(super) fn replicas(set: &ReplicaSet) -> i32 {
     set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
 }
 
-/// The replicas that a ReplicaSet has.
+/// The ReplicaSet's `status.replicas`.
 pub(super) fn actual(set: &ReplicaSet) -> i32 {
     set.status.as_ref().map_or(0, |status| status.replicas)
 }
@@ -51,7 +51,7 @@ pub(super) fn available(set: &ReplicaSet) -> i32 {
     set.status.as_ref().and_then(|status| status.available_replicas).unwrap_or(0)
 }
 
-/// The ReplicaSet of the Deployment's template: the oldest, should there be several.
+/// The oldest ReplicaSet that matches the Deployment's template.
 pub(super) fn current<'a>(spec: &DeploymentSpec, sets: &'a Sets) -> Option<&'a Arc<ReplicaSet>> {
     sets.iter().find(|set| {
         let template = set.spec.as_ref().and_then(|spec| spec.template.as_ref());
@@ -59,9 +59,9 @@ pub(super) fn current<'a>(spec: &DeploymentSpec, sets: &'a Sets) -> Option<&'a A
     })
 }
 
-/// The sum over all ReplicaSets, which may be more than there are numbers.
-fn sum<'a>(sets: impl IntoIterator<Item = &'a Arc<ReplicaSet>>, each: impl Fn(&ReplicaSet) -> i32) -> i32 {
-    sets.into_iter().map(|set| each(set)).fold(0, i32::saturating_add)
+/// A saturating sum over ReplicaSets.
+fn sum<'a>(sets: impl IntoIterator<Item = &'a Arc<ReplicaSet>>, count: impl Fn(&ReplicaSet) -> i32) -> i32 {
+    sets.into_iter().map(|set| count(set)).fold(0, i32::saturating_add)
 }
 
 fn split<'a>(spec: &DeploymentSpec, sets: &'a Sets) -> (Option<&'a Arc<ReplicaSet>>, Vec<&'a Arc<ReplicaSet>>) {
@@ -71,59 +71,59 @@ fn split<'a>(spec: &DeploymentSpec, sets: &'a Sets) -> (Option<&'a Arc<ReplicaSe
     (current, old)
 }
 
-/// The replicas with which the new ReplicaSet begins.
-pub(super) fn first_replicas(spec: &DeploymentSpec, sets: &Sets) -> i32 {
+/// The initial replica count of a new ReplicaSet.
+pub(super) fn initial_replicas(spec: &DeploymentSpec, sets: &Sets) -> i32 {
     if is_recreate(spec) {
-        return wanted(spec);
+        return desired_replicas(spec);
     }
-    let most = wanted(spec).saturating_add(fenceposts(spec).0);
-    most.saturating_sub(sum(sets, replicas)).clamp(0, wanted(spec))
+    let max_replicas = desired_replicas(spec).saturating_add(rollout_limits(spec).0);
+    max_replicas.saturating_sub(sum(sets, replicas)).clamp(0, desired_replicas(spec))
 }
 
-/// Only the current ReplicaSet changes.
-pub(super) fn current_to(spec: &DeploymentSpec, sets: &Sets, replicas: i32) -> Vec<Scale> {
+/// Scales only the current ReplicaSet.
+pub(super) fn scale_current(spec: &DeploymentSpec, sets: &Sets, replicas: i32) -> Vec<Scale> {
     current(spec, sets)
         .map(|current| Scale { name: name(&current.metadata).to_owned(), replicas })
         .into_iter()
         .collect()
 }
 
-/// One step of a rolling update: the new one up as far as the surge allows, or else the old ones
-/// down as far as availability allows.
+/// One step of a rolling update: scales the new ReplicaSet up within `maxSurge`, or else the old ones down within
+/// `maxUnavailable`.
 pub(super) fn rolling(spec: &DeploymentSpec, sets: &Sets) -> Vec<Scale> {
     let (Some(current), old) = split(spec, sets) else { return Vec::new() };
-    let (surge, unavailable) = fenceposts(spec);
-    let wanted = wanted(spec);
-    let now = replicas(current);
+    let (surge, unavailable) = rollout_limits(spec);
+    let desired = desired_replicas(spec);
+    let current_replicas = replicas(current);
     let total = sum(sets, replicas);
-    if now > wanted {
-        return current_to(spec, sets, wanted);
+    if current_replicas > desired {
+        return scale_current(spec, sets, desired);
     }
-    if now < wanted {
-        let room = wanted.saturating_add(surge).saturating_sub(total).clamp(0, wanted - now);
-        if room > 0 {
-            return current_to(spec, sets, now + room);
+    if current_replicas < desired {
+        let headroom = desired.saturating_add(surge).saturating_sub(total).clamp(0, desired - current_replicas);
+        if headroom > 0 {
+            return scale_current(spec, sets, current_replicas + headroom);
         }
     }
-    let least_available = wanted - unavailable;
-    let not_available_of_current = (now - available(current)).max(0);
-    let mut may_go = total - least_available - not_available_of_current;
+    let min_available = desired - unavailable;
+    let new_unavailable = (current_replicas - available(current)).max(0);
+    let mut budget = total - min_available - new_unavailable;
     let mut scales: Vec<Scale> = Vec::new();
-    let mut left: Vec<(&Arc<ReplicaSet>, i32)> = old.iter().map(|set| (*set, replicas(set))).collect();
-    // Replicas that do not work go first: they cost no availability.
-    for (set, count) in &mut left {
-        let broken = (*count - available(set)).clamp(0, may_go.max(0));
-        *count -= broken;
-        may_go -= broken;
+    let mut remaining: Vec<(&Arc<ReplicaSet>, i32)> = old.iter().map(|set| (*set, replicas(set))).collect();
+    // Remove unavailable replicas first, which does not reduce availability.
+    for (set, count) in &mut remaining {
+        let unhealthy = (*count - available(set)).clamp(0, budget.max(0));
+        *count -= unhealthy;
+        budget -= unhealthy;
     }
-    // Both what was told and what is seen: the latter may be behind.
-    let mut may_go = may_go.min(sum(sets, available) - least_available);
-    for (set, count) in &mut left {
-        let gone = (*count).min(available(set)).clamp(0, may_go.max(0));
-        *count -= gone;
-        may_go -= gone;
+    // Apply the limit to both spec and status, because the status may lag.
+    let mut budget = budget.min(sum(sets, available) - min_available);
+    for (set, count) in &mut remaining {
+        let removed = (*count).min(available(set)).clamp(0, budget.max(0));
+        *count -= removed;
+        budget -= removed;
     }
-    for (set, count) in left {
+    for (set, count) in remaining {
         if count != replicas(set) {
             scales.push(Scale { name: name(&set.metadata).to_owned(), replicas: count });
         }
@@ -135,38 +135,41 @@ pub(super) fn rolling(spec: &DeploymentSpec, sets: &Sets) -> Vec<Scale> {
 pub(super) fn proportional(spec: &DeploymentSpec, sets: &Sets) -> Vec<Scale> {
     let (current, _) = split(spec, sets);
     let active: Vec<&Arc<ReplicaSet>> = sets.iter().filter(|set| replicas(set) > 0).collect();
-    let to = |set: &ReplicaSet, replicas: i32| Scale { name: name(&set.metadata).to_owned(), replicas };
+    let scale_to = |set: &ReplicaSet, replicas: i32| Scale { name: name(&set.metadata).to_owned(), replicas };
     match active[..] {
-        // Nothing runs: the newest begins.
-        [] => return current.map(|current| to(current, wanted(spec))).into_iter().collect(),
-        [only] => return vec![to(only, wanted(spec))],
+        // No ReplicaSet is active, so scale up the current one.
+        [] => return current.map(|current| scale_to(current, desired_replicas(spec))).into_iter().collect(),
+        [only] => return vec![scale_to(only, desired_replicas(spec))],
         _ => {}
     }
     if let Some(current) = current
-        && replicas(current) == wanted(spec)
-        && available(current) == wanted(spec)
+        && replicas(current) == desired_replicas(spec)
+        && available(current) == desired_replicas(spec)
     {
         // The rollout is complete: only leftovers remain.
         return active
             .iter()
             .filter(|set| uid(&set.metadata) != uid(&current.metadata))
-            .map(|set| to(set, 0))
+            .map(|set| scale_to(set, 0))
             .collect();
     }
     if is_recreate(spec) {
         return Vec::new();
     }
     let total = sum(active.iter().copied(), replicas);
-    let allowed = if wanted(spec) > 0 { wanted(spec).saturating_add(fenceposts(spec).0) } else { 0 };
+    let allowed =
+        if desired_replicas(spec) > 0 { desired_replicas(spec).saturating_add(rollout_limits(spec).0) } else { 0 };
     let mut rest = allowed - total;
     let mut by_size = active;
-    // Larger ones first; among equals, those that grow are the newer, those that shrink the older.
+    // Largest first. The sort is stable, so ties stay oldest first.
     by_size.sort_by_key(|set| -replicas(set));
     let mut shares: Vec<(&ReplicaSet, i32)> = Vec::new();
     for set in by_size {
-        let most = annotation(&set.metadata, MAX_REPLICAS).and_then(|most| most.parse::<i32>().ok());
-        let most = most.or_else(|| desired(set)).filter(|most| *most > 0).unwrap_or(total);
-        let exact = f64::from(replicas(set)) * f64::from(allowed) / f64::from(most.max(1));
+        let max_replicas =
+            annotation(&set.metadata, MAX_REPLICAS).and_then(|max_replicas| max_replicas.parse::<i32>().ok());
+        let max_replicas =
+            max_replicas.or_else(|| recorded_replicas(set)).filter(|max_replicas| *max_replicas > 0).unwrap_or(total);
+        let exact = f64::from(replicas(set)) * f64::from(allowed) / f64::from(max_replicas.max(1));
         #[allow(clippy::cast_possible_truncation)]
         let share = exact.round() as i32 - replicas(set);
         let share = if rest >= 0 { share.clamp(0, rest) } else { share.clamp(rest, 0) };
@@ -176,13 +179,15 @@ pub(super) fn proportional(spec: &DeploymentSpec, sets: &Sets) -> Vec<Scale> {
     if let Some((_, first)) = shares.first_mut() {
         *first = first.saturating_add(rest).max(0);
     }
-    shares.into_iter().filter(|(set, count)| *count != replicas(set)).map(|(set, count)| to(set, count)).collect()
+    shares.into_iter().filter(|(set, count)| *count != replicas(set)).map(|(set, count)| scale_to(set, count)).collect()
 }
 
-/// Whether every wanted replica is of the current template and available, and no other is left.
+/// Whether all desired replicas are updated and available, and no old replica remains.
 pub(super) fn is_complete(spec: &DeploymentSpec, sets: &Sets) -> bool {
     let total = sum(sets, actual);
     current(spec, sets).is_some_and(|current| {
-        actual(current) == wanted(spec) && total == wanted(spec) && available(current) == wanted(spec)
+        actual(current) == desired_replicas(spec)
+            && total == desired_replicas(spec)
+            && available(current) == desired_replicas(spec)
     })
 }

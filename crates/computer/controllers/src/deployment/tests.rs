@@ -18,15 +18,22 @@ fn spec(deployment: &Deployment) -> &DeploymentSpec {
     deployment.spec.as_ref().unwrap()
 }
 
-/// A ReplicaSet of the Deployment's template for `image`: told to have, has, of which available.
-fn set(image: &str, (told, has, available): (i32, i32, i32), revision: i64, desired: i32) -> Arc<ReplicaSet> {
-    let of = deployment(desired, Value::Null, image);
-    let mut set = history::make(&of, spec(&of), told, revision);
+/// A ReplicaSet for `image`, with the given spec, status and available replica counts.
+fn set(
+    image: &str,
+    (spec_replicas, status_replicas, available): (i32, i32, i32),
+    revision: i64,
+    recorded_replicas: i32,
+) -> Arc<ReplicaSet> {
+    let web = deployment(recorded_replicas, Value::Null, image);
+    let mut set = history::new_replica_set(&web, spec(&web), spec_replicas, revision);
     set.metadata.uid = Some(format!("uid-{image}"));
     set.metadata.name = Some(image.to_owned());
     set.status = Some(
-        test_support::from_value(json!({"replicas": has, "readyReplicas": available, "availableReplicas": available}))
-            .unwrap(),
+        test_support::from_value(
+            json!({"replicas": status_replicas, "readyReplicas": available, "availableReplicas": available}),
+        )
+        .unwrap(),
     );
     Arc::new(set)
 }
@@ -40,56 +47,56 @@ fn scales(list: &[(&str, i32)]) -> Vec<Scale> {
 }
 
 #[test]
-fn no_number_of_replicas_is_too_large_to_reckon_with() {
-    let of = deployment(i32::MAX, rolling_strategy(json!("25%"), json!("25%")), "new");
+fn large_replica_counts_do_not_overflow() {
+    let web = deployment(i32::MAX, rolling_strategy(json!("25%"), json!("25%")), "new");
     let sets = [set("old", (i32::MAX, 7, 7), 1, i32::MAX), set("new", (5, 5, 5), 2, i32::MAX)];
-    rolling(spec(&of), &sets);
-    proportional(spec(&of), &sets);
-    assert!(!rollout::is_complete(spec(&of), &sets));
-    assert_eq!(rollout::first_replicas(spec(&of), &sets[..1]), 0);
+    rolling(spec(&web), &sets);
+    proportional(spec(&web), &sets);
+    assert!(!rollout::is_complete(spec(&web), &sets));
+    assert_eq!(rollout::initial_replicas(spec(&web), &sets[..1]), 0);
 }
 
 #[test]
-fn a_rolling_update_keeps_within_its_bounds_to_the_end() {
+fn rolling_update_stays_within_bounds() {
     for (surge, unavailable) in
         [(json!(1), json!(0)), (json!(0), json!(1)), (json!("25%"), json!("25%")), (json!(10), json!(10))]
     {
-        let wanted = 10;
-        let of = deployment(wanted, rolling_strategy(surge.clone(), unavailable.clone()), "new");
-        let (most_surge, most_unavailable) = rollout::fenceposts(spec(&of));
-        let (mut old, mut new) = ((wanted, wanted, wanted), (0, 0, 0));
+        let desired = 10;
+        let web = deployment(desired, rolling_strategy(surge.clone(), unavailable.clone()), "new");
+        let (max_surge, max_unavailable) = rollout::rollout_limits(spec(&web));
+        let (mut old, mut new) = ((desired, desired, desired), (0, 0, 0));
         let mut steps = 0;
         loop {
-            let sets = [set("old", old, 1, wanted), set("new", new, 2, wanted)];
-            if rollout::is_complete(spec(&of), &sets) {
+            let sets = [set("old", old, 1, desired), set("new", new, 2, desired)];
+            if rollout::is_complete(spec(&web), &sets) {
                 break;
             }
-            for scale in rolling(spec(&of), &sets) {
+            for scale in rolling(spec(&web), &sets) {
                 if scale.name == "old" { old.0 = scale.replicas } else { new.0 = scale.replicas }
             }
-            assert!(old.0 + new.0 <= wanted + most_surge, "{surge} {unavailable}: {old:?} {new:?}");
-            // Pods go at once; new ones become available one by one.
+            assert!(old.0 + new.0 <= desired + max_surge, "{surge} {unavailable}: {old:?} {new:?}");
+            // Old Pods are deleted immediately. New Pods become available one at a time.
             old = (old.0, old.0, old.2.min(old.0));
             new = (new.0, new.0, (new.2 + 1).min(new.0));
-            assert!(old.2 + new.2 >= wanted - most_unavailable, "{surge} {unavailable}: {old:?} {new:?}");
+            assert!(old.2 + new.2 >= desired - max_unavailable, "{surge} {unavailable}: {old:?} {new:?}");
             steps += 1;
             assert!(steps < 100, "{surge} {unavailable} does not end: {old:?} {new:?}");
         }
-        assert_eq!((old.0, new.0), (0, wanted));
+        assert_eq!((old.0, new.0), (0, desired));
     }
 }
 
 #[test]
-fn replicas_that_do_not_work_are_replaced_first() {
-    let of = deployment(4, rolling_strategy(json!(0), json!(1)), "new");
+fn unavailable_replicas_are_replaced_first() {
+    let web = deployment(4, rolling_strategy(json!(0), json!(1)), "new");
     let sets = [set("old", (4, 4, 3), 1, 4), set("new", (0, 0, 0), 2, 4)];
-    assert_eq!(rolling(spec(&of), &sets), scales(&[("old", 3)]));
+    assert_eq!(rolling(spec(&web), &sets), scales(&[("old", 3)]));
     let sets = [set("old", (3, 3, 3), 1, 4), set("new", (1, 1, 0), 2, 4)];
-    assert_eq!(rolling(spec(&of), &sets), [], "the new one has to work first");
+    assert_eq!(rolling(spec(&web), &sets), [], "the new one must become available first");
 }
 
 #[test]
-fn a_changed_number_is_shared_in_proportion() {
+fn scaling_is_proportional() {
     let strategy = || rolling_strategy(json!(3), json!(2));
     let sets = [set("old", (8, 8, 8), 1, 10), set("new", (5, 5, 5), 2, 10)];
     let grown = proportional(spec(&deployment(20, strategy(), "new")), &sets);
@@ -103,14 +110,14 @@ fn a_changed_number_is_shared_in_proportion() {
 }
 
 #[test]
-fn revisions_count_up_and_going_back_makes_the_old_one_the_newest() {
-    let of = deployment(1, Value::Null, "old");
+fn rollback_gives_old_set_the_highest_revision() {
+    let web = deployment(1, Value::Null, "old");
     let sets = [set("old", (0, 0, 0), 1, 1), set("new", (1, 1, 1), 2, 1)];
-    let current = rollout::current(spec(&of), &sets).expect("the template is the old one's again");
+    let current = rollout::current(spec(&web), &sets).expect("the template was rolled back");
     assert_eq!(name(&current.metadata), "old");
     let next = history::next_revision(&sets, Some(current));
     assert_eq!(next, 3);
-    let annotations = history::annotations_of(&of, current, next, spec(&of)).expect("they change");
+    let annotations = history::updated_annotations(&web, current, next, spec(&web)).expect("they change");
     assert_eq!(annotations[history::REVISION], "3");
     assert_eq!(annotations["deployment.kubernetes.io/revision-history"], "1");
     assert_eq!(annotations["kubernetes.io/change-cause"], "me");
@@ -119,8 +126,8 @@ fn revisions_count_up_and_going_back_makes_the_old_one_the_newest() {
 
 #[test]
 fn a_new_set_carries_the_hash_everywhere() {
-    let of = deployment(3, Value::Null, "new");
-    let set = history::make(&of, spec(&of), 3, 7);
+    let web = deployment(3, Value::Null, "new");
+    let set = history::new_replica_set(&web, spec(&web), 3, 7);
     let set_spec = set.spec.unwrap();
     let hash = set_spec.selector.match_labels.unwrap()["pod-template-hash"].clone();
     assert_eq!(set.metadata.name, Some(format!("web-{hash}")));
@@ -133,13 +140,13 @@ fn a_new_set_carries_the_hash_everywhere() {
 }
 
 #[test]
-fn only_the_oldest_empty_sets_beyond_the_limit_go() {
-    let mut of = deployment(1, Value::Null, "c");
-    of.spec.as_mut().unwrap().revision_history_limit = Some(1);
+fn history_limit_prunes_oldest_empty_sets() {
+    let mut web = deployment(1, Value::Null, "c");
+    web.spec.as_mut().unwrap().revision_history_limit = Some(1);
     let sets =
         [set("a", (0, 0, 0), 1, 1), set("b", (0, 0, 0), 2, 1), set("c", (1, 1, 1), 3, 1), set("d", (1, 1, 1), 0, 1)];
-    let gone: Vec<&str> = history::superfluous(spec(&of), &sets).iter().map(|set| name(&set.metadata)).collect();
-    assert_eq!(gone, ["a"]);
+    let pruned: Vec<&str> = history::excess_history(spec(&web), &sets).iter().map(|set| name(&set.metadata)).collect();
+    assert_eq!(pruned, ["a"]);
 }
 
 fn condition(status: &k8s_openapi::api::apps::v1::DeploymentStatus, type_: &str) -> (String, String) {
@@ -151,49 +158,50 @@ fn condition(status: &k8s_openapi::api::apps::v1::DeploymentStatus, type_: &str)
 fn a_rollout_progresses_completes_and_times_out() {
     let at = |second| jiff::Timestamp::from_second(second).unwrap();
     let pair = |status: &str, reason: &str| (status.to_owned(), reason.to_owned());
-    let mut of = deployment(2, Value::Null, "new");
+    let mut web = deployment(2, Value::Null, "new");
     let none = [set("new", (2, 2, 0), 1, 2)];
-    let (status, look_again) = progress::status(&of, spec(&of), &none, at(0));
+    let (status, requeue_after) = progress::status(&web, spec(&web), &none, at(0));
     assert_eq!(condition(&status, "Progressing"), pair("True", "NewReplicaSetCreated"));
     assert_eq!(condition(&status, "Available"), pair("False", "MinimumReplicasUnavailable"));
-    assert_eq!(look_again, Some(std::time::Duration::from_secs(600)));
-    of.status = Some(status);
-    let (status, _) = progress::status(&of, spec(&of), &none, at(601));
+    assert_eq!(requeue_after, Some(std::time::Duration::from_secs(600)));
+    web.status = Some(status);
+    let (status, _) = progress::status(&web, spec(&web), &none, at(601));
     assert_eq!(condition(&status, "Progressing"), pair("False", "ProgressDeadlineExceeded"));
-    of.status = Some(status);
+    web.status = Some(status);
     let one = [set("new", (2, 2, 1), 1, 2)];
-    let (status, _) = progress::status(&of, spec(&of), &one, at(700));
+    let (status, _) = progress::status(&web, spec(&web), &one, at(700));
     assert_eq!(condition(&status, "Progressing"), pair("True", "ReplicaSetUpdated"));
-    of.status = Some(status);
+    web.status = Some(status);
     let all = [set("new", (2, 2, 2), 1, 2)];
-    let (status, look_again) = progress::status(&of, spec(&of), &all, at(710));
+    let (status, requeue_after) = progress::status(&web, spec(&web), &all, at(710));
     assert_eq!(condition(&status, "Progressing"), pair("True", "NewReplicaSetAvailable"));
     assert_eq!(condition(&status, "Available"), pair("True", "MinimumReplicasAvailable"));
     assert_eq!(
         (status.updated_replicas, status.available_replicas, status.unavailable_replicas),
         (Some(2), Some(2), None)
     );
-    assert_eq!(look_again, None);
-    of.status = Some(status.clone());
-    let (again, _) = progress::status(&of, spec(&of), &all, at(99_999));
-    assert_eq!(again, status, "nothing is news");
+    assert_eq!(requeue_after, None);
+    web.status = Some(status.clone());
+    let (again, _) = progress::status(&web, spec(&web), &all, at(99_999));
+    assert_eq!(again, status, "the status is unchanged");
 }
 
 #[test]
-fn without_replicas_a_new_template_is_complete_at_once() {
-    let mut of = deployment(0, Value::Null, "old");
-    let told = |of: &Deployment, sets: &[Arc<ReplicaSet>], second| {
-        let (status, _) = progress::status(of, spec(of), sets, jiff::Timestamp::from_second(second).unwrap());
-        let progressing = status.conditions.clone().unwrap().into_iter().find(|known| known.type_ == "Progressing");
+fn rollout_with_zero_replicas_completes_immediately() {
+    let mut web = deployment(0, Value::Null, "old");
+    let summarize = |web: &Deployment, sets: &[Arc<ReplicaSet>], second| {
+        let (status, _) = progress::status(web, spec(web), sets, jiff::Timestamp::from_second(second).unwrap());
+        let progressing =
+            status.conditions.clone().unwrap().into_iter().find(|existing| existing.type_ == "Progressing");
         let progressing = progressing.unwrap();
         let times = [progressing.last_transition_time, progressing.last_update_time];
         (status, progressing.message.unwrap(), times.map(|time| time.unwrap().0.as_second()))
     };
     let old = set("old", (0, 0, 0), 1, 0);
-    let (status, message, _) = told(&of, std::slice::from_ref(&old), 1);
+    let (status, message, _) = summarize(&web, std::slice::from_ref(&old), 1);
     assert_eq!(message, "ReplicaSet \"old\" has successfully progressed.");
-    of = deployment(0, Value::Null, "new");
-    of.status = Some(status);
-    let (_, message, times) = told(&of, &[old, set("new", (0, 0, 0), 2, 0)], 9);
+    web = deployment(0, Value::Null, "new");
+    web.status = Some(status);
+    let (_, message, times) = summarize(&web, &[old, set("new", (0, 0, 0), 2, 0)], 9);
     assert_eq!((message.as_str(), times), ("ReplicaSet \"new\" has successfully progressed.", [1, 9]));
 }

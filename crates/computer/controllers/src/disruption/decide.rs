@@ -1,4 +1,4 @@
-//! How many Pods a budget lets go now. Without I/O.
+//! Computes how many disruptions a budget allows.
 //!
 //! Source: the Kubernetes documentation of PodDisruptionBudgets.
 
@@ -14,33 +14,33 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long an eviction counts of which nothing was seen.
-const UNSEEN: SignedDuration = SignedDuration::from_secs(120);
+/// How long an eviction counts against the budget if the Pod's deletion is not observed.
+const DELETION_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
 const ALLOWED: &str = "DisruptionAllowed";
 
-/// What a budget is decided on.
+/// The input for a budget's status.
 pub(super) struct Observation<'a> {
     /// The Pods that it selects.
     pub(super) pods: &'a [Arc<Pod>],
-    /// How many Pods their controllers want together, or why that cannot be known.
-    pub(super) wanted: Result<i32, String>,
+    /// The total desired replicas of their controllers, or the lookup error.
+    pub(super) total_scale: Result<i32, String>,
 }
 
-/// The status of a budget, and when it changes by the mere passing of time.
+/// Computes the status, and the delay until the next `disruptedPods` entry expires.
 pub(super) fn status(
     budget: &PodDisruptionBudget,
-    seen: &Observation<'_>,
+    observed: &Observation<'_>,
     now: Timestamp,
 ) -> (PodDisruptionBudgetStatus, Option<Duration>) {
     let before = budget.status.clone().unwrap_or_default();
-    let (disrupted, look_again) = disrupted(&before, seen.pods, now);
-    let counts = budget.spec.as_ref().map_or(Ok((0, 0)), |spec| counts(spec, seen));
+    let (disrupted, requeue_after) = disrupted(&before, observed.pods, now);
+    let counts = budget.spec.as_ref().map_or(Ok((0, 0)), |spec| counts(spec, observed));
     let generation = budget.metadata.generation;
     let conditions = |status: bool, reason: &str, message: &str| {
         let mut all = before.conditions.clone().unwrap_or_default();
-        let known = all.iter().position(|condition| condition.type_ == ALLOWED).map(|at| all.remove(at));
+        let existing = all.iter().position(|condition| condition.type_ == ALLOWED).map(|index| all.remove(index));
         let status = if status { "True" } else { "False" };
-        let since = known.filter(|known| known.status == status).map(|known| known.last_transition_time);
+        let since = existing.filter(|existing| existing.status == status).map(|existing| existing.last_transition_time);
         all.push(Condition {
             type_: ALLOWED.to_owned(),
             status: status.to_owned(),
@@ -53,18 +53,18 @@ pub(super) fn status(
     };
     let (expected, desired) = match counts {
         Ok(counts) => counts,
-        // What is not known allows nothing.
-        Err(why) => {
+        // Fail safe: allow no disruptions.
+        Err(cause) => {
             let status = PodDisruptionBudgetStatus {
                 disruptions_allowed: Some(0),
                 observed_generation: generation,
-                conditions: conditions(false, "SyncFailed", &why),
+                conditions: conditions(false, "SyncFailed", &cause),
                 ..before
             };
-            return (status, look_again);
+            return (status, requeue_after);
         }
     };
-    let healthy = seen.pods.iter().filter(|pod| {
+    let healthy = observed.pods.iter().filter(|pod| {
         is_ready(pod) && pod.metadata.deletion_timestamp.is_none() && !disrupted.contains_key(name(&pod.metadata))
     });
     let healthy = i32::try_from(healthy.count()).unwrap_or(i32::MAX);
@@ -79,50 +79,50 @@ pub(super) fn status(
         observed_generation: generation,
         conditions: conditions(allowed > 0, reason, ""),
     };
-    (status, look_again)
+    (status, requeue_after)
 }
 
-/// Whether a budget depends on how many Pods their controllers want.
-pub(super) fn asks_owners(spec: &PodDisruptionBudgetSpec) -> bool {
+/// Whether a budget depends on the scale of the Pods' controllers.
+pub(super) fn needs_scale(spec: &PodDisruptionBudgetSpec) -> bool {
     spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)))
 }
 
-/// How many Pods there should be, and how many of them must be healthy.
-fn counts(spec: &PodDisruptionBudgetSpec, seen: &Observation<'_>) -> Result<(i32, i32), String> {
-    let present = seen.pods.iter().filter(|pod| !is_finished(pod)).count();
+/// Returns `expectedPods` and `desiredHealthy`.
+fn counts(spec: &PodDisruptionBudgetSpec, observed: &Observation<'_>) -> Result<(i32, i32), String> {
+    let present = observed.pods.iter().filter(|pod| !is_finished(pod)).count();
     let present = i32::try_from(present).unwrap_or(i32::MAX);
     match (&spec.max_unavailable, &spec.min_available) {
-        (Some(most), _) => {
-            let wanted = seen.wanted.clone()?;
-            Ok((wanted, wanted.saturating_sub(resolve(most, wanted, Round::Up)).max(0)))
+        (Some(max_unavailable), _) => {
+            let total_scale = observed.total_scale.clone()?;
+            Ok((total_scale, total_scale.saturating_sub(resolve(max_unavailable, total_scale, Round::Up)).max(0)))
         }
-        (None, Some(IntOrString::Int(least))) => Ok((present, *least)),
-        (None, Some(least)) => {
-            let wanted = seen.wanted.clone()?;
-            Ok((wanted, resolve(least, wanted, Round::Up)))
+        (None, Some(IntOrString::Int(min_available))) => Ok((present, *min_available)),
+        (None, Some(min_available)) => {
+            let total_scale = observed.total_scale.clone()?;
+            Ok((total_scale, resolve(min_available, total_scale, Round::Up)))
         }
         (None, None) => Ok((present, 0)),
     }
 }
 
-/// Evictions of which the Pod's end is still to be seen, and when the first of them is forgotten.
+/// The evictions whose deletion has not been observed yet, and the delay until the first one expires.
 fn disrupted(
     before: &PodDisruptionBudgetStatus,
     pods: &[Arc<Pod>],
     now: Timestamp,
 ) -> (BTreeMap<String, Time>, Option<Duration>) {
     let mut kept = BTreeMap::new();
-    let mut look_again: Option<Duration> = None;
+    let mut requeue_after: Option<Duration> = None;
     for (pod, since) in before.disrupted_pods.iter().flatten() {
-        let there = pods.iter().find(|there| name(&there.metadata) == pod);
-        let ends = there.is_none_or(|there| there.metadata.deletion_timestamp.is_some());
-        let left = UNSEEN - now.duration_since(since.0);
-        if ends || !left.is_positive() {
+        let cached = pods.iter().find(|cached| name(&cached.metadata) == pod);
+        let is_deleted = cached.is_none_or(|cached| cached.metadata.deletion_timestamp.is_some());
+        let remaining = DELETION_TIMEOUT - now.duration_since(since.0);
+        if is_deleted || !remaining.is_positive() {
             continue;
         }
-        let left = Duration::try_from(left).unwrap_or_default();
-        look_again = Some(look_again.map_or(left, |known| known.min(left)));
+        let remaining = Duration::try_from(remaining).unwrap_or_default();
+        requeue_after = Some(requeue_after.map_or(remaining, |existing| existing.min(remaining)));
         kept.insert(pod.clone(), since.clone());
     }
-    (kept, look_again)
+    (kept, requeue_after)
 }

@@ -1,4 +1,4 @@
-//! How many Pods the controllers of others want together.
+//! Looks up the desired replica counts of the controllers that own a set of Pods.
 
 use crate::context::Context;
 use crate::custom_resources::CustomKinds;
@@ -15,30 +15,29 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long the controllers of one budget's Pods may take together.
-pub(super) const PATIENCE: Duration = Duration::from_secs(5);
-/// Controllers of one budget's Pods that are asked at once.
-const AT_ONCE: usize = 8;
+/// Timeout for all lookups of one budget.
+pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_CONCURRENT_LOOKUPS: usize = 8;
 
-/// Why it is not known how many Pods are wanted.
+/// The error of a scale lookup.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unknown {
+pub(super) enum LookupError {
     /// The kind of a controller is not served.
     #[error("no matches for kind {kind:?} in version {api_version:?}")]
-    Kind { kind: String, api_version: String },
-    /// The kind of a controller, by its plural, does not say it.
+    UnknownKind { kind: String, api_version: String },
+    /// The named resource has no scale subresource.
     #[error("{0} does not implement the scale subresource")]
-    Scale(String),
-    /// The API server could not say it.
+    NoScale(String),
+    /// The request failed.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// The API server did not say it in time.
+    /// The lookups timed out.
     #[error("context deadline exceeded")]
-    Late,
+    Timeout,
 }
 
-/// Everyone who may control Pods.
-pub(super) struct Owners {
+/// Finds the scale of built-in and custom controllers.
+pub(super) struct ScaleFinder {
     client: Client,
     definitions: Arc<[ResourceDefinition]>,
     custom: CustomKinds,
@@ -48,14 +47,14 @@ pub(super) struct Owners {
     stateful_sets: Store<StatefulSet>,
 }
 
-/// Who decides how many Pods there are, by uid, and how many that are.
+/// A controller's uid and desired replica count.
 type Replicas = (String, i32);
 
-fn replicas(of: &ObjectMeta, replicas: Option<i32>) -> Replicas {
-    (uid(of).to_owned(), replicas.unwrap_or(1))
+fn replicas(metadata: &ObjectMeta, replicas: Option<i32>) -> Replicas {
+    (uid(metadata).to_owned(), replicas.unwrap_or(1))
 }
 
-impl Owners {
+impl ScaleFinder {
     pub(super) fn new(context: &Context) -> Self {
         let informers = &context.informers;
         Self {
@@ -69,59 +68,62 @@ impl Owners {
         }
     }
 
-    /// How many Pods the controllers of these want. A Pod without one does not count.
-    pub(super) async fn wanted(&self, key: &ObjectKey, pods: &[Arc<Pod>]) -> Result<i32, Unknown> {
+    /// Sums the desired replicas of the Pods' controllers. Pods without a controller are ignored.
+    pub(super) async fn total_scale(&self, key: &ObjectKey, pods: &[Arc<Pod>]) -> Result<i32, LookupError> {
         let owners = pods.iter().filter_map(|pod| controller_of(&pod.metadata));
         let owners: BTreeMap<&str, &OwnerReference> = owners.map(|owner| (owner.uid.as_str(), owner)).collect();
-        let asked: Vec<_> = owners.into_values().map(|owner| self.replicas(key, owner)).collect();
-        let answers = stream::iter(asked).buffered(AT_ONCE).try_collect::<Vec<_>>();
-        let answers = timeout(PATIENCE, answers).await.map_err(|_| Unknown::Late)??;
-        // One that is gone wants none any more.
-        let by_controller: BTreeMap<String, i32> = answers.into_iter().flatten().collect();
+        let lookups: Vec<_> = owners.into_values().map(|owner| self.replicas(key, owner)).collect();
+        let results = stream::iter(lookups).buffered(MAX_CONCURRENT_LOOKUPS).try_collect::<Vec<_>>();
+        let results = timeout(LOOKUP_TIMEOUT, results).await.map_err(|_| LookupError::Timeout)??;
+        // Deleted controllers contribute nothing.
+        let by_controller: BTreeMap<String, i32> = results.into_iter().flatten().collect();
         Ok(by_controller.values().fold(0, |all, replicas| all.saturating_add(*replicas)))
     }
 
-    async fn replicas(&self, key: &ObjectKey, owner: &OwnerReference) -> Result<Option<Replicas>, Unknown> {
-        let at = key.sibling(&owner.name);
+    async fn replicas(&self, key: &ObjectKey, owner: &OwnerReference) -> Result<Option<Replicas>, LookupError> {
+        let owner_key = key.sibling(&owner.name);
         Ok(match (owner.api_version.as_str(), owner.kind.as_str()) {
-            ("apps/v1", "ReplicaSet") => self.replica_sets.get(&at).map(|set| {
-                let above = controller_of(&set.metadata).filter(|above| above.kind == "Deployment");
-                match above.and_then(|above| self.deployments.get(&key.sibling(&above.name))) {
-                    Some(above) => replicas(&above.metadata, above.spec.as_ref().and_then(|spec| spec.replicas)),
+            ("apps/v1", "ReplicaSet") => self.replica_sets.get(&owner_key).map(|set| {
+                let parent = controller_of(&set.metadata).filter(|parent| parent.kind == "Deployment");
+                match parent.and_then(|parent| self.deployments.get(&key.sibling(&parent.name))) {
+                    Some(parent) => replicas(&parent.metadata, parent.spec.as_ref().and_then(|spec| spec.replicas)),
                     None => replicas(&set.metadata, set.spec.as_ref().and_then(|spec| spec.replicas)),
                 }
             }),
             ("v1", "ReplicationController") => {
-                let set = self.replication_controllers.get(&at);
+                let set = self.replication_controllers.get(&owner_key);
                 set.map(|set| replicas(&set.metadata, set.spec.as_ref().and_then(|spec| spec.replicas)))
             }
             ("apps/v1", "StatefulSet") => {
-                let set = self.stateful_sets.get(&at);
+                let set = self.stateful_sets.get(&owner_key);
                 set.map(|set| replicas(&set.metadata, set.spec.as_ref().and_then(|spec| spec.replicas)))
             }
             _ => self.scale(key, owner).await?,
         })
     }
 
-    /// What the scale subresource of another controller says.
-    async fn scale(&self, key: &ObjectKey, owner: &OwnerReference) -> Result<Option<Replicas>, Unknown> {
+    /// Reads the scale subresource of a custom controller.
+    async fn scale(&self, key: &ObjectKey, owner: &OwnerReference) -> Result<Option<Replicas>, LookupError> {
         let (group, _) = owner.api_version.rsplit_once('/').unwrap_or(("", &owner.api_version));
         let mut built_in = self.definitions.iter();
-        if let Some(known) = built_in.find(|known| known.gvk.group == group && known.gvk.kind == owner.kind) {
-            return Err(Unknown::Scale(known.group_resource().to_string()));
+        if let Some(definition) =
+            built_in.find(|definition| definition.gvk.group == group && definition.gvk.kind == owner.kind)
+        {
+            return Err(LookupError::NoScale(definition.group_resource().to_string()));
         }
-        let Some(kind) = self.custom.named(&key.cluster, group, &owner.kind) else {
-            return Err(Unknown::Kind { kind: owner.kind.clone(), api_version: owner.api_version.clone() });
+        let Some(kind) = self.custom.find(&key.cluster, group, &owner.kind) else {
+            return Err(LookupError::UnknownKind { kind: owner.kind.clone(), api_version: owner.api_version.clone() });
         };
         if !self.custom.has_scale(&key.cluster, &kind) {
-            return Err(Unknown::Scale(kind.qualified()));
+            return Err(LookupError::NoScale(kind.qualified()));
         }
         let path = format!("{}/{}/scale", kind.path(&key.namespace), owner.name);
         let scale: Value = match self.client.cluster(key.cluster.clone()).get_json(&path).await {
             Err(error) if error.is_not_found() => return Ok(None),
             scale => scale?,
         };
-        let wanted = scale["spec"]["replicas"].as_i64().and_then(|wanted| i32::try_from(wanted).ok()).unwrap_or(0);
-        Ok((scale["metadata"]["uid"] == owner.uid.as_str()).then(|| (owner.uid.clone(), wanted)))
+        let total_scale =
+            scale["spec"]["replicas"].as_i64().and_then(|total_scale| i32::try_from(total_scale).ok()).unwrap_or(0);
+        Ok((scale["metadata"]["uid"] == owner.uid.as_str()).then(|| (owner.uid.clone(), total_scale)))
     }
 }

@@ -1,4 +1,4 @@
-use super::owners::PATIENCE;
+use super::owners::LOOKUP_TIMEOUT;
 use super::*;
 use bytes::Bytes;
 use controller_runtime::{Body, InformerOptions, Informers, Transport};
@@ -26,22 +26,27 @@ fn pods(states: &str) -> Vec<Arc<Pod>> {
     states.chars().enumerate().map(pod).collect()
 }
 
-fn of(spec: Value, status: Value, states: &str, wanted: Result<i32, String>) -> PodDisruptionBudgetStatus {
+fn compute_status(
+    spec: Value,
+    status: Value,
+    states: &str,
+    total_scale: Result<i32, String>,
+) -> PodDisruptionBudgetStatus {
     let budget: PodDisruptionBudget =
         test_support::from_value(json!({"metadata": {"name": "b", "generation": 2}, "spec": spec, "status": status}))
             .unwrap();
     let pods = pods(states);
-    status_of(&budget, &Observation { pods: &pods, wanted })
+    status_of(&budget, &Observation { pods: &pods, total_scale })
 }
 
-fn status_of(budget: &PodDisruptionBudget, seen: &Observation<'_>) -> PodDisruptionBudgetStatus {
-    status(budget, seen, now()).0
+fn status_of(budget: &PodDisruptionBudget, observed: &Observation<'_>) -> PodDisruptionBudgetStatus {
+    status(budget, observed, now()).0
 }
 
 #[test]
-fn what_is_more_than_must_be_may_go() {
+fn allows_disruptions_above_desired_healthy() {
     // expected, desired, healthy, allowed
-    for (spec, states, wanted, expected) in [
+    for (spec, states, total_scale, expected) in [
         (json!({"minAvailable": 2}), "rrr", 3, [3, 2, 3, 1]),
         (json!({"minAvailable": 2}), "rru", 3, [3, 2, 2, 0]),
         (json!({"minAvailable": 2}), "rrrt", 4, [4, 2, 3, 1]),
@@ -53,7 +58,7 @@ fn what_is_more_than_must_be_may_go() {
         (json!({"maxUnavailable": 5}), "r", 1, [1, 0, 1, 1]),
         (json!({"maxUnavailable": 1}), "", 0, [0, 0, 0, 0]),
     ] {
-        let status = of(spec.clone(), json!({}), states, Ok(wanted));
+        let status = compute_status(spec.clone(), json!({}), states, Ok(total_scale));
         let counts = [status.expected_pods, status.desired_healthy, status.current_healthy, status.disruptions_allowed];
         assert_eq!(counts.map(Option::unwrap), expected, "{spec} {states}");
         let conditions = status.conditions.unwrap();
@@ -62,17 +67,25 @@ fn what_is_more_than_must_be_may_go() {
 }
 
 #[test]
-fn what_is_not_known_allows_nothing() {
-    let status = of(json!({"maxUnavailable": 1}), json!({"disruptionsAllowed": 1}), "rrr", Err("why".into()));
+fn lookup_failure_allows_no_disruptions() {
+    let status = compute_status(
+        json!({"maxUnavailable": 1}),
+        json!({"disruptionsAllowed": 1}),
+        "rrr",
+        Err("lookup failed".into()),
+    );
     assert_eq!(status.disruptions_allowed, Some(0));
     let conditions = status.conditions.unwrap();
-    assert_eq!((conditions[0].reason.as_str(), conditions[0].message.as_str()), ("SyncFailed", "why"));
-    // A plain number needs no controller.
-    assert_eq!(of(json!({"minAvailable": 1}), json!({}), "rrr", Err("why".into())).disruptions_allowed, Some(2));
+    assert_eq!((conditions[0].reason.as_str(), conditions[0].message.as_str()), ("SyncFailed", "lookup failed"));
+    // An integer `minAvailable` does not depend on the controllers.
+    assert_eq!(
+        compute_status(json!({"minAvailable": 1}), json!({}), "rrr", Err("lookup failed".into())).disruptions_allowed,
+        Some(2)
+    );
 }
 
 #[test]
-fn an_eviction_counts_until_its_pod_is_seen_to_end() {
+fn eviction_counts_until_deletion_is_observed() {
     let disrupted = json!({"disruptedPods": {
         "p0": "2026-01-01T00:02:30Z", "p1": "2026-01-01T00:02:30Z", "p2": "2026-01-01T00:00:59Z",
         "gone": "2026-01-01T00:02:30Z",
@@ -81,18 +94,18 @@ fn an_eviction_counts_until_its_pod_is_seen_to_end() {
         test_support::from_value(json!({"metadata": {"name": "b"}, "spec": {"minAvailable": 1}, "status": disrupted}))
             .unwrap();
     let pods = pods("rtrr");
-    let (status, look_again) = status(&budget, &Observation { pods: &pods, wanted: Ok(4) }, now());
+    let (status, requeue_after) = status(&budget, &Observation { pods: &pods, total_scale: Ok(4) }, now());
     assert_eq!(status.disrupted_pods.unwrap().into_keys().collect::<Vec<_>>(), ["p0"]);
     assert_eq!((status.current_healthy, status.disruptions_allowed), (Some(2), Some(1)));
-    assert_eq!(look_again, Some(std::time::Duration::from_secs(90)));
+    assert_eq!(requeue_after, Some(std::time::Duration::from_secs(90)));
 }
 
-/// Counts requests, and answers none.
+/// Counts requests and never responds.
 #[derive(Default)]
-struct Silent(AtomicUsize);
+struct HangingTransport(AtomicUsize);
 
 #[async_trait]
-impl Transport for Silent {
+impl Transport for HangingTransport {
     async fn send(&self, _: http::Request<Bytes>) -> Result<http::Response<Body>, BoxError> {
         self.0.fetch_add(1, Ordering::Relaxed);
         std::future::pending().await
@@ -100,12 +113,12 @@ impl Transport for Silent {
 }
 
 #[tokio::test(start_paused = true)]
-async fn controllers_are_asked_together_and_not_for_long() {
-    let silent = Arc::new(Silent::default());
-    let client = Client::new(silent.clone(), "c");
+async fn scale_lookups_are_concurrent_and_time_out() {
+    let transport = Arc::new(HangingTransport::default());
+    let client = Client::new(transport.clone(), "c");
     let informers = Arc::new(Informers::new(&client, InformerOptions::default()));
     let options = crate::Options::new(apimachinery::builtin::definitions(), "");
-    let owners = Owners::new(&Context { client, informers: informers.clone(), options });
+    let owners = ScaleFinder::new(&Context { client, informers: informers.clone(), options });
     let herds: CustomResourceDefinition = test_support::from_value(json!({
         "metadata": {"name": "herds.example.com"},
         "spec": {"group": "example.com", "scope": "Namespaced", "names": {"kind": "Herd", "plural": "herds"},
@@ -121,6 +134,6 @@ async fn controllers_are_asked_together_and_not_for_long() {
     };
     let pods: Vec<_> = (0..3).map(pod).collect();
     let begin = tokio::time::Instant::now();
-    assert!(matches!(owners.wanted(&ObjectKey::new("c", "n", "b"), &pods).await, Err(Unknown::Late)));
-    assert_eq!((silent.0.load(Ordering::Relaxed), begin.elapsed().as_secs()), (3, PATIENCE.as_secs()));
+    assert!(matches!(owners.total_scale(&ObjectKey::new("c", "n", "b"), &pods).await, Err(LookupError::Timeout)));
+    assert_eq!((transport.0.load(Ordering::Relaxed), begin.elapsed().as_secs()), (3, LOOKUP_TIMEOUT.as_secs()));
 }

@@ -1,4 +1,4 @@
-//! What Endpoints and EndpointSlices have in common: which Pods count, their ports and readiness.
+//! Pod selection, ports and readiness, shared by Endpoints and EndpointSlices.
 
 use k8s_openapi::api::core::v1::{ObjectReference, Pod, Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 /// The label of endpoints of headless Services.
 pub(super) const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 
-/// A port of a Service on one Pod.
+/// A Service port, resolved for one Pod.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Port {
     pub(super) name: String,
@@ -16,7 +16,7 @@ pub(super) struct Port {
     pub(super) app_protocol: Option<String>,
 }
 
-/// The selector of a Service whose endpoints follow from Pods.
+/// The Service's selector, unless it is empty or the Service is an `ExternalName`.
 pub(super) fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
     let spec = service.spec.as_ref()?;
     let external = spec.type_.as_deref() == Some("ExternalName");
@@ -32,31 +32,31 @@ pub(super) fn selected(service: &Service, pod: &Pod) -> bool {
         })
 }
 
-/// Whether a Service has no address of its own.
+/// Whether a Service has no cluster IP.
 pub(super) fn headless(spec: &ServiceSpec) -> bool {
     spec.cluster_ip.as_deref() == Some("None")
 }
 
-/// Whether a Pod says it is ready.
+/// Whether the Pod's Ready condition is True.
 pub(super) fn ready(pod: &Pod) -> bool {
     let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
     conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
-/// Whether a Pod has ended.
-pub(super) fn ended(pod: &Pod) -> bool {
+/// Whether the Pod has succeeded or failed.
+pub(super) fn is_finished(pod: &Pod) -> bool {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     matches!(phase, Some("Succeeded" | "Failed"))
 }
 
-/// The Pod's address of a family.
+/// The Pod's IPv4 or IPv6 address.
 pub(super) fn address(pod: &Pod, ipv6: bool) -> Option<&str> {
     let status = pod.status.as_ref()?;
     let all = status.pod_ips.iter().flatten().map(|ip| ip.ip.as_str()).chain(status.pod_ip.as_deref());
     all.filter(|ip| !ip.is_empty()).find(|ip| ip.contains(':') == ipv6)
 }
 
-/// The name under which a headless Service knows the Pod.
+/// The Pod's hostname, if its subdomain is this Service.
 pub(super) fn hostname(pod: &Pod, service: &Service) -> Option<String> {
     let spec = pod.spec.as_ref()?;
     let member = spec.subdomain.is_some() && spec.subdomain == service.metadata.name;
@@ -74,7 +74,7 @@ pub(super) fn reference(pod: &Pod) -> ObjectReference {
     }
 }
 
-/// The ports of a Service on a Pod, in order. A port whose name the Pod does not know is left out.
+/// Resolves and sorts a Service's ports for a Pod. Omits named ports that the Pod does not declare.
 pub(super) fn ports(spec: &ServiceSpec, pod: &Pod) -> Vec<Port> {
     let port = |port: &ServicePort| {
         Some(Port {
@@ -100,9 +100,11 @@ fn number(port: &ServicePort, pod: &Pod) -> Option<i32> {
     let spec = pod.spec.as_ref()?;
     let sidecars =
         spec.init_containers.iter().flatten().filter(|container| container.restart_policy.as_deref() == Some("Always"));
-    let known = spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten());
-    known
-        .filter(|known| known.name.as_ref() == Some(name) && known.protocol.as_deref().unwrap_or("TCP") == protocol)
-        .map(|known| known.container_port)
+    let declared = spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten());
+    declared
+        .filter(|declared| {
+            declared.name.as_ref() == Some(name) && declared.protocol.as_deref().unwrap_or("TCP") == protocol
+        })
+        .map(|declared| declared.container_port)
         .next()
 }

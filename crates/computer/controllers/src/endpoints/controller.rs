@@ -4,7 +4,7 @@ use super::addresses::{ready, selected, selector};
 use super::mirror::{MIRRORED_BY, mirror};
 use super::slices::{MANAGED_BY, MANAGED_BY_LABEL, Plan, SERVICE_LABEL, plan_slices};
 use super::subsets::endpoints;
-use super::trigger::{by_endpoints, by_slices, stamp, triggered};
+use super::trigger::{set_trigger_time, states_in_endpoints, states_in_slices, trigger_time};
 use async_trait::async_trait;
 use controller_runtime::{
     Action, Change, Client, ClientError, Controller, ControllerOptions, DeleteOptions, Informers, ObjectKey,
@@ -16,19 +16,18 @@ use runtime::{BoxError, TaskSet};
 use std::collections::{BTreeSet, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The index of slices by the Service that they are of.
+/// The index of slices by Service.
 const BY_SERVICE: &str = "endpoints.service";
-/// Where a node's zone is.
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
-/// How Endpoints say that this controller made them, in all their versions.
-const MANAGED: &str = "endpoints.kubernetes.io/managed-by";
+/// The label that marks Endpoints created by this controller.
+const ENDPOINTS_MANAGED_BY_LABEL: &str = "endpoints.kubernetes.io/managed-by";
 
-/// Limits.
+/// Options of the endpoints controller.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Of the workers and the queue.
+    /// Worker and queue limits.
     pub controller: ControllerOptions,
-    /// Endpoints in one slice.
+    /// Maximum number of endpoints per slice.
     pub max_endpoints_per_slice: usize,
 }
 
@@ -41,39 +40,39 @@ impl Default for Options {
 /// Starts the controller.
 pub fn spawn(client: &Client, informers: &Informers, options: Options, tasks: &mut TaskSet) {
     let (services, pods, nodes) = (informers.of::<Service>(), informers.of::<Pod>(), informers.of::<Node>());
-    let (known, slices) = (informers.of::<Endpoints>(), informers.of::<EndpointSlice>());
-    slices.store().add_index(BY_SERVICE, |slice| of_service(slice).into_iter().collect());
-    let maintainer = Maintainer {
+    let (endpoints_informer, slices) = (informers.of::<Endpoints>(), informers.of::<EndpointSlice>());
+    slices.store().add_index(BY_SERVICE, |slice| service_key(slice).into_iter().collect());
+    let reconciler = EndpointsReconciler {
         client: client.clone(),
         services: services.store().clone(),
         pods: pods.store().clone(),
         nodes: nodes.store().clone(),
-        endpoints: known.store().clone(),
+        endpoints: endpoints_informer.store().clone(),
         slices: slices.store().clone(),
-        ended: Arc::default(),
+        pending_cleanup: Arc::default(),
         options,
     };
-    let (all, ended) = (services.store().clone(), maintainer.ended.clone());
+    let (all, pending_cleanup) = (services.store().clone(), reconciler.pending_cleanup.clone());
     Controller::new("endpoints", options.controller)
         .primary(&services)
         .watch(&services, move |change| {
             let gone = change.after.is_none();
-            gone.then(|| ended.lock().unwrap_or_else(PoisonError::into_inner).insert(change.key.clone()));
+            gone.then(|| pending_cleanup.lock().unwrap_or_else(PoisonError::into_inner).insert(change.key.clone()));
             if gone { vec![change.key.clone()] } else { Vec::new() }
         })
-        .watch(&pods, move |change| services_to_look_at(change, &all))
-        .watch(&known, |change| vec![change.key.clone()])
+        .watch(&pods, move |change| affected_services(change, &all))
+        .watch(&endpoints_informer, |change| vec![change.key.clone()])
         .watch(&slices, |change| {
-            let names = change.before.iter().chain(&change.after).filter_map(|slice| of_service(slice));
+            let names = change.before.iter().chain(&change.after).filter_map(|slice| service_key(slice));
             let names: BTreeSet<String> = names.filter_map(|name| Some(name.split_once('/')?.1.to_owned())).collect();
             names.iter().map(|name| change.key.sibling(name)).collect()
         })
         .require(&nodes)
-        .spawn(tasks, Arc::new(maintainer));
+        .spawn(tasks, Arc::new(reconciler));
 }
 
-/// `namespace/name` of the Service of a slice that is ours.
-fn of_service(slice: &EndpointSlice) -> Option<String> {
+/// The `namespace/name` of a slice's Service, if this controller manages the slice.
+fn service_key(slice: &EndpointSlice) -> Option<String> {
     let labels = slice.metadata.labels.as_ref()?;
     let ours =
         labels.get(MANAGED_BY_LABEL).is_some_and(|manager| [MANAGED_BY, MIRRORED_BY].contains(&manager.as_str()));
@@ -82,24 +81,24 @@ fn of_service(slice: &EndpointSlice) -> Option<String> {
 }
 
 /// The Services whose endpoints a change of a Pod may change.
-pub(super) fn services_to_look_at(change: &Change<Pod>, services: &Store<Service>) -> Vec<ObjectKey> {
+pub(super) fn affected_services(change: &Change<Pod>, services: &Store<Service>) -> Vec<ObjectKey> {
     if let (Some(before), Some(after)) = (&change.before, &change.after)
-        && !matters(before, after)
+        && !affects_endpoints(before, after)
     {
         return Vec::new();
     }
     let key = &change.key;
     let selects = |service: &Arc<Service>| change.before.iter().chain(&change.after).any(|pod| selected(service, pod));
-    let of_namespace = services.in_namespace(&key.cluster, &key.namespace);
-    of_namespace
+    let candidates = services.in_namespace(&key.cluster, &key.namespace);
+    candidates
         .iter()
         .filter(|service| selects(service))
         .filter_map(|service| Some(key.sibling(service.metadata.name.as_deref()?)))
         .collect()
 }
 
-fn matters(before: &Pod, after: &Pod) -> bool {
-    let seen = |pod: &Pod| {
+fn affects_endpoints(before: &Pod, after: &Pod) -> bool {
+    let relevant_fields = |pod: &Pod| {
         let status = pod.status.as_ref();
         (
             pod.metadata.uid.clone(),
@@ -110,45 +109,48 @@ fn matters(before: &Pod, after: &Pod) -> bool {
             ready(pod),
         )
     };
-    before.metadata.labels != after.metadata.labels || before.spec != after.spec || seen(before) != seen(after)
+    before.metadata.labels != after.metadata.labels
+        || before.spec != after.spec
+        || relevant_fields(before) != relevant_fields(after)
 }
 
-struct Maintainer {
+struct EndpointsReconciler {
     client: Client,
     services: Store<Service>,
     pods: Store<Pod>,
     nodes: Store<Node>,
     endpoints: Store<Endpoints>,
     slices: Store<EndpointSlice>,
-    /// Services that were deleted, until that is done with.
-    ended: Arc<Mutex<HashSet<ObjectKey>>>,
+    /// Deleted Services whose cleanup is pending.
+    pending_cleanup: Arc<Mutex<HashSet<ObjectKey>>>,
     options: Options,
 }
 
-impl Maintainer {
+impl EndpointsReconciler {
     async fn write_endpoints(&self, key: &ObjectKey, service: &Service, pods: &[Arc<Pod>]) -> Result<(), ClientError> {
         let client = self.client.cluster(key.cluster.clone());
-        let known = self.endpoints.get(key);
-        let mut wanted = endpoints(service, pods, known.as_deref());
-        let before = known.as_deref().map(by_endpoints);
-        let trigger = triggered(service, pods, before.as_ref(), &by_endpoints(&wanted));
-        let written = match known {
+        let existing = self.endpoints.get(key);
+        let mut desired = endpoints(service, pods, existing.as_deref());
+        let before = existing.as_deref().map(states_in_endpoints);
+        let trigger = trigger_time(service, pods, before.as_ref(), &states_in_endpoints(&desired));
+        let written = match existing {
             None => {
-                stamp(&mut wanted.metadata, trigger);
-                client.create(&wanted).await?
+                set_trigger_time(&mut desired.metadata, trigger);
+                client.create(&desired).await?
             }
-            Some(known) => {
-                let same = known.metadata.labels == wanted.metadata.labels
-                    && known.metadata.annotations == wanted.metadata.annotations
-                    && known.subsets.as_deref().unwrap_or_default() == wanted.subsets.as_deref().unwrap_or_default();
+            Some(existing) => {
+                let same = existing.metadata.labels == desired.metadata.labels
+                    && existing.metadata.annotations == desired.metadata.annotations
+                    && existing.subsets.as_deref().unwrap_or_default()
+                        == desired.subsets.as_deref().unwrap_or_default();
                 if same {
                     return Ok(());
                 }
-                let (labels, annotations) = (wanted.metadata.labels.take(), wanted.metadata.annotations.take());
-                wanted.metadata = known.metadata.clone();
-                (wanted.metadata.labels, wanted.metadata.annotations) = (labels, annotations);
-                stamp(&mut wanted.metadata, trigger);
-                client.update(&wanted).await?
+                let (labels, annotations) = (desired.metadata.labels.take(), desired.metadata.annotations.take());
+                desired.metadata = existing.metadata.clone();
+                (desired.metadata.labels, desired.metadata.annotations) = (labels, annotations);
+                set_trigger_time(&mut desired.metadata, trigger);
+                client.update(&desired).await?
             }
         };
         self.endpoints.observe(&key.cluster, &written);
@@ -160,17 +162,18 @@ impl Maintainer {
             let node = self.nodes.get(&ObjectKey::new(key.cluster.clone(), "", node))?;
             node.metadata.labels.as_ref()?.get(ZONE_LABEL).cloned()
         };
-        let known = self.slices_of(key);
-        let mut plan = plan_slices(service, pods, zone, &known, self.options.max_endpoints_per_slice);
-        let before = Some(by_slices(known.iter().map(AsRef::as_ref))).filter(|_| !known.is_empty());
-        let trigger = triggered(service, pods, before.as_ref(), &by_slices(plan.create.iter().chain(&plan.update)));
-        plan.create.iter_mut().chain(&mut plan.update).for_each(|slice| stamp(&mut slice.metadata, trigger));
+        let existing = self.slices_of(key);
+        let mut plan = plan_slices(service, pods, zone, &existing, self.options.max_endpoints_per_slice);
+        let before = Some(states_in_slices(existing.iter().map(AsRef::as_ref))).filter(|_| !existing.is_empty());
+        let trigger =
+            trigger_time(service, pods, before.as_ref(), &states_in_slices(plan.create.iter().chain(&plan.update)));
+        plan.create.iter_mut().chain(&mut plan.update).for_each(|slice| set_trigger_time(&mut slice.metadata, trigger));
         plan
     }
 
     async fn write_slices(&self, key: &ObjectKey, plan: &Plan) -> Result<(), ClientError> {
         let client = self.client.cluster(key.cluster.clone());
-        // Created first, so that no endpoint is nowhere meanwhile.
+        // Create first, so that an endpoint that moves between slices is never missing.
         for slice in &plan.create {
             let created = client.create(slice).await?;
             self.slices.observe(&key.cluster, &created);
@@ -187,8 +190,8 @@ impl Maintainer {
 
     fn slices_of(&self, key: &ObjectKey) -> Vec<Arc<EndpointSlice>> {
         let all = self.slices.indexed(BY_SERVICE, &key.cluster, &format!("{}/{}", key.namespace, key.name));
-        let there = all.into_iter().map(|(_, slice)| slice);
-        there.filter(|slice| slice.metadata.deletion_timestamp.is_none()).collect()
+        let slices = all.into_iter().map(|(_, slice)| slice);
+        slices.filter(|slice| slice.metadata.deletion_timestamp.is_none()).collect()
     }
 
     async fn delete_slice(&self, client: &Client, key: &ObjectKey, slice: &EndpointSlice) -> Result<(), ClientError> {
@@ -197,52 +200,53 @@ impl Maintainer {
         match client.delete::<EndpointSlice>(&key.namespace, name, &DeleteOptions::of_uid(uid)).await {
             Err(error) if !error.is_not_found() && !error.is_conflict() => Err(error),
             _ => {
-                self.slices.doom(&key.sibling(name), uid);
+                self.slices.assume_deleting(&key.sibling(name), uid);
                 Ok(())
             }
         }
     }
 
-    /// Removes what was made for a Service that is gone.
-    async fn clean(&self, key: &ObjectKey) -> Result<(), ClientError> {
+    /// Deletes the Endpoints and slices of a Service that does not exist.
+    async fn clean_up(&self, key: &ObjectKey) -> Result<(), ClientError> {
         let client = self.client.cluster(key.cluster.clone());
         for slice in self.slices_of(key) {
             self.delete_slice(&client, key, &slice).await?;
         }
-        // Endpoints that someone else keeps have no such label. They may be there before their Service is, not after it.
-        let ended = self.ended().contains(key);
-        let known = self.endpoints.get(key).filter(|known| {
-            let ours = known.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(MANAGED));
-            known.metadata.deletion_timestamp.is_none() && (ours || ended)
+        // User-managed Endpoints lack the label. They may exist before their Service, but are deleted with it.
+        let pending_cleanup = self.pending_cleanup().contains(key);
+        let existing = self.endpoints.get(key).filter(|existing| {
+            let ours =
+                existing.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(ENDPOINTS_MANAGED_BY_LABEL));
+            existing.metadata.deletion_timestamp.is_none() && (ours || pending_cleanup)
         });
-        if let Some(known) = known {
-            let uid = known.metadata.uid.as_deref().unwrap_or_default();
+        if let Some(existing) = existing {
+            let uid = existing.metadata.uid.as_deref().unwrap_or_default();
             match client.delete::<Endpoints>(&key.namespace, &key.name, &DeleteOptions::of_uid(uid)).await {
                 Err(error) if !error.is_not_found() && !error.is_conflict() => return Err(error),
-                _ => self.endpoints.doom(key, uid),
+                _ => self.endpoints.assume_deleting(key, uid),
             }
         }
-        self.ended().remove(key);
+        self.pending_cleanup().remove(key);
         Ok(())
     }
 
-    fn ended(&self) -> MutexGuard<'_, HashSet<ObjectKey>> {
-        self.ended.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pending_cleanup(&self) -> MutexGuard<'_, HashSet<ObjectKey>> {
+        self.pending_cleanup.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 #[async_trait]
-impl Reconciler for Maintainer {
+impl Reconciler for EndpointsReconciler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         let service = self.services.get(key).filter(|service| service.metadata.deletion_timestamp.is_none());
         let Some(service) = service else {
-            self.clean(key).await?;
+            self.clean_up(key).await?;
             return Ok(Action::Done);
         };
-        self.ended().remove(key);
+        self.pending_cleanup().remove(key);
         let result = async {
             if selector(&service).is_none() {
-                // Endpoints of such a Service are someone else's now.
+                // The user manages the Endpoints of a Service without a selector.
                 let endpoints = self.endpoints.get(key);
                 return self.write_slices(key, &mirror(&service, endpoints.as_deref(), &self.slices_of(key))).await;
             }
@@ -252,8 +256,7 @@ impl Reconciler for Maintainer {
             self.write_slices(key, &self.plan(key, &service, &pods)).await
         };
         match result.await {
-            // Its namespace or its cluster is going, and everything in it; or someone removed what was to be
-            // changed, and the watch will tell.
+            // The namespace, cluster or object is being deleted. The watch delivers any further changes.
             Err(error) if error.is_gone() => Ok(Action::Done),
             Err(error) => Err(error.into()),
             Ok(()) => Ok(Action::Done),
@@ -263,7 +266,6 @@ impl Reconciler for Maintainer {
 
 #[cfg(test)]
 mod tests {
-    //! What a refused write means.
 
     use super::*;
     use apimachinery::status::ApiError;
@@ -272,46 +274,48 @@ mod tests {
     use http::{Request, Response};
     use http_body_util::{BodyExt as _, Full};
 
-    /// Refuses everything.
-    struct Refusing(ApiError);
+    /// Fails every request with the given error.
+    struct FailingTransport(ApiError);
 
     #[async_trait]
-    impl Transport for Refusing {
+    impl Transport for FailingTransport {
         async fn send(&self, _: Request<Bytes>) -> Result<Response<Body>, BoxError> {
             let body = Full::new(Bytes::from(self.0.to_status().to_string())).map_err(|never| match never {});
             Ok(Response::builder().status(self.0.code).body(Body::new(body))?)
         }
     }
 
-    async fn reconcile_against(refusal: ApiError) -> Result<Action, BoxError> {
+    async fn reconcile_against(error: ApiError) -> Result<Action, BoxError> {
         let services = Store::new();
         let service = test_support::from_value(serde_json::json!({
             "metadata": {"name": "s", "namespace": "n", "uid": "u", "resourceVersion": "1"},
             "spec": {"selector": {"app": "x"}, "ports": [{"port": 80}]},
         }));
         services.apply(&"c".into(), service.unwrap());
-        let maintainer = Maintainer {
-            client: Client::new(Arc::new(Refusing(refusal)), "c"),
+        let reconciler = EndpointsReconciler {
+            client: Client::new(Arc::new(FailingTransport(error)), "c"),
             services,
             pods: Store::new(),
             nodes: Store::new(),
             endpoints: Store::new(),
             slices: Store::new(),
-            ended: Arc::default(),
+            pending_cleanup: Arc::default(),
             options: Options::default(),
         };
-        maintainer.reconcile(&ObjectKey::new("c", "n", "s")).await
+        reconciler.reconcile(&ObjectKey::new("c", "n", "s")).await
     }
 
-    /// The cluster is purged before the informer tells that its Service is gone.
+    /// A cluster can be purged before the informer sees the deletion of its Service.
     #[tokio::test]
-    async fn a_cluster_that_is_gone_needs_no_endpoints() {
+    async fn deleted_cluster_or_namespace_is_not_retried() {
         let purged = ApiError::new(404, "NotFound", "logical cluster \"c\" not found");
         assert_eq!(reconcile_against(purged).await.unwrap(), Action::Done);
         let terminating = ApiError::forbidden("", "endpoints", "s", "terminating")
             .with_details(serde_json::json!({"causes": [{"reason": "NamespaceTerminating"}]}));
         assert_eq!(reconcile_against(terminating).await.unwrap(), Action::Done);
-        reconcile_against(ApiError::internal("no")).await.unwrap_err();
-        reconcile_against(ApiError::forbidden("", "endpoints", "s", "no")).await.unwrap_err();
+        for (error, code) in [(ApiError::internal("no"), 500), (ApiError::forbidden("", "endpoints", "s", "no"), 403)] {
+            let error = reconcile_against(error).await.unwrap_err();
+            assert_eq!(error.downcast_ref::<ClientError>().and_then(ClientError::api).unwrap().code, code);
+        }
     }
 }

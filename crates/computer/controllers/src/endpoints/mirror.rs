@@ -1,61 +1,61 @@
-//! `mirror`: what to do so that Endpoints that somebody wrote by hand are seen as EndpointSlices. Pure.
+//! Mirrors user-managed Endpoints to EndpointSlices.
 
 use super::addresses::Port;
-use super::slices::{Groups, Plan, Shape, identity, metadata_of, plan_family};
-use super::trigger::TRIGGER;
+use super::slices::{Groups, Plan, SliceTemplate, identity, metadata_of, plan_family};
+use super::trigger::TRIGGER_TIME_ANNOTATION;
 use crate::meta::{annotation, labels};
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlice};
 use std::net::IpAddr;
 
-/// Who manages such slices.
+/// The `managed-by` value of mirrored slices.
 pub(super) const MIRRORED_BY: &str = "endpointslicemirroring-controller.k8s.io";
-/// The label of Endpoints that have slices of their own, as those of the API server.
+/// Opts out of mirroring. The API server's own Endpoints have it.
 const SKIP_LABEL: &str = "endpointslice.kubernetes.io/skip-mirror";
-/// The annotation of Endpoints that are no endpoints, but say who leads.
-const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
-/// Annotations that say something of the Endpoints alone.
-const NOT_COPIED: [&str; 2] = [TRIGGER, "kubectl.kubernetes.io/last-applied-configuration"];
-/// The most addresses that are taken of a subset, and that a slice may hold.
+/// Marks Endpoints that are used as a leader election lock.
+const LEADER_ANNOTATION: &str = "control-plane.alpha.kubernetes.io/leader";
+/// Annotations that are not copied to slices.
+const NOT_COPIED: [&str; 2] = [TRIGGER_TIME_ANNOTATION, "kubectl.kubernetes.io/last-applied-configuration"];
+/// Maximum number of addresses per mirrored subset and per slice.
 const MAX_ADDRESSES: usize = 1000;
 
-/// Plans the slices of a Service without Pods. `known` are those that it has, whatever they are of. If it is without
-/// only because it became an `ExternalName`, they stay until it is none.
+/// Plans the slices of a Service without a selector. `existing` holds all its managed slices, mirrored or not. An
+/// `ExternalName` Service that still has a selector keeps its slices.
 #[must_use]
-pub fn mirror(service: &Service, endpoints: Option<&Endpoints>, known: &[impl AsRef<EndpointSlice>]) -> Plan {
+pub fn mirror(service: &Service, endpoints: Option<&Endpoints>, existing: &[impl AsRef<EndpointSlice>]) -> Plan {
     let mut plan = Plan::default();
     if service.spec.as_ref().and_then(|spec| spec.selector.as_ref()).is_some_and(|selector| !selector.is_empty()) {
         return plan;
     }
-    let mut known: Vec<&EndpointSlice> = known.iter().map(AsRef::as_ref).collect();
-    known.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
+    let mut existing: Vec<&EndpointSlice> = existing.iter().map(AsRef::as_ref).collect();
+    existing.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
     if let Some(endpoints) = endpoints.filter(|endpoints| is_mirrored(endpoints)) {
         let mut metadata = metadata_of(endpoints, labels(&endpoints.metadata).clone(), MIRRORED_BY);
         let mut annotations = endpoints.metadata.annotations.clone().unwrap_or_default();
         annotations.retain(|key, _| !NOT_COPIED.contains(&key.as_str()));
         metadata.annotations = Some(annotations).filter(|annotations| !annotations.is_empty());
-        let shape = Shape { metadata, max_endpoints: MAX_ADDRESSES, mirrored: true };
+        let template = SliceTemplate { metadata, max_endpoints: MAX_ADDRESSES, mirrored: true };
         for ipv6 in [false, true] {
-            plan_family(&shape, ipv6, wanted(endpoints, ipv6), &mut known, &mut plan);
+            plan_family(&template, ipv6, desired_endpoints(endpoints, ipv6), &mut existing, &mut plan);
         }
     }
-    plan.delete.extend(known.into_iter().cloned());
+    plan.delete.extend(existing.into_iter().cloned());
     plan
 }
 
 fn is_mirrored(endpoints: &Endpoints) -> bool {
     let metadata = &endpoints.metadata;
     let skipped = labels(metadata).get(SKIP_LABEL).is_some_and(|skip| skip == "true");
-    !skipped && annotation(metadata, LEADER).is_none() && metadata.deletion_timestamp.is_none()
+    !skipped && annotation(metadata, LEADER_ANNOTATION).is_none() && metadata.deletion_timestamp.is_none()
 }
 
 /// The endpoints of one address family.
-fn wanted(endpoints: &Endpoints, ipv6: bool) -> Groups {
+fn desired_endpoints(endpoints: &Endpoints, ipv6: bool) -> Groups {
     let mut groups = Groups::new();
     for subset in endpoints.subsets.iter().flatten() {
-        let of_family =
+        let in_family =
             addresses(subset).filter(|(address, _)| address.ip.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv6() == ipv6));
-        for (address, ready) in of_family {
+        for (address, ready) in in_family {
             let endpoint = endpoint(address, ready);
             groups.entry(ports(subset)).or_default().entry(identity(&endpoint)).or_insert(endpoint);
         }
@@ -63,7 +63,7 @@ fn wanted(endpoints: &Endpoints, ipv6: bool) -> Groups {
     groups
 }
 
-/// The addresses of a subset that are taken, those that are ready first.
+/// Up to [`MAX_ADDRESSES`] addresses of a subset, ready ones first.
 fn addresses(subset: &EndpointSubset) -> impl Iterator<Item = (&EndpointAddress, bool)> {
     let ready = subset.addresses.iter().flatten().map(|address| (address, true));
     ready.chain(subset.not_ready_addresses.iter().flatten().map(|address| (address, false))).take(MAX_ADDRESSES)

@@ -1,4 +1,4 @@
-//! `plan_slices`: what to do so that a Service has the EndpointSlices it should. Pure.
+//! Plans the changes that bring a Service's EndpointSlices up to date.
 
 use super::addresses::{self, HEADLESS_LABEL, Port};
 use crate::meta::{controller_reference, name};
@@ -12,79 +12,79 @@ use std::collections::BTreeMap;
 pub(super) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 /// The label that names a slice's controller.
 pub(super) const MANAGED_BY_LABEL: &str = "endpointslice.kubernetes.io/managed-by";
-/// This controller.
+/// The `managed-by` value of this controller.
 pub(super) const MANAGED_BY: &str = "endpointslice-controller.k8s.io";
 
-/// What to do. Updates carry the version that they are based on.
+/// Changes to EndpointSlices. Updates carry the resource version that they are based on.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
     /// Slices to create; the server names them.
     pub create: Vec<EndpointSlice>,
-    /// Slices to write.
+    /// Slices to update.
     pub update: Vec<EndpointSlice>,
     /// Slices to delete.
     pub delete: Vec<EndpointSlice>,
 }
 
 impl Plan {
-    /// Whether everything is as it should be.
+    /// Whether no change is needed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.create.is_empty() && self.update.is_empty() && self.delete.is_empty()
     }
 }
 
-/// Plans the slices of a Service. `known` are those that it has, whoever of us made them; `zone` says in which
-/// zone a node is. An endpoint stays in its slice, so a change touches few slices; a Service without
-/// endpoints has one slice that is empty.
+/// Plans the slices of a Service. `existing` holds all its managed slices, mirrored or not, and `zone` returns a node's
+/// zone. Endpoints stay in their slice, which minimizes writes. A Service without endpoints gets one empty slice.
 #[must_use]
 pub fn plan_slices(
     service: &Service,
     pods: &[impl AsRef<Pod>],
     zone: impl Fn(&str) -> Option<String>,
-    known: &[impl AsRef<EndpointSlice>],
+    existing: &[impl AsRef<EndpointSlice>],
     max_endpoints: usize,
 ) -> Plan {
-    let absent = ServiceSpec::default();
-    let spec = service.spec.as_ref().unwrap_or(&absent);
+    let empty_spec = ServiceSpec::default();
+    let spec = service.spec.as_ref().unwrap_or(&empty_spec);
     let mut families: Vec<bool> = spec.ip_families.iter().flatten().map(|family| family == "IPv6").collect();
     if families.is_empty() {
         families.push(false);
     }
-    let mut known: Vec<&EndpointSlice> = known.iter().map(AsRef::as_ref).collect();
-    known.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
+    let mut existing: Vec<&EndpointSlice> = existing.iter().map(AsRef::as_ref).collect();
+    existing.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
     let mut plan = Plan::default();
-    let shape = Shape { metadata: metadata(service, spec), max_endpoints: max_endpoints.max(1), mirrored: false };
+    let template =
+        SliceTemplate { metadata: metadata(service, spec), max_endpoints: max_endpoints.max(1), mirrored: false };
     for ipv6 in families {
-        plan_family(&shape, ipv6, wanted(service, spec, pods, &zone, ipv6), &mut known, &mut plan);
+        plan_family(&template, ipv6, desired_endpoints(service, spec, pods, &zone, ipv6), &mut existing, &mut plan);
     }
-    plan.delete.extend(known.into_iter().cloned());
+    plan.delete.extend(existing.into_iter().cloned());
     plan
 }
 
-/// What all slices of a Service have in common.
-pub(super) struct Shape {
+/// The properties that all slices of a Service share.
+pub(super) struct SliceTemplate {
     pub(super) metadata: ObjectMeta,
     pub(super) max_endpoints: usize,
-    /// Whether they show Endpoints: they have exactly their annotations, and there is none without endpoints.
+    /// Mirrored slices copy the annotations of their Endpoints, and need no empty placeholder slice.
     pub(super) mirrored: bool,
 }
 
 /// Endpoints by their ports and [`identity`].
 pub(super) type Groups = BTreeMap<Vec<Port>, BTreeMap<String, Endpoint>>;
 
-/// The endpoints that there should be, by their ports and their Pod.
-fn wanted(
+/// The desired endpoints, grouped by ports.
+fn desired_endpoints(
     service: &Service,
     spec: &ServiceSpec,
     pods: &[impl AsRef<Pod>],
     zone: impl Fn(&str) -> Option<String>,
     ipv6: bool,
 ) -> Groups {
-    let anyhow = spec.publish_not_ready_addresses == Some(true);
+    let publish_not_ready = spec.publish_not_ready_addresses == Some(true);
     let mut groups = Groups::new();
     for pod in pods.iter().map(AsRef::as_ref) {
-        if addresses::ended(pod) || !addresses::selected(service, pod) {
+        if addresses::is_finished(pod) || !addresses::selected(service, pod) {
             continue;
         }
         let Some(ip) = addresses::address(pod, ipv6) else { continue };
@@ -93,7 +93,7 @@ fn wanted(
         let endpoint = Endpoint {
             addresses: vec![ip.to_owned()],
             conditions: Some(EndpointConditions {
-                ready: Some(anyhow || (serving && !terminating)),
+                ready: Some(publish_not_ready || (serving && !terminating)),
                 serving: Some(serving),
                 terminating: Some(terminating),
             }),
@@ -108,7 +108,7 @@ fn wanted(
     groups
 }
 
-/// What makes an endpoint the same as before.
+/// The key that identifies an endpoint across updates: Pod uid and address.
 pub(super) fn identity(endpoint: &Endpoint) -> String {
     let uid = endpoint.target_ref.as_ref().and_then(|pod| pod.uid.as_deref()).unwrap_or_default();
     format!("{uid} {}", endpoint.addresses.first().map_or("", String::as_str))
@@ -126,65 +126,66 @@ fn ports_of(slice: &EndpointSlice) -> Vec<Port> {
     ports
 }
 
-/// Plans the slices of one address family, which it takes out of `known`.
+/// Plans the slices of one address family, and removes them from `existing`.
 pub(super) fn plan_family(
-    shape: &Shape,
+    template: &SliceTemplate,
     ipv6: bool,
-    mut wanted: Groups,
-    known: &mut Vec<&EndpointSlice>,
+    mut desired: Groups,
+    existing: &mut Vec<&EndpointSlice>,
     plan: &mut Plan,
 ) {
     let address_type = if ipv6 { "IPv6" } else { "IPv4" };
-    if wanted.is_empty() {
-        wanted.insert(Vec::new(), BTreeMap::new());
+    if desired.is_empty() {
+        desired.insert(Vec::new(), BTreeMap::new());
     }
     let mut kept: Vec<(&EndpointSlice, Vec<Port>, Vec<Endpoint>)> = Vec::new();
-    for slice in known.extract_if(.., |slice| slice.address_type == address_type) {
+    for slice in existing.extract_if(.., |slice| slice.address_type == address_type) {
         let ports = ports_of(slice);
-        let Some(group) = wanted.get_mut(&ports) else {
+        let Some(group) = desired.get_mut(&ports) else {
             plan.delete.push(slice.clone());
             continue;
         };
-        let here = slice.endpoints.iter().flatten().filter_map(|endpoint| group.remove(&identity(endpoint)));
-        kept.push((slice, ports, here.take(shape.max_endpoints).collect()));
+        let retained = slice.endpoints.iter().flatten().filter_map(|endpoint| group.remove(&identity(endpoint)));
+        kept.push((slice, ports, retained.take(template.max_endpoints).collect()));
     }
-    let mut fresh: Vec<(Vec<Port>, Vec<Endpoint>)> = Vec::new();
-    for (ports, rest) in wanted {
+    let mut new_slices: Vec<(Vec<Port>, Vec<Endpoint>)> = Vec::new();
+    for (ports, rest) in desired {
         let mut rest = rest.into_values().peekable();
-        for (_, _, endpoints) in kept.iter_mut().filter(|(_, own, _)| *own == ports) {
-            let room = shape.max_endpoints - endpoints.len();
-            endpoints.extend(rest.by_ref().take(room));
+        for (_, _, endpoints) in kept.iter_mut().filter(|(_, slice_ports, _)| *slice_ports == ports) {
+            let free = template.max_endpoints - endpoints.len();
+            endpoints.extend(rest.by_ref().take(free));
         }
         while rest.peek().is_some() {
-            fresh.push((ports.clone(), rest.by_ref().take(shape.max_endpoints).collect()));
+            new_slices.push((ports.clone(), rest.by_ref().take(template.max_endpoints).collect()));
         }
     }
-    let occupied = !fresh.is_empty() || kept.iter().any(|(_, _, endpoints)| !endpoints.is_empty());
-    let mut complete = occupied || shape.mirrored;
+    let occupied = !new_slices.is_empty() || kept.iter().any(|(_, _, endpoints)| !endpoints.is_empty());
+    let mut skip_placeholder = occupied || template.mirrored;
     for (slice, ports, endpoints) in kept {
-        if endpoints.is_empty() && std::mem::replace(&mut complete, true) {
+        if endpoints.is_empty() && std::mem::replace(&mut skip_placeholder, true) {
             plan.delete.push(slice.clone());
             continue;
         }
-        let wanted = &shape.metadata;
+        let desired = &template.metadata;
         let metadata = ObjectMeta {
-            labels: wanted.labels.clone(),
-            owner_references: wanted.owner_references.clone(),
-            annotations: if shape.mirrored { wanted } else { &slice.metadata }.annotations.clone(),
+            labels: desired.labels.clone(),
+            owner_references: desired.owner_references.clone(),
+            annotations: if template.mirrored { desired } else { &slice.metadata }.annotations.clone(),
             ..slice.metadata.clone()
         };
         if metadata != slice.metadata || slice.endpoints.as_deref().unwrap_or_default() != endpoints {
-            plan.update.push(slice_of(metadata, address_type, &ports, endpoints));
+            plan.update.push(build_slice(metadata, address_type, &ports, endpoints));
         }
     }
-    if !complete {
-        fresh.push((Vec::new(), Vec::new()));
+    if !skip_placeholder {
+        new_slices.push((Vec::new(), Vec::new()));
     }
-    let create = |(ports, endpoints): (Vec<Port>, _)| slice_of(shape.metadata.clone(), address_type, &ports, endpoints);
-    plan.create.extend(fresh.into_iter().map(create));
+    let create =
+        |(ports, endpoints): (Vec<Port>, _)| build_slice(template.metadata.clone(), address_type, &ports, endpoints);
+    plan.create.extend(new_slices.into_iter().map(create));
 }
 
-fn slice_of(metadata: ObjectMeta, address_type: &str, ports: &[Port], endpoints: Vec<Endpoint>) -> EndpointSlice {
+fn build_slice(metadata: ObjectMeta, address_type: &str, ports: &[Port], endpoints: Vec<Endpoint>) -> EndpointSlice {
     let port = |port: &Port| EndpointPort {
         name: Some(port.name.clone()),
         protocol: Some(port.protocol.clone()),
@@ -199,7 +200,7 @@ fn slice_of(metadata: ObjectMeta, address_type: &str, ports: &[Port], endpoints:
     }
 }
 
-/// What a new slice says of itself and of the Service that it is of.
+/// The metadata of a new slice for a Service.
 fn metadata(service: &Service, spec: &ServiceSpec) -> ObjectMeta {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.remove(HEADLESS_LABEL);
@@ -209,18 +210,18 @@ fn metadata(service: &Service, spec: &ServiceSpec) -> ObjectMeta {
     metadata_of(service, labels, MANAGED_BY)
 }
 
-/// What a new slice says of its owner, after which its Service is called too, and of who manages it.
+/// The metadata of a new slice. `owner` is the Service, or the Endpoints of the same name.
 pub(super) fn metadata_of<K: ApiResource>(
     owner: &K,
     mut labels: BTreeMap<String, String>,
     manager: &str,
 ) -> ObjectMeta {
-    let of = owner.metadata();
-    labels.insert(SERVICE_LABEL.to_owned(), name(of).to_owned());
+    let owner_metadata = owner.metadata();
+    labels.insert(SERVICE_LABEL.to_owned(), name(owner_metadata).to_owned());
     labels.insert(MANAGED_BY_LABEL.to_owned(), manager.to_owned());
     ObjectMeta {
-        generate_name: Some(format!("{}-", name(of))),
-        namespace: of.namespace.clone(),
+        generate_name: Some(format!("{}-", name(owner_metadata))),
+        namespace: owner_metadata.namespace.clone(),
         labels: Some(labels),
         owner_references: Some(vec![controller_reference(owner)]),
         ..ObjectMeta::default()

@@ -1,4 +1,4 @@
-//! `endpoints`: the Endpoints of a Service. Pure.
+//! Builds the Endpoints object of a Service.
 
 use super::addresses::{self, HEADLESS_LABEL, Port};
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Pod, Service, ServiceSpec};
@@ -9,24 +9,23 @@ use std::net::IpAddr;
 const MANAGED_BY: (&str, &str) = ("endpoints.kubernetes.io/managed-by", "endpoint-controller");
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 
-/// The most addresses that Endpoints hold; EndpointSlices hold the others too.
+/// Endpoints are truncated to this many addresses. EndpointSlices are not.
 const MAX_ADDRESSES: usize = 1000;
 
-/// The Endpoints of a Service by what Pods there are, without what only the server knows. `known` is
-/// what is there: its annotations are kept.
+/// Builds the desired Endpoints of a Service. The annotations of `existing` are preserved.
 #[must_use]
-pub fn endpoints(service: &Service, pods: &[impl AsRef<Pod>], known: Option<&Endpoints>) -> Endpoints {
-    let absent = ServiceSpec::default();
-    let spec = service.spec.as_ref().unwrap_or(&absent);
-    let anyhow = spec.publish_not_ready_addresses == Some(true);
+pub fn endpoints(service: &Service, pods: &[impl AsRef<Pod>], existing: Option<&Endpoints>) -> Endpoints {
+    let empty_spec = ServiceSpec::default();
+    let spec = service.spec.as_ref().unwrap_or(&empty_spec);
+    let publish_not_ready = spec.publish_not_ready_addresses == Some(true);
     let ipv6 = spec.ip_families.iter().flatten().next().is_some_and(|family| family == "IPv6");
-    // Per address, so that of each address there is one whatever Pods claim it.
+    // Keyed by IP, so that an address appears once even if several Pods report it.
     let mut groups: BTreeMap<Vec<Port>, BTreeMap<String, (EndpointAddress, bool)>> = BTreeMap::new();
     let mut pods: Vec<&Pod> = pods.iter().map(AsRef::as_ref).collect();
     pods.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
     for pod in pods {
-        let leaving = pod.metadata.deletion_timestamp.is_some() && !anyhow;
-        if leaving || addresses::ended(pod) || !addresses::selected(service, pod) {
+        let terminating = pod.metadata.deletion_timestamp.is_some() && !publish_not_ready;
+        if terminating || addresses::is_finished(pod) || !addresses::selected(service, pod) {
             continue;
         }
         let Some(ip) = addresses::address(pod, ipv6) else { continue };
@@ -41,18 +40,18 @@ pub fn endpoints(service: &Service, pods: &[impl AsRef<Pod>], known: Option<&End
             node_name: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
             target_ref: Some(addresses::reference(pod)),
         };
-        let ready = anyhow || addresses::ready(pod);
-        // One port each, as two Pods may have different ports but share some.
+        let ready = publish_not_ready || addresses::ready(pod);
+        // Group by single ports, because two Pods may share only some of their ports.
         let sets = if portless { vec![Vec::new()] } else { ports.into_iter().map(|port| vec![port]).collect() };
         for set in sets {
-            let at = groups.entry(set).or_default().entry(ip.to_owned()).or_insert_with(|| (address.clone(), ready));
-            if ready && !at.1 {
-                *at = (address.clone(), true);
+            let entry = groups.entry(set).or_default().entry(ip.to_owned()).or_insert_with(|| (address.clone(), ready));
+            if ready && !entry.1 {
+                *entry = (address.clone(), true);
             }
         }
     }
-    let (subsets, truncated) = bounded(repacked(groups));
-    let mut annotations = known.and_then(|known| known.metadata.annotations.clone()).unwrap_or_default();
+    let (subsets, truncated) = truncate(repack(groups));
+    let mut annotations = existing.and_then(|existing| existing.metadata.annotations.clone()).unwrap_or_default();
     annotations.remove(OVER_CAPACITY);
     if truncated {
         annotations.insert(OVER_CAPACITY.to_owned(), "truncated".to_owned());
@@ -75,8 +74,8 @@ pub fn endpoints(service: &Service, pods: &[impl AsRef<Pod>], known: Option<&End
     }
 }
 
-/// Joins the ports that have the same addresses with the same readiness.
-fn repacked(groups: BTreeMap<Vec<Port>, BTreeMap<String, (EndpointAddress, bool)>>) -> Vec<EndpointSubset> {
+/// Merges ports that have the same addresses and readiness into one subset.
+fn repack(groups: BTreeMap<Vec<Port>, BTreeMap<String, (EndpointAddress, bool)>>) -> Vec<EndpointSubset> {
     type Key = Vec<(String, Option<String>, bool)>;
     type Joined = (BTreeSet<Port>, Vec<(EndpointAddress, bool)>);
     let mut joined: BTreeMap<Key, Joined> = BTreeMap::new();
@@ -91,10 +90,10 @@ fn repacked(groups: BTreeMap<Vec<Port>, BTreeMap<String, (EndpointAddress, bool)
         .into_values()
         .map(|(ports, mut all)| {
             all.sort_by_key(|(address, _)| (address.ip.parse::<IpAddr>().ok(), address.ip.clone()));
-            let of = |wanted: bool| {
-                let some: Vec<_> =
-                    all.iter().filter(|(_, ready)| *ready == wanted).map(|(address, _)| address.clone()).collect();
-                Some(some).filter(|some| !some.is_empty())
+            let with_readiness = |desired: bool| {
+                let list: Vec<_> =
+                    all.iter().filter(|(_, ready)| *ready == desired).map(|(address, _)| address.clone()).collect();
+                Some(list).filter(|list| !list.is_empty())
             };
             let port = |port: Port| EndpointPort {
                 name: Some(port.name).filter(|name| !name.is_empty()),
@@ -104,8 +103,8 @@ fn repacked(groups: BTreeMap<Vec<Port>, BTreeMap<String, (EndpointAddress, bool)
             };
             let ports: Vec<EndpointPort> = ports.into_iter().map(port).collect();
             EndpointSubset {
-                addresses: of(true),
-                not_ready_addresses: of(false),
+                addresses: with_readiness(true),
+                not_ready_addresses: with_readiness(false),
                 ports: Some(ports).filter(|ports| !ports.is_empty()),
             }
         })
@@ -117,19 +116,19 @@ fn repacked(groups: BTreeMap<Vec<Port>, BTreeMap<String, (EndpointAddress, bool)
     subsets
 }
 
-/// Leaves out addresses over the limit, those that are not ready first.
-fn bounded(mut subsets: Vec<EndpointSubset>) -> (Vec<EndpointSubset>, bool) {
+/// Drops addresses over the limit, unready ones first. Returns whether any were dropped.
+fn truncate(mut subsets: Vec<EndpointSubset>) -> (Vec<EndpointSubset>, bool) {
     let count = |subsets: &[EndpointSubset]| -> usize {
-        let of = |addresses: &Option<Vec<EndpointAddress>>| addresses.as_ref().map_or(0, Vec::len);
-        subsets.iter().map(|subset| of(&subset.addresses) + of(&subset.not_ready_addresses)).sum()
+        let len = |addresses: &Option<Vec<EndpointAddress>>| addresses.as_ref().map_or(0, Vec::len);
+        subsets.iter().map(|subset| len(&subset.addresses) + len(&subset.not_ready_addresses)).sum()
     };
-    let mut over = count(&subsets).saturating_sub(MAX_ADDRESSES);
-    let truncated = over > 0;
+    let mut excess = count(&subsets).saturating_sub(MAX_ADDRESSES);
+    let truncated = excess > 0;
     let mut cut = |addresses: &mut Option<Vec<EndpointAddress>>| {
-        if let Some(some) = addresses {
-            let fewer = over.min(some.len());
-            some.truncate(some.len() - fewer);
-            over -= fewer;
+        if let Some(list) = addresses {
+            let dropped = excess.min(list.len());
+            list.truncate(list.len() - dropped);
+            excess -= dropped;
         }
         addresses.take_if(|addresses| addresses.is_empty());
     };

@@ -1,4 +1,4 @@
-//! Tables and properties of which Pods are behind a Service.
+//! Table and property tests for Endpoints and EndpointSlices.
 
 use super::*;
 use k8s_openapi::api::core::v1::{Endpoints, Pod, Service};
@@ -22,38 +22,38 @@ fn service(spec: Value) -> Service {
     test_support::from_value(service).unwrap()
 }
 
-struct Shape<'a> {
+struct TestPod<'a> {
     name: &'a str,
     ip: &'a str,
     ready: bool,
-    leaving: bool,
+    terminating: bool,
     phase: &'a str,
     port: i32,
 }
 
-fn pod(shape: &Shape<'_>) -> Arc<Pod> {
+fn pod(config: &TestPod<'_>) -> Arc<Pod> {
     let mut pod = json!({
         "metadata": {
-            "name": shape.name, "namespace": "default", "uid": format!("uid-{}", shape.name),
+            "name": config.name, "namespace": "default", "uid": format!("uid-{}", config.name),
             "labels": {"app": "web"},
         },
         "spec": {
             "nodeName": "n1",
-            "containers": [{"name": "c", "ports": [{"name": "http", "containerPort": shape.port}]}],
+            "containers": [{"name": "c", "ports": [{"name": "http", "containerPort": config.port}]}],
         },
         "status": {
-            "phase": shape.phase, "podIP": shape.ip, "podIPs": [{"ip": shape.ip}],
-            "conditions": [{"type": "Ready", "status": if shape.ready { "True" } else { "False" }}],
+            "phase": config.phase, "podIP": config.ip, "podIPs": [{"ip": config.ip}],
+            "conditions": [{"type": "Ready", "status": if config.ready { "True" } else { "False" }}],
         },
     });
-    if shape.leaving {
+    if config.terminating {
         pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
     }
     Arc::new(test_support::from_value(pod).unwrap())
 }
 
-const USUAL: Shape<'_> =
-    Shape { name: "a", ip: "10.244.0.2", ready: true, leaving: false, phase: "Running", port: 8080 };
+const DEFAULT_POD: TestPod<'_> =
+    TestPod { name: "a", ip: "10.244.0.2", ready: true, terminating: false, phase: "Running", port: 8080 };
 
 fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Value {
     test_support::to_value(endpoints(service, pods, None).subsets).unwrap()
@@ -69,12 +69,12 @@ fn address(name: &str, ip: &str) -> Value {
 #[test]
 fn ready_and_other_addresses() {
     let pods = [
-        pod(&USUAL),
-        pod(&Shape { name: "b", ip: "10.244.0.10", ..USUAL }),
-        pod(&Shape { name: "c", ip: "10.244.0.3", ready: false, ..USUAL }),
-        pod(&Shape { name: "d", ip: "10.244.0.4", leaving: true, ..USUAL }),
-        pod(&Shape { name: "e", ip: "10.244.0.5", phase: "Succeeded", ..USUAL }),
-        pod(&Shape { name: "f", ip: "", ..USUAL }),
+        pod(&DEFAULT_POD),
+        pod(&TestPod { name: "b", ip: "10.244.0.10", ..DEFAULT_POD }),
+        pod(&TestPod { name: "c", ip: "10.244.0.3", ready: false, ..DEFAULT_POD }),
+        pod(&TestPod { name: "d", ip: "10.244.0.4", terminating: true, ..DEFAULT_POD }),
+        pod(&TestPod { name: "e", ip: "10.244.0.5", phase: "Succeeded", ..DEFAULT_POD }),
+        pod(&TestPod { name: "f", ip: "", ..DEFAULT_POD }),
     ];
     let expected = json!([{
         "addresses": [address("a", "10.244.0.2"), address("b", "10.244.0.10")],
@@ -85,24 +85,24 @@ fn ready_and_other_addresses() {
 }
 
 #[test]
-fn labels_are_the_services_and_our_own() {
-    let made = endpoints(&service(json!({})), &[pod(&USUAL)], None);
+fn labels_are_copied_from_the_service() {
+    let created = endpoints(&service(json!({})), &[pod(&DEFAULT_POD)], None);
     let labels = json!({"tier": "front", "endpoints.kubernetes.io/managed-by": "endpoint-controller"});
-    assert_eq!(test_support::to_value(made.metadata.labels).unwrap(), labels);
-    assert_eq!((made.metadata.name.as_deref(), made.metadata.annotations), (Some("web"), None));
-    let headless = endpoints(&service(json!({"clusterIP": "None"})), &[pod(&USUAL)], None);
+    assert_eq!(test_support::to_value(created.metadata.labels).unwrap(), labels);
+    assert_eq!((created.metadata.name.as_deref(), created.metadata.annotations), (Some("web"), None));
+    let headless = endpoints(&service(json!({"clusterIP": "None"})), &[pod(&DEFAULT_POD)], None);
     assert_eq!(headless.metadata.labels.unwrap().get("service.kubernetes.io/headless"), Some(&String::new()));
-    let known: Endpoints = test_support::from_value(json!({"metadata": {"annotations": {"kept": "yes"}}})).unwrap();
-    let kept = endpoints(&service(json!({})), &[pod(&USUAL)], Some(&known));
+    let existing: Endpoints = test_support::from_value(json!({"metadata": {"annotations": {"kept": "yes"}}})).unwrap();
+    let kept = endpoints(&service(json!({})), &[pod(&DEFAULT_POD)], Some(&existing));
     assert_eq!(kept.metadata.annotations.unwrap().get("kept").unwrap(), "yes");
 }
 
 #[test]
 fn unready_addresses_are_published_when_asked_for() {
-    let wanted = service(json!({"publishNotReadyAddresses": true}));
-    let pods = [pod(&Shape { ready: false, leaving: true, ..USUAL })];
-    assert_eq!(subsets(&wanted, &pods)[0]["addresses"], json!([address("a", "10.244.0.2")]));
-    let plan = plan_slices(&wanted, &pods, |_| None, &Vec::<Arc<EndpointSlice>>::new(), 100);
+    let web = service(json!({"publishNotReadyAddresses": true}));
+    let pods = [pod(&TestPod { ready: false, terminating: true, ..DEFAULT_POD })];
+    assert_eq!(subsets(&web, &pods)[0]["addresses"], json!([address("a", "10.244.0.2")]));
+    let plan = plan_slices(&web, &pods, |_| None, &Vec::<Arc<EndpointSlice>>::new(), 100);
     let conditions = test_support::to_value(&plan.create[0].endpoints.as_ref().unwrap()[0].conditions).unwrap();
     assert_eq!(conditions, json!({"ready": true, "serving": false, "terminating": true}));
 }
@@ -122,38 +122,38 @@ fn ports_by_number_by_name_and_none() {
         ),
     ];
     for (ports, expected) in table {
-        let subsets = subsets(&service(json!({"ports": ports})), &[pod(&USUAL)]);
+        let subsets = subsets(&service(json!({"ports": ports})), &[pod(&DEFAULT_POD)]);
         assert_eq!(subsets[0]["ports"], expected, "{ports}");
         assert_eq!(subsets.as_array().unwrap().len(), 1);
     }
     for unknown in
         [json!([{"port": 80, "targetPort": "nope"}]), json!([{"port": 80, "targetPort": "http", "protocol": "UDP"}])]
     {
-        assert_eq!(subsets(&service(json!({"ports": unknown})), &[pod(&USUAL)]), Value::Null);
+        assert_eq!(subsets(&service(json!({"ports": unknown})), &[pod(&DEFAULT_POD)]), Value::Null);
     }
 }
 
 #[test]
 fn a_headless_service_needs_no_ports() {
-    let wanted = service(json!({"clusterIP": "None", "ports": []}));
-    assert_eq!(subsets(&wanted, &[pod(&USUAL)]), json!([{"addresses": [address("a", "10.244.0.2")]}]));
-    assert_eq!(subsets(&service(json!({"ports": []})), &[pod(&USUAL)]), Value::Null);
+    let web = service(json!({"clusterIP": "None", "ports": []}));
+    assert_eq!(subsets(&web, &[pod(&DEFAULT_POD)]), json!([{"addresses": [address("a", "10.244.0.2")]}]));
+    assert_eq!(subsets(&service(json!({"ports": []})), &[pod(&DEFAULT_POD)]), Value::Null);
 }
 
 #[test]
-fn a_member_of_a_headless_service_has_its_name() {
-    let mut member = Pod::clone(&pod(&USUAL));
+fn hostname_requires_matching_subdomain() {
+    let mut member = Pod::clone(&pod(&DEFAULT_POD));
     let spec = member.spec.as_mut().unwrap();
     (spec.hostname, spec.subdomain) = (Some("web-0".into()), Some("web".into()));
-    let wanted = service(json!({"clusterIP": "None"}));
-    assert_eq!(subsets(&wanted, &[Arc::new(member.clone())])[0]["addresses"][0]["hostname"], "web-0");
+    let web = service(json!({"clusterIP": "None"}));
+    assert_eq!(subsets(&web, &[Arc::new(member.clone())])[0]["addresses"][0]["hostname"], "web-0");
     member.spec.as_mut().unwrap().subdomain = Some("other".into());
-    assert_eq!(subsets(&wanted, &[Arc::new(member)])[0]["addresses"][0].get("hostname"), None);
+    assert_eq!(subsets(&web, &[Arc::new(member)])[0]["addresses"][0].get("hostname"), None);
 }
 
 #[test]
-fn pods_with_different_ports_are_told_apart() {
-    let pods = [pod(&USUAL), pod(&Shape { name: "b", ip: "10.244.0.3", port: 9090, ..USUAL })];
+fn different_ports_get_separate_subsets() {
+    let pods = [pod(&DEFAULT_POD), pod(&TestPod { name: "b", ip: "10.244.0.3", port: 9090, ..DEFAULT_POD })];
     assert_eq!(
         subsets(&service(json!({})), &pods),
         json!([
@@ -166,30 +166,33 @@ fn pods_with_different_ports_are_told_apart() {
 #[test]
 fn services_without_a_selector_select_nothing() {
     for spec in [json!({"selector": {}}), json!({"type": "ExternalName"}), json!({"selector": {"app": "other"}})] {
-        assert_eq!(subsets(&service(spec.clone()), &[pod(&USUAL)]), Value::Null, "{spec}");
+        assert_eq!(subsets(&service(spec.clone()), &[pod(&DEFAULT_POD)]), Value::Null, "{spec}");
     }
 }
 
 #[test]
-fn too_many_addresses_are_cut_and_said_so() {
+fn excess_addresses_are_truncated_and_annotated() {
     let pods: Vec<_> = (0..1010)
-        .map(|at| {
-            let (name, ip) = (format!("p{at}"), format!("10.244.{}.{}", at / 250, at % 250 + 1));
-            pod(&Shape { name: &name, ip: &ip, ready: at % 100 != 0, ..USUAL })
+        .map(|index| {
+            let (name, ip) = (format!("p{index}"), format!("10.244.{}.{}", index / 250, index % 250 + 1));
+            pod(&TestPod { name: &name, ip: &ip, ready: index % 100 != 0, ..DEFAULT_POD })
         })
         .collect();
-    let made = endpoints(&service(json!({})), &pods, None);
-    assert_eq!(made.metadata.annotations.unwrap().get("endpoints.kubernetes.io/over-capacity").unwrap(), "truncated");
-    let subset = &made.subsets.unwrap()[0];
+    let created = endpoints(&service(json!({})), &pods, None);
+    assert_eq!(
+        created.metadata.annotations.unwrap().get("endpoints.kubernetes.io/over-capacity").unwrap(),
+        "truncated"
+    );
+    let subset = &created.subsets.unwrap()[0];
     assert_eq!(subset.addresses.as_ref().unwrap().len(), 999);
     assert_eq!(subset.not_ready_addresses.as_ref().unwrap().len(), 1);
 }
 
 #[test]
-fn a_slice_says_everything() {
+fn slice_has_all_fields() {
     let zone = |node: &str| (node == "n1").then(|| "z".to_owned());
     let none = Vec::<Arc<EndpointSlice>>::new();
-    let plan = plan_slices(&service(json!({"clusterIP": "None"})), &[pod(&USUAL)], zone, &none, 100);
+    let plan = plan_slices(&service(json!({"clusterIP": "None"})), &[pod(&DEFAULT_POD)], zone, &none, 100);
     assert_eq!(plan.create.len(), 1);
     assert_eq!(
         test_support::to_value(&plan.create[0]).unwrap(),
@@ -217,62 +220,62 @@ fn a_slice_says_everything() {
     );
 }
 
-/// Does what a plan says, as the server would.
-fn apply(mut known: Vec<EndpointSlice>, plan: Plan, next: &mut u32) -> Vec<EndpointSlice> {
-    known.retain(|slice| plan.delete.iter().all(|gone| gone.metadata.name != slice.metadata.name));
+/// Applies a plan as the API server would.
+fn apply(mut existing: Vec<EndpointSlice>, plan: Plan, next: &mut u32) -> Vec<EndpointSlice> {
+    existing.retain(|slice| plan.delete.iter().all(|gone| gone.metadata.name != slice.metadata.name));
     for updated in plan.update {
-        let at = known.iter().position(|slice| slice.metadata.name == updated.metadata.name).unwrap();
-        known[at] = updated;
+        let index = existing.iter().position(|slice| slice.metadata.name == updated.metadata.name).unwrap();
+        existing[index] = updated;
     }
     for mut created in plan.create {
         *next += 1;
         created.metadata.name = Some(format!("web-{next:05}"));
-        known.push(created);
+        existing.push(created);
     }
-    known
+    existing
 }
 
-fn planned(known: &[EndpointSlice], pods: &[Arc<Pod>], max: usize) -> Plan {
-    let known: Vec<Arc<EndpointSlice>> = known.iter().cloned().map(Arc::new).collect();
-    plan_slices(&service(json!({})), pods, |_| None, &known, max)
+fn planned(existing: &[EndpointSlice], pods: &[Arc<Pod>], max: usize) -> Plan {
+    let existing: Vec<Arc<EndpointSlice>> = existing.iter().cloned().map(Arc::new).collect();
+    plan_slices(&service(json!({})), pods, |_| None, &existing, max)
 }
 
 #[test]
 fn a_service_without_endpoints_has_one_empty_slice() {
     let mut next = 0;
-    let known = apply(Vec::new(), planned(&[], &[], 100), &mut next);
-    assert_eq!(known.len(), 1);
-    assert!(planned(&known, &[], 100).is_empty());
-    let known = apply(known.clone(), planned(&known, &[pod(&USUAL)], 100), &mut next);
-    assert_eq!(known.len(), 1);
-    let known = apply(known.clone(), planned(&known, &[], 100), &mut next);
-    assert_eq!((known.len(), known[0].endpoints.as_ref().unwrap().len()), (1, 0));
+    let existing = apply(Vec::new(), planned(&[], &[], 100), &mut next);
+    assert_eq!(existing.len(), 1);
+    assert!(planned(&existing, &[], 100).is_empty());
+    let existing = apply(existing.clone(), planned(&existing, &[pod(&DEFAULT_POD)], 100), &mut next);
+    assert_eq!(existing.len(), 1);
+    let existing = apply(existing.clone(), planned(&existing, &[], 100), &mut next);
+    assert_eq!((existing.len(), existing[0].endpoints.as_ref().unwrap().len()), (1, 0));
 }
 
 #[test]
 fn one_change_touches_one_slice() {
-    let names: Vec<_> = (0..9).map(|at| (format!("p{at}"), format!("10.244.0.{}", at + 2))).collect();
-    let of = |unready: usize| -> Vec<Arc<Pod>> {
+    let names: Vec<_> = (0..9).map(|index| (format!("p{index}"), format!("10.244.0.{}", index + 2))).collect();
+    let pods_with_unready = |unready: usize| -> Vec<Arc<Pod>> {
         names
             .iter()
             .enumerate()
-            .map(|(at, (name, ip))| pod(&Shape { name, ip, ready: at != unready, ..USUAL }))
+            .map(|(index, (name, ip))| pod(&TestPod { name, ip, ready: index != unready, ..DEFAULT_POD }))
             .collect()
     };
     let mut next = 0;
-    let known = apply(Vec::new(), planned(&[], &of(99), 3), &mut next);
-    assert_eq!(known.len(), 3);
-    let plan = planned(&known, &of(4), 3);
+    let existing = apply(Vec::new(), planned(&[], &pods_with_unready(99), 3), &mut next);
+    assert_eq!(existing.len(), 3);
+    let plan = planned(&existing, &pods_with_unready(4), 3);
     assert_eq!((plan.create.len(), plan.update.len(), plan.delete.len()), (0, 1, 0));
 }
 
 #[test]
-fn slices_of_another_family_go() {
+fn slices_of_another_family_are_deleted() {
     let other: EndpointSlice = test_support::from_value(json!({
         "metadata": {"name": "old"}, "addressType": "IPv6", "endpoints": [],
     }))
     .unwrap();
-    let plan = planned(std::slice::from_ref(&other), &[pod(&USUAL)], 100);
+    let plan = planned(std::slice::from_ref(&other), &[pod(&DEFAULT_POD)], 100);
     assert_eq!((plan.create.len(), plan.delete), (1, vec![other]));
 }
 
@@ -280,56 +283,55 @@ fn any_pods() -> impl Strategy<Value = Vec<Arc<Pod>>> {
     let one = (any::<bool>(), any::<bool>(), 0u8..4, prop_oneof![Just(8080), Just(9090)]);
     proptest::collection::btree_map(0u8..20, one, 0..12).prop_map(|pods| {
         pods.into_iter()
-            .map(|(at, (ready, leaving, phase, port))| {
-                let (name, ip) = (format!("p{at}"), format!("10.244.0.{}", at + 2));
+            .map(|(index, (ready, terminating, phase, port))| {
+                let (name, ip) = (format!("p{index}"), format!("10.244.0.{}", index + 2));
                 let phase = if phase == 0 { "Failed" } else { "Running" };
-                pod(&Shape { name: &name, ip: &ip, ready, leaving, phase, port })
+                pod(&TestPod { name: &name, ip: &ip, ready, terminating, phase, port })
             })
             .collect()
     })
 }
 
 proptest! {
-    /// From whatever slices there are, one plan leads to every endpoint being in exactly one slice of
-    /// bounded size, and a second plan has nothing to do.
+    /// After one plan, each endpoint is in exactly one slice of bounded size, and a second plan is empty.
     #[test]
-    fn slices_settle(histories in proptest::collection::vec(any_pods(), 1..5), max in 1usize..5) {
+    fn slices_converge(histories in proptest::collection::vec(any_pods(), 1..5), max in 1usize..5) {
         let mut next = 0;
-        let mut known = Vec::new();
+        let mut existing = Vec::new();
         for pods in &histories {
-            let plan = planned(&known, pods, max);
-            known = apply(known, plan, &mut next);
-            prop_assert!(planned(&known, pods, max).is_empty());
-            let there: Vec<String> = known
+            let plan = planned(&existing, pods, max);
+            existing = apply(existing, plan, &mut next);
+            prop_assert!(planned(&existing, pods, max).is_empty());
+            let actual: Vec<String> = existing
                 .iter()
                 .flat_map(|slice| slice.endpoints.iter().flatten())
                 .map(|endpoint| endpoint.target_ref.as_ref().unwrap().name.clone().unwrap())
                 .collect();
-            let wanted: BTreeSet<String> = pods
+            let expected: BTreeSet<String> = pods
                 .iter()
                 .filter(|pod| pod.status.as_ref().unwrap().phase.as_deref() != Some("Failed"))
                 .map(|pod| pod.metadata.name.clone().unwrap())
                 .collect();
-            prop_assert_eq!(there.len(), wanted.len());
-            prop_assert_eq!(there.into_iter().collect::<BTreeSet<_>>(), wanted);
-            prop_assert!(known.iter().all(|slice| slice.endpoints.as_ref().unwrap().len() <= max));
-            prop_assert!(!known.is_empty());
+            prop_assert_eq!(actual.len(), expected.len());
+            prop_assert_eq!(actual.into_iter().collect::<BTreeSet<_>>(), expected);
+            prop_assert!(existing.iter().all(|slice| slice.endpoints.as_ref().unwrap().len() <= max));
+            prop_assert!(!existing.is_empty());
         }
     }
 
     /// Addresses are ready exactly when their Pods are, whatever the order of Pods.
     #[test]
     fn endpoints_follow_pods(pods in any_pods()) {
-        let made = endpoints(&service(json!({})), &pods, None);
+        let created = endpoints(&service(json!({})), &pods, None);
         let backwards: Vec<_> = pods.iter().rev().cloned().collect();
-        prop_assert_eq!(&made.subsets, &endpoints(&service(json!({})), &backwards, None).subsets);
-        let ready: BTreeSet<String> = made
+        prop_assert_eq!(&created.subsets, &endpoints(&service(json!({})), &backwards, None).subsets);
+        let ready: BTreeSet<String> = created
             .subsets
             .iter()
             .flatten()
             .flat_map(|subset| subset.addresses.iter().flatten().map(|address| address.ip.clone()))
             .collect();
-        let wanted: BTreeSet<String> = pods
+        let expected: BTreeSet<String> = pods
             .iter()
             .filter(|pod| pod.metadata.deletion_timestamp.is_none())
             .filter(|pod| {
@@ -338,6 +340,6 @@ proptest! {
             })
             .map(|pod| pod.status.as_ref().unwrap().pod_ip.clone().unwrap())
             .collect();
-        prop_assert_eq!(ready, wanted);
+        prop_assert_eq!(ready, expected);
     }
 }

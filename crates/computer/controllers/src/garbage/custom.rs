@@ -1,4 +1,4 @@
-//! Custom resources as the garbage collector sees them: those of every kind and cluster in one store.
+//! The garbage collector's cache of custom resources: one store for all kinds and clusters.
 
 use controller_runtime::{ApiKind, Informers, ObjectKey, Store};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -7,18 +7,19 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// The index by an object's own uid.
-const UID: &str = "uid";
+const UID_INDEX: &str = "uid";
 
 /// An item of the API server's list of all custom resources; its name is `<plural>.<group>/<name>`.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct CustomObject {
     metadata: ObjectMeta,
-    of: Of,
+    #[serde(rename = "of")]
+    kind: ItemKind,
 }
 
-/// Which kind an item is of.
+/// The kind of an item.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-struct Of {
+struct ItemKind {
     group: String,
     version: String,
     kind: String,
@@ -48,9 +49,9 @@ impl Metadata for CustomObject {
 }
 
 impl CustomObject {
-    /// The kind, and the name that the object has in it.
-    pub(super) fn address(&self) -> (ApiKind, String) {
-        let Of { group, version, kind, plural, namespaced } = self.of.clone();
+    /// The object's actual kind and name.
+    pub(super) fn kind_and_name(&self) -> (ApiKind, String) {
+        let ItemKind { group, version, kind, plural, namespaced } = self.kind.clone();
         let name = self.metadata.name.as_deref().and_then(|name| name.split_once('/')).map(|(_, name)| name);
         let kind = ApiKind {
             group: group.into(),
@@ -63,22 +64,22 @@ impl CustomObject {
     }
 }
 
-/// The store, with what the collector needs of each object.
+/// Returns the store, trimmed and indexed by uid.
 pub(super) fn store(informers: &Informers) -> Store<CustomObject> {
     let store = informers.of::<CustomObject>().store().clone();
     store.trim(|object| {
         object.metadata.annotations = None;
         object.metadata.labels = None;
     });
-    store.add_index(UID, |object| object.metadata.uid.clone().into_iter().collect());
+    store.add_index(UID_INDEX, |object| object.metadata.uid.clone().into_iter().collect());
     store
 }
 
-/// The object with a uid.
+/// Looks up an object by uid.
 pub(super) fn by_uid(
     store: &Store<CustomObject>,
     cluster: &Arc<str>,
     uid: &str,
 ) -> Option<(ObjectKey, Arc<CustomObject>)> {
-    store.indexed(UID, cluster, uid).into_iter().next()
+    store.indexed(UID_INDEX, cluster, uid).into_iter().next()
 }

@@ -1,52 +1,52 @@
-//! What becomes of an object with owners. Without I/O.
+//! Decides whether to delete an object, based on the state of its owners.
 
 use super::{FOREGROUND, propagation};
 use controller_runtime::Propagation;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-/// What is known of an owner.
+/// The state of an owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Owner {
+pub(super) enum OwnerState {
     /// It exists.
-    There,
-    /// It exists, and waits for its dependents to go.
+    Exists,
+    /// It is being deleted in the foreground and waits for its dependents.
     Waiting,
     /// It does not exist.
     Gone,
 }
 
-impl Owner {
+impl OwnerState {
     pub(super) fn of(metadata: &ObjectMeta) -> Self {
         let foreground = metadata.finalizers.iter().flatten().any(|finalizer| finalizer == FOREGROUND);
-        if metadata.deletion_timestamp.is_some() && foreground { Self::Waiting } else { Self::There }
+        if metadata.deletion_timestamp.is_some() && foreground { Self::Waiting } else { Self::Exists }
     }
 }
 
-/// What to do with an object.
+/// The action to take on an object.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Verdict {
-    /// Nothing.
+    /// Leave it unchanged.
     Keep,
-    /// To take these owners off it.
-    Drop(Vec<String>),
-    /// To delete it.
+    /// Remove the owner references with these uids.
+    RemoveOwners(Vec<String>),
+    /// Delete it.
     Delete(Propagation),
 }
 
-/// Judges an object by its owners, given by uid.
-pub(super) fn verdict(metadata: &ObjectMeta, owners: &[(String, Owner)], has_dependents: bool) -> Verdict {
-    let lost: Vec<String> =
-        owners.iter().filter(|(_, owner)| *owner != Owner::There).map(|(uid, _)| uid.clone()).collect();
-    if lost.is_empty() {
+/// Decides on an object, given the uid and state of each owner.
+pub(super) fn verdict(metadata: &ObjectMeta, owners: &[(String, OwnerState)], has_dependents: bool) -> Verdict {
+    let dangling: Vec<String> =
+        owners.iter().filter(|(_, owner)| *owner != OwnerState::Exists).map(|(uid, _)| uid.clone()).collect();
+    if dangling.is_empty() {
         return Verdict::Keep;
     }
-    if lost.len() < owners.len() {
-        return Verdict::Drop(lost);
+    if dangling.len() < owners.len() {
+        return Verdict::RemoveOwners(dangling);
     }
-    let awaited = owners.iter().any(|(_, owner)| *owner == Owner::Waiting);
+    let owner_is_waiting = owners.iter().any(|(_, owner)| *owner == OwnerState::Waiting);
     match propagation(metadata) {
-        // Who waits for this object waits for what depends on it, too.
-        Propagation::Background if awaited && has_dependents => Verdict::Delete(Propagation::Foreground),
+        // Foreground deletion cascades to this object's own dependents.
+        Propagation::Background if owner_is_waiting && has_dependents => Verdict::Delete(Propagation::Foreground),
         propagation => Verdict::Delete(propagation),
     }
 }

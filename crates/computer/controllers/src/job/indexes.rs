@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-/// Reads a set; whatever is not below `completions` or not a number is left out.
+/// Parses a set, ignoring malformed parts and indexes outside `0..completions`.
 pub(super) fn parse(text: &str, completions: i32) -> BTreeSet<i32> {
     let mut set = BTreeSet::new();
     for part in text.split(',').filter(|part| !part.is_empty()) {
@@ -13,7 +13,7 @@ pub(super) fn parse(text: &str, completions: i32) -> BTreeSet<i32> {
     set
 }
 
-/// Writes a set; three or more in a row become a range.
+/// Formats a set. Three or more consecutive indexes become a range.
 pub(super) fn format(set: &BTreeSet<i32>) -> String {
     let mut runs: Vec<(i32, i32)> = Vec::new();
     for &index in set {
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sets_survive_writing() {
+    fn parse_and_format_round_trip() {
         for text in ["", "0", "0,1", "0-2", "0-2,5", "1,3-9,11,12"] {
             assert_eq!(format(&parse(text, 100)), text);
         }

@@ -1,10 +1,13 @@
-//! Counts every Pod of a Job once, whatever is deleted and whoever stops in between. Without I/O.
+//! Counts each Pod of a Job exactly once, despite Pod deletions and controller restarts (KEP 2307).
 //!
-//! A Pod has a finalizer until it is counted. When it has ended, the status names it; then it loses the finalizer; and
-//! then it is part of the status' numbers, and no longer named. Source: KEP 2307.
+//! A finished Pod passes through three steps:
+//!
+//! 1. Its uid is added to `status.uncountedTerminatedPods`.
+//! 2. Its tracking finalizer is removed.
+//! 3. Its uid is removed from the list, and `status.succeeded` or `status.failed` is incremented.
 
-use super::decide::{is_indexed, waits_for_the_end};
-use super::policies::{Verdict, judge};
+use super::decide::{is_indexed, replaces_only_failed_pods};
+use super::policies::{FailureAction, failure_action};
 use crate::meta::uid;
 use crate::pods::phase;
 use k8s_openapi::api::batch::v1::{JobSpec, JobStatus};
@@ -12,87 +15,87 @@ use k8s_openapi::api::core::v1::Pod;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Holds a Pod that is still to be counted.
+/// Blocks the deletion of a Pod until it is counted.
 pub(super) const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
 
-/// Whether a Pod is still to be counted.
+/// Whether a Pod has the tracking finalizer.
 pub(super) fn is_tracked(pod: &Pod) -> bool {
     pod.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == FINALIZER)
 }
 
-/// Whether a Pod counts as a failure: also one that is being deleted, unless the Job waits for its end.
+/// Whether a Pod counts as failed. A terminating Pod does, unless `podReplacementPolicy` is `Failed`.
 fn has_failed(spec: &JobSpec, pod: &Pod) -> bool {
-    phase(pod) == "Failed" || (pod.metadata.deletion_timestamp.is_some() && !waits_for_the_end(spec))
+    phase(pod) == "Failed" || (pod.metadata.deletion_timestamp.is_some() && !replaces_only_failed_pods(spec))
 }
 
-/// What is known of the Pods of a Job that have ended.
+/// The result of [`track`].
 pub(super) struct Tracked {
-    /// Pods that may lose the finalizer once the status is written.
+    /// Pods whose finalizer is removed after the status is written.
     pub(super) release: Vec<Arc<Pod>>,
-    /// How many have succeeded, with those that the status does not count yet.
+    /// The number of succeeded Pods, including uncounted ones.
     pub(super) succeeded: i32,
-    /// How many have failed, likewise.
+    /// The number of failed Pods, including uncounted ones.
     pub(super) failed: i32,
 }
 
-/// Brings the counts up to date and names the Pods that ended since, as long as no more than `most` are to be released.
-/// The others are known all the same, and named later. A failed one that `stays` does not count yet.
+/// Updates the counters and records up to `max_pods` finished Pods as uncounted. Further Pods are recorded later, but
+/// are included in the returned totals. Failed Pods for which `must_keep` is true are skipped.
 pub(super) fn track(
     status: &mut JobStatus,
     spec: &JobSpec,
     owned: &[Arc<Pod>],
-    stays: impl Fn(&Pod) -> bool,
-    most: usize,
+    must_keep: impl Fn(&Pod) -> bool,
+    max_pods: usize,
 ) -> Tracked {
     let mut tracked: Vec<&Arc<Pod>> = owned.iter().filter(|pod| is_tracked(pod)).collect();
     let uids: BTreeSet<&str> = tracked.iter().map(|pod| uid(&pod.metadata)).collect();
-    let named = status.uncounted_terminated_pods.take().unwrap_or_default();
-    let (mut succeeded, mut failed) = (named.succeeded.unwrap_or_default(), named.failed.unwrap_or_default());
-    let known: BTreeSet<String> = succeeded.iter().chain(&failed).cloned().collect();
-    for (named, count) in [(&mut succeeded, &mut status.succeeded), (&mut failed, &mut status.failed)] {
-        let all = named.len();
-        named.retain(|uid| uids.contains(uid.as_str()));
-        let sum = count.unwrap_or(0).saturating_add(number(all - named.len()));
+    let uncounted = status.uncounted_terminated_pods.take().unwrap_or_default();
+    let (mut succeeded, mut failed) = (uncounted.succeeded.unwrap_or_default(), uncounted.failed.unwrap_or_default());
+    let recorded: BTreeSet<String> = succeeded.iter().chain(&failed).cloned().collect();
+    for (uncounted, count) in [(&mut succeeded, &mut status.succeeded), (&mut failed, &mut status.failed)] {
+        let len_before = uncounted.len();
+        uncounted.retain(|uid| uids.contains(uid.as_str()));
+        let sum = count.unwrap_or(0).saturating_add(to_i32(len_before - uncounted.len()));
         *count = (sum > 0).then_some(sum);
     }
-    let total = |count: Option<i32>, named: &[String]| count.unwrap_or(0).saturating_add(number(named.len()));
-    let mut all = Tracked {
+    let total = |count: Option<i32>, uncounted: &[String]| count.unwrap_or(0).saturating_add(to_i32(uncounted.len()));
+    let mut result = Tracked {
         release: Vec::new(),
         succeeded: total(status.succeeded, &succeeded),
         failed: total(status.failed, &failed),
     };
-    // What is named goes first, so that the status never names more than `most`.
-    tracked.sort_by_key(|pod| !known.contains(uid(&pod.metadata)));
+    // Handle recorded Pods first, so that the list never exceeds `max_pods`.
+    tracked.sort_by_key(|pod| !recorded.contains(uid(&pod.metadata)));
     for pod in tracked {
-        let own = uid(&pod.metadata);
-        let counts = if known.contains(own) {
-            // It is named, but has not lost its finalizer yet.
+        let pod_uid = uid(&pod.metadata);
+        let counts = if recorded.contains(pod_uid) {
+            // Already recorded; only the finalizer remains to be removed.
             None
         } else if phase(pod) == "Succeeded" {
-            // An index that is done is not counted twice anyhow.
-            (!is_indexed(spec)).then_some((&mut succeeded, &mut all.succeeded))
-        } else if !has_failed(spec, pod) || stays(pod) {
+            // Indexed Jobs count successes through `completedIndexes`.
+            (!is_indexed(spec)).then_some((&mut succeeded, &mut result.succeeded))
+        } else if !has_failed(spec, pod) || must_keep(pod) {
             continue;
         } else {
-            (judge(spec, pod) != Verdict::Ignored).then_some((&mut failed, &mut all.failed))
+            (failure_action(spec, pod) != FailureAction::Ignore).then_some((&mut failed, &mut result.failed))
         };
-        let has_room = all.release.len() < most;
-        if let Some((named, total)) = counts {
+        let within_limit = result.release.len() < max_pods;
+        if let Some((uncounted, total)) = counts {
             *total = total.saturating_add(1);
-            if has_room {
-                named.push(own.to_owned());
+            if within_limit {
+                uncounted.push(pod_uid.to_owned());
             }
         }
-        if has_room {
-            all.release.push(pod.clone());
+        if within_limit {
+            result.release.push(pod.clone());
         }
     }
-    let some = |uids: Vec<String>| (!uids.is_empty()).then_some(uids);
-    let named = status.uncounted_terminated_pods.get_or_insert_default();
-    (named.succeeded, named.failed) = (some(succeeded), some(failed));
-    all
+    let non_empty = |uids: Vec<String>| (!uids.is_empty()).then_some(uids);
+    let uncounted = status.uncounted_terminated_pods.get_or_insert_default();
+    (uncounted.succeeded, uncounted.failed) = (non_empty(succeeded), non_empty(failed));
+    result
 }
 
-fn number(count: usize) -> i32 {
+fn to_i32(count: usize) -> i32 {
     i32::try_from(count).unwrap_or(i32::MAX)
 }

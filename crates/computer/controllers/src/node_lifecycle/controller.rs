@@ -1,6 +1,6 @@
-//! Keeps the conditions and taints of nodes right, evicts Pods, and removes those whose node is gone.
+//! Updates the conditions and taints of nodes, evicts Pods, and deletes Pods whose node is gone.
 
-use super::absent::{excess_finished, kept_for};
+use super::absent::{excess_finished, quarantine_left};
 use super::condition;
 use super::evict::{Eviction, eviction};
 use super::health::health;
@@ -20,28 +20,27 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Where nodes renew their leases.
-const LEASES: &str = "kube-node-lease";
+const LEASE_NAMESPACE: &str = "kube-node-lease";
 
-/// The index of Pods by the node that they are on; empty when on none.
+/// The index of Pods by node name. Unbound Pods are under the empty name.
 const BY_NODE: &str = "node_lifecycle.node";
 
 /// Limits and delays.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Of the workers and the queue.
+    /// Worker and queue limits.
     pub controller: ControllerOptions,
-    /// For how long a node may be silent.
+    /// Time without a heartbeat after which a node's conditions become Unknown.
     pub grace: Duration,
-    /// For how long a node may be silent that has never said how it is.
+    /// Replaces `grace` for a node that has never posted its status.
     pub startup_grace: Duration,
-    /// For how long a Pod that says nothing about it stays on a node that is not ready or not reachable.
+    /// The default toleration for the not-ready and unreachable taints.
     pub presumed_toleration: Duration,
-    /// For how long a Pod is kept whose node has not joined yet.
+    /// How long to keep a Pod whose node has not joined yet.
     pub quarantine: Duration,
     /// Maximum number of finished Pods per cluster that are kept after their node is gone.
     pub max_finished_pods: usize,
-    /// Requests for one node that are under way at a time.
+    /// Maximum concurrent requests per node.
     pub concurrent_requests: usize,
 }
 
@@ -63,38 +62,38 @@ impl Default for Options {
 pub fn spawn(client: &Client, informers: &Informers, events: EventRecorder, options: Options, tasks: &mut TaskSet) {
     let (nodes, pods, leases) = (informers.of::<Node>(), informers.of::<Pod>(), informers.of::<Lease>());
     pods.store().add_index(BY_NODE, |pod| vec![node_of(pod).to_owned()]);
-    let lifecycle = Lifecycle {
+    let reconciler = NodeReconciler {
         client: client.clone(),
         nodes: nodes.store().clone(),
         pods: pods.store().clone(),
         leases: leases.store().clone(),
         events,
         options,
-        signs: Mutex::default(),
+        heartbeats: Mutex::default(),
     };
     Controller::new("node-lifecycle", options.controller)
         .primary(&nodes)
         .watch(&leases, |change| {
             let key = &change.key;
-            let ours = &*key.namespace == LEASES && change.after.is_some();
-            if ours { vec![ObjectKey::new(key.cluster.clone(), "", key.name.clone())] } else { Vec::new() }
+            let is_node_lease = &*key.namespace == LEASE_NAMESPACE && change.after.is_some();
+            if is_node_lease { vec![ObjectKey::new(key.cluster.clone(), "", key.name.clone())] } else { Vec::new() }
         })
-        .watch(&pods, |change| node_to_look_at(change).into_iter().collect())
-        .spawn(tasks, Arc::new(lifecycle));
+        .watch(&pods, |change| affected_node(change).into_iter().collect())
+        .spawn(tasks, Arc::new(reconciler));
 }
 
-/// The node that a change of a Pod concerns: its node when it came there or tolerates something else,
-/// the empty name when it is leaving without ever having had one.
-pub(super) fn node_to_look_at(change: &Change<Pod>) -> Option<ObjectKey> {
+/// The node to reconcile when a Pod is bound or its tolerations change. A terminating unbound Pod maps to the empty
+/// node name.
+pub(super) fn affected_node(change: &Change<Pod>) -> Option<ObjectKey> {
     let after = change.after.as_ref()?;
     let tolerations = |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.tolerations.clone());
     let node = node_of(after);
-    let news = change
+    let changed = change
         .before
         .as_ref()
         .is_none_or(|before| node_of(before) != node || tolerations(before) != tolerations(after));
-    let wanted = if node.is_empty() { after.metadata.deletion_timestamp.is_some() } else { news };
-    wanted.then(|| ObjectKey::new(change.key.cluster.clone(), "", node))
+    let is_relevant = if node.is_empty() { after.metadata.deletion_timestamp.is_some() } else { changed };
+    is_relevant.then(|| ObjectKey::new(change.key.cluster.clone(), "", node))
 }
 
 fn node_of(pod: &Pod) -> &str {
@@ -105,7 +104,7 @@ fn uid(pod: &Pod) -> &str {
     pod.metadata.uid.as_deref().unwrap_or_default()
 }
 
-fn ended(pod: &Pod) -> bool {
+fn is_finished(pod: &Pod) -> bool {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     matches!(phase, Some("Succeeded" | "Failed"))
 }
@@ -113,60 +112,60 @@ fn ended(pod: &Pod) -> bool {
 /// Whether the Pod is kept after its node is gone, so that its status and logs can be read.
 fn is_retained(pod: &Pod) -> bool {
     let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    ended(pod)
+    is_finished(pod)
         && pod.metadata.deletion_timestamp.is_none()
         && !conditions.any(|condition| condition.reason.as_deref() == Some("DeletionByPodGC"))
 }
 
-/// What a node last said, by its own clock, and when that was noticed, by ours. A clock that differs,
-/// or a restart of this process, then looks like no silence.
-struct Sign {
+/// A node's last heartbeat, and the local time at which it was observed. Timeouts use the local time, so that clock
+/// skew or a controller restart does not look like a missed heartbeat.
+struct ObservedHeartbeat {
     renewed: Option<jiff::Timestamp>,
     heartbeat: Option<jiff::Timestamp>,
-    noticed: jiff::Timestamp,
+    observed_at: jiff::Timestamp,
 }
 
-struct Lifecycle {
+struct NodeReconciler {
     client: Client,
     nodes: Store<Node>,
     pods: Store<Pod>,
     leases: Store<Lease>,
     events: EventRecorder,
     options: Options,
-    /// One for each node that there is.
-    signs: Mutex<HashMap<ObjectKey, Sign>>,
+    /// One entry per existing node.
+    heartbeats: Mutex<HashMap<ObjectKey, ObservedHeartbeat>>,
 }
 
-impl Lifecycle {
-    /// When the last sign of life of a node was noticed.
-    fn alive(&self, key: &ObjectKey, node: &Node, now: jiff::Timestamp) -> jiff::Timestamp {
-        let lease = self.leases.get(&ObjectKey::new(key.cluster.clone(), LEASES, key.name.clone()));
+impl NodeReconciler {
+    /// The local time at which the node's latest heartbeat was first observed.
+    fn last_heartbeat(&self, key: &ObjectKey, node: &Node, now: jiff::Timestamp) -> jiff::Timestamp {
+        let lease = self.leases.get(&ObjectKey::new(key.cluster.clone(), LEASE_NAMESPACE, key.name.clone()));
         let renewed = lease.and_then(|lease| Some(lease.spec.as_ref()?.renew_time.as_ref()?.0));
         let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
         let ready = conditions.iter().find(|condition| condition.type_ == "Ready");
         let heartbeat = ready.and_then(|ready| ready.last_heartbeat_time.as_ref()).map(|time| time.0);
-        let mut signs = self.signs.lock().unwrap_or_else(PoisonError::into_inner);
-        let sign = signs.entry(key.clone()).or_insert(Sign { renewed, heartbeat, noticed: now });
-        if sign.renewed != renewed || sign.heartbeat != heartbeat {
-            *sign = Sign { renewed, heartbeat, noticed: now };
+        let mut heartbeats = self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = heartbeats.entry(key.clone()).or_insert(ObservedHeartbeat { renewed, heartbeat, observed_at: now });
+        if last.renewed != renewed || last.heartbeat != heartbeat {
+            *last = ObservedHeartbeat { renewed, heartbeat, observed_at: now };
         }
-        sign.noticed
+        last.observed_at
     }
 
-    /// Returns whether the node was known.
-    fn forget(&self, key: &ObjectKey) -> bool {
-        let mut signs = self.signs.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = signs.remove(key).is_some();
-        signs.shrink_if_sparse();
-        known
+    /// Removes a node's heartbeat entry. Returns whether there was one.
+    fn remove_heartbeat(&self, key: &ObjectKey) -> bool {
+        let mut heartbeats = self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner);
+        let existed = heartbeats.remove(key).is_some();
+        heartbeats.shrink_if_sparse();
+        existed
     }
 
-    fn on_node(&self, key: &ObjectKey) -> Vec<(ObjectKey, Arc<Pod>)> {
+    fn pods_on_node(&self, key: &ObjectKey) -> Vec<(ObjectKey, Arc<Pod>)> {
         self.pods.indexed(BY_NODE, &key.cluster, &key.name)
     }
 
-    /// Does the same for many Pods; the first error, after all were tried.
-    async fn each<F>(
+    /// Runs `work` concurrently for all Pods and returns the first error.
+    async fn for_each_pod<F>(
         &self,
         pods: Vec<(ObjectKey, Arc<Pod>)>,
         work: impl Fn(ObjectKey, Arc<Pod>) -> F,
@@ -192,7 +191,7 @@ impl Lifecycle {
                 self.pods.observe(&key.cluster, &patched);
                 Ok(())
             }
-            Err(error) => gone(error),
+            Err(error) => ignore_deleted(error),
         }
     }
 
@@ -200,19 +199,19 @@ impl Lifecycle {
         let client = self.client.cluster(key.cluster.clone());
         match client.delete::<Pod>(&key.namespace, &key.name, options).await {
             Ok(()) => {
-                self.pods.doom(key, uid(pod));
+                self.pods.assume_deleting(key, uid(pod));
                 Ok(())
             }
-            Err(error) => gone(error),
+            Err(error) => ignore_deleted(error),
         }
     }
 
-    /// Removes a Pod that no node can ever say is gone.
-    async fn remove(&self, key: ObjectKey, pod: Arc<Pod>) -> Result<(), ClientError> {
-        if !ended(&pod) {
+    /// Force-deletes a Pod that has no node to confirm its termination.
+    async fn force_delete(&self, key: ObjectKey, pod: Arc<Pod>) -> Result<(), ClientError> {
+        if !is_finished(&pod) {
             let lost = !node_of(&pod).is_empty();
-            let why = lost.then(|| disruption("DeletionByPodGC", "PodGC: node no longer exists"));
-            let conditions: Vec<Value> = why.into_iter().collect();
+            let condition = lost.then(|| disruption_condition("DeletionByPodGC", "PodGC: node no longer exists"));
+            let conditions: Vec<Value> = condition.into_iter().collect();
             self.patch_status(&key, &pod, json!({"phase": "Failed", "conditions": conditions})).await?;
         }
         self.delete(&key, &pod, &DeleteOptions::of_uid(uid(&pod)).with_grace_period(0)).await
@@ -221,28 +220,29 @@ impl Lifecycle {
     async fn evict(&self, key: ObjectKey, pod: Arc<Pod>) -> Result<(), ClientError> {
         let message = format!("Marking for deletion Pod {}/{}", key.namespace, key.name);
         self.events.normal(&key.cluster, &*pod, "TaintManagerEviction", message);
-        let why = disruption("DeletionByTaintManager", "Taint manager: deleting due to NoExecute taint");
-        self.patch_status(&key, &pod, json!({"conditions": [why]})).await?;
+        let condition =
+            disruption_condition("DeletionByTaintManager", "Taint manager: deleting due to NoExecute taint");
+        self.patch_status(&key, &pod, json!({"conditions": [condition]})).await?;
         self.delete(&key, &pod, &DeleteOptions::of_uid(uid(&pod))).await
     }
 
-    /// Says that a Pod is not ready whose node can no longer say so.
-    async fn unready(&self, key: ObjectKey, pod: Arc<Pod>) -> Result<(), ClientError> {
+    /// Marks a Pod on an unreachable node as not ready.
+    async fn mark_not_ready(&self, key: ObjectKey, pod: Arc<Pod>) -> Result<(), ClientError> {
         self.events.warning(&key.cluster, &*pod, "NodeNotReady", "Node is not ready");
         let now = Time(jiff::Timestamp::now());
         let condition = json!({"type": "Ready", "status": "False", "lastTransitionTime": now});
         self.patch_status(&key, &pod, json!({"conditions": [condition]})).await
     }
 
-    async fn without_node(&self, key: &ObjectKey, quarantine: Duration) -> Result<Action, BoxError> {
-        let mut pods = self.on_node(key);
+    async fn reconcile_missing_node(&self, key: &ObjectKey, quarantine: Duration) -> Result<Action, BoxError> {
+        let mut pods = self.pods_on_node(key);
         if key.name.is_empty() {
             pods.retain(|(_, pod)| pod.metadata.deletion_timestamp.is_some());
         }
         if pods.is_empty() {
             return Ok(Action::Done);
         }
-        // What the informer knows may be old; then the node's own change brings us back.
+        // The cache may be stale. If the node exists, its watch event triggers another reconcile.
         let client = self.client.cluster(key.cluster.clone());
         if !key.name.is_empty() && client.get::<Node>("", &key.name).await?.is_some() {
             return Ok(Action::Done);
@@ -252,9 +252,9 @@ impl Lifecycle {
         let has_finished = pods.iter().any(|(_, pod)| is_retained(pod));
         pods.retain(|(_, pod)| !is_retained(pod));
         pods.retain(|(_, pod)| {
-            let left = kept_for(pod, now, quarantine);
-            next = next.into_iter().chain(left).min();
-            left.is_none()
+            let remaining = quarantine_left(pod, now, quarantine);
+            next = next.into_iter().chain(remaining).min();
+            remaining.is_none()
         });
         if has_finished {
             let has_node = |pod: &Pod| self.nodes.get(&key.sibling(node_of(pod))).is_some();
@@ -263,18 +263,18 @@ impl Lifecycle {
             let excess = excess_finished(finished, self.options.max_finished_pods).into_iter();
             pods.extend(excess.map(|pod| (ObjectKey::of(key.cluster.clone(), &pod.metadata), pod)));
         }
-        self.each(pods, |key, pod| self.remove(key, pod)).await?;
+        self.for_each_pod(pods, |key, pod| self.force_delete(key, pod)).await?;
         Ok(next.map_or(Action::Done, Action::After))
     }
 
-    async fn judge(
+    async fn sync_node(
         &self,
         key: &ObjectKey,
         node: Arc<Node>,
         now: jiff::Timestamp,
     ) -> Result<(Arc<Node>, Option<Duration>), BoxError> {
-        let alive = self.alive(key, &node, now);
-        let health = health(&node, alive, now, self.options.grace, self.options.startup_grace);
+        let last_heartbeat = self.last_heartbeat(key, &node, now);
+        let health = health(&node, last_heartbeat, now, self.options.grace, self.options.startup_grace);
         let client = self.client.cluster(key.cluster.clone());
         let mut node = node;
         if !health.conditions.is_empty() {
@@ -300,12 +300,12 @@ impl Lifecycle {
     }
 }
 
-/// A Pod that is gone, or whose name another Pod has by now, needs nothing.
-fn gone(error: ClientError) -> Result<(), ClientError> {
+/// Ignores the errors for a Pod that was deleted or recreated.
+fn ignore_deleted(error: ClientError) -> Result<(), ClientError> {
     if error.is_not_found() || error.is_conflict() { Ok(()) } else { Err(error) }
 }
 
-fn disruption(reason: &str, message: &str) -> Value {
+fn disruption_condition(reason: &str, message: &str) -> Value {
     let now = Time(jiff::Timestamp::now());
     json!({
         "type": "DisruptionTarget", "status": "True", "reason": reason, "message": message,
@@ -313,39 +313,39 @@ fn disruption(reason: &str, message: &str) -> Value {
     })
 }
 
-fn says_ready(pod: &Pod) -> bool {
+fn is_ready(pod: &Pod) -> bool {
     let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
     conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
 #[async_trait]
-impl Reconciler for Lifecycle {
+impl Reconciler for NodeReconciler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         let Some(node) = self.nodes.get(key) else {
             // A node that has been deleted is not about to join.
-            let quarantine = if self.forget(key) { Duration::ZERO } else { self.options.quarantine };
-            return self.without_node(key, quarantine).await;
+            let quarantine = if self.remove_heartbeat(key) { Duration::ZERO } else { self.options.quarantine };
+            return self.reconcile_missing_node(key, quarantine).await;
         };
         let now = jiff::Timestamp::now();
-        let (node, mut next) = self.judge(key, node, now).await?;
+        let (node, mut next) = self.sync_node(key, node, now).await?;
         if condition(&node, "Ready") == Some("Unknown") {
-            let mut ready = self.on_node(key);
-            ready.retain(|(_, pod)| says_ready(pod));
-            self.each(ready, |key, pod| self.unready(key, pod)).await?;
+            let mut ready = self.pods_on_node(key);
+            ready.retain(|(_, pod)| is_ready(pod));
+            self.for_each_pod(ready, |key, pod| self.mark_not_ready(key, pod)).await?;
         }
         let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
         if taints.iter().any(|taint| taint.effect == "NoExecute") {
-            let mut leaving = self.on_node(key);
-            leaving.retain(|(_, pod)| !ended(pod));
-            leaving.retain(|(_, pod)| match eviction(pod, taints, now, self.options.presumed_toleration) {
+            let mut to_evict = self.pods_on_node(key);
+            to_evict.retain(|(_, pod)| !is_finished(pod));
+            to_evict.retain(|(_, pod)| match eviction(pod, taints, now, self.options.presumed_toleration) {
                 Eviction::Stays => false,
-                Eviction::After(left) => {
-                    next = Some(next.map_or(left, |next| next.min(left)));
+                Eviction::After(remaining) => {
+                    next = Some(next.map_or(remaining, |next| next.min(remaining)));
                     false
                 }
                 Eviction::Now => true,
             });
-            self.each(leaving, |key, pod| self.evict(key, pod)).await?;
+            self.for_each_pod(to_evict, |key, pod| self.evict(key, pod)).await?;
         }
         Ok(next.map_or(Action::Done, Action::After))
     }

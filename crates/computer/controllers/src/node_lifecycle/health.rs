@@ -1,37 +1,37 @@
-//! Whether a node is alive. Pure.
+//! Detects nodes that have stopped sending heartbeats.
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use std::time::Duration;
 
-/// Conditions that only the node can know.
+/// The conditions that the node itself reports.
 const REPORTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
-/// What is to be done about a node's health.
+/// The result of a node health check.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Health {
-    /// Conditions to write; none when they are right.
+    /// The conditions to write. Empty if they are up to date.
     pub conditions: Vec<NodeCondition>,
-    /// When to look again at the latest; `None` when only a sign of life changes anything.
+    /// The time left in the grace period, or `None` if it has expired.
     pub look_again: Option<Duration>,
 }
 
-/// Judges a node whose last sign of life came at `alive`. A node that never said anything gets
-/// `startup_grace`, one that did `grace`; after that nobody knows how it is.
+/// Sets a node's conditions to Unknown if `last_heartbeat` is older than `grace`, or than `startup_grace` for a node
+/// that has never posted its status.
 #[must_use]
 pub fn health(
     node: &Node,
-    alive: jiff::Timestamp,
+    last_heartbeat: jiff::Timestamp,
     now: jiff::Timestamp,
     grace: Duration,
     startup_grace: Duration,
 ) -> Health {
-    let known = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-    let find = |type_: &str| known.iter().find(|condition| condition.type_ == type_);
+    let existing = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    let find = |type_: &str| existing.iter().find(|condition| condition.type_ == type_);
     let grace = if find("Ready").is_some() { grace } else { startup_grace };
-    let silent = Duration::try_from(now.duration_since(alive)).unwrap_or_default();
-    if silent < grace {
-        return Health { conditions: Vec::new(), look_again: Some(grace - silent) };
+    let elapsed = Duration::try_from(now.duration_since(last_heartbeat)).unwrap_or_default();
+    if elapsed < grace {
+        return Health { conditions: Vec::new(), look_again: Some(grace - elapsed) };
     }
     let unknown = |type_: &&str| {
         let (reason, message, heartbeat) = match find(type_) {

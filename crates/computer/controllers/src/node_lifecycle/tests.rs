@@ -1,4 +1,4 @@
-//! Tables and properties of what is decided about nodes.
+//! Table and property tests for node health, taints and eviction.
 
 use super::*;
 use jiff::Timestamp;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 const GRACE: Duration = Duration::from_secs(40);
 const STARTUP: Duration = Duration::from_secs(60);
-const PRESUMED: Duration = Duration::from_secs(300);
+const DEFAULT_TOLERATION: Duration = Duration::from_secs(300);
 
 fn node(spec: Value, conditions: Value) -> Node {
     test_support::from_value(json!({
@@ -33,7 +33,7 @@ fn at(second: i64) -> Timestamp {
     Timestamp::from_second(1_700_000_000 + second).unwrap()
 }
 
-fn words(taints: &[Taint]) -> Vec<String> {
+fn format_taints(taints: &[Taint]) -> Vec<String> {
     taints.iter().map(|taint| format!("{}:{}", taint.key, taint.effect)).collect()
 }
 
@@ -78,7 +78,7 @@ fn taints_follow_from_conditions() {
     ];
     for (spec, conditions, expected) in table {
         let node = node(spec, conditions);
-        assert_eq!(words(&taints_by_state(&node)), expected, "{node:?}");
+        assert_eq!(format_taints(&taints_by_state(&node)), expected, "{node:?}");
     }
 }
 
@@ -97,31 +97,31 @@ fn a_silent_node_is_unknown_after_the_grace() {
     let soon = health(&node, at(0), at(39), GRACE, STARTUP);
     assert_eq!(soon, Health { conditions: vec![], look_again: Some(Duration::from_secs(1)) });
     let late = health(&node, at(0), at(40), GRACE, STARTUP);
-    let told: Vec<_> = late
+    let result: Vec<_> = late
         .conditions
         .iter()
         .map(|c| (c.type_.as_str(), c.status.as_str(), c.reason.as_deref().unwrap(), c.message.as_deref().unwrap()))
         .collect();
-    assert_eq!(told[0], ("Ready", "Unknown", "NodeStatusUnknown", "Kubelet stopped posting node status."));
-    assert_eq!(told[1], ("MemoryPressure", "Unknown", "NodeStatusNeverUpdated", "Kubelet never posted node status."));
-    assert_eq!(told.len(), 4);
+    assert_eq!(result[0], ("Ready", "Unknown", "NodeStatusUnknown", "Kubelet stopped posting node status."));
+    assert_eq!(result[1], ("MemoryPressure", "Unknown", "NodeStatusNeverUpdated", "Kubelet never posted node status."));
+    assert_eq!(result.len(), 4);
 }
 
 #[test]
-fn a_node_that_never_spoke_has_longer() {
+fn new_node_gets_startup_grace() {
     let node = node(json!({}), json!([]));
     assert!(health(&node, at(0), at(59), GRACE, STARTUP).conditions.is_empty());
     assert_eq!(health(&node, at(0), at(60), GRACE, STARTUP).conditions.len(), 4);
 }
 
 #[test]
-fn a_clock_that_went_back_is_no_silence() {
+fn backwards_clock_does_not_expire_grace() {
     let node = node(json!({}), ready("True"));
     assert_eq!(health(&node, at(100), at(0), GRACE, STARTUP).look_again, Some(GRACE));
 }
 
 #[test]
-fn pods_leave_as_they_tolerate() {
+fn eviction_follows_tolerations() {
     let exists = |seconds: Option<i64>| {
         let mut toleration = json!({"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute"});
         if let Some(seconds) = seconds {
@@ -134,13 +134,18 @@ fn pods_leave_as_they_tolerate() {
         ("no taint", json!([]), vec![], Eviction::Stays),
         ("another effect", json!([]), vec![Taint { effect: "NoSchedule".into(), ..taint("x", None) }], Eviction::Stays),
         ("not tolerated", json!([]), vec![taint("x", Some(0))], Eviction::Now),
-        ("presumed", json!([]), vec![taint(UNREACHABLE, Some(0))], Eviction::After(seconds(200))),
-        ("presumed, over", json!([]), vec![taint(NOT_READY, Some(-200))], Eviction::Now),
+        ("default toleration", json!([]), vec![taint(UNREACHABLE, Some(0))], Eviction::After(seconds(200))),
+        ("default toleration expired", json!([]), vec![taint(NOT_READY, Some(-200))], Eviction::Now),
         ("for ever", exists(None), vec![taint(UNREACHABLE, Some(-9999))], Eviction::Stays),
         ("for a while", exists(Some(130)), vec![taint(UNREACHABLE, Some(0))], Eviction::After(seconds(30))),
         ("for no time", exists(Some(0)), vec![taint(UNREACHABLE, Some(100))], Eviction::Now),
         ("negative", exists(Some(-5)), vec![taint(UNREACHABLE, None)], Eviction::Now),
-        ("the other taint is presumed", exists(None), vec![taint(NOT_READY, Some(0))], Eviction::After(seconds(200))),
+        (
+            "the other taint gets the default",
+            exists(None),
+            vec![taint(NOT_READY, Some(0))],
+            Eviction::After(seconds(200)),
+        ),
         (
             "everything",
             json!([{"operator": "Exists"}]),
@@ -148,8 +153,8 @@ fn pods_leave_as_they_tolerate() {
             Eviction::Stays,
         ),
     ];
-    for (what, tolerations, taints, expected) in table {
-        assert_eq!(eviction(&pod(tolerations), &taints, at(100), PRESUMED), expected, "{what}");
+    for (case, tolerations, taints, expected) in table {
+        assert_eq!(eviction(&pod(tolerations), &taints, at(100), DEFAULT_TOLERATION), expected, "{case}");
     }
 }
 
@@ -163,15 +168,15 @@ fn a_pod_waits_for_its_node_to_join_for_a_while() {
         test_support::from_value(json!({"metadata": metadata, "status": status})).unwrap()
     };
     let created = || json!({"creationTimestamp": at(0).to_string()});
-    let going = json!({"creationTimestamp": at(0).to_string(), "deletionTimestamp": at(1).to_string()});
-    for (what, pod, now, left) in [
+    let terminating = json!({"creationTimestamp": at(0).to_string(), "deletionTimestamp": at(1).to_string()});
+    for (case, pod, now, remaining) in [
         ("new", pod(created(), None), 1, Some(39)),
         ("old", pod(created(), None), 40, None),
         ("placed late", pod(created(), Some(30)), 40, Some(30)),
-        ("going", pod(going, None), 2, None),
+        ("terminating", pod(terminating, None), 2, None),
         ("from the future", pod(created(), None), -9, Some(40)),
     ] {
-        assert_eq!(super::absent::kept_for(&pod, at(now), GRACE), left.map(Duration::from_secs), "{what}");
+        assert_eq!(super::absent::quarantine_left(&pod, at(now), GRACE), remaining.map(Duration::from_secs), "{case}");
     }
 }
 
@@ -204,13 +209,13 @@ fn any_taints() -> impl Strategy<Value = Value> {
 }
 
 proptest! {
-    /// Writing what follows from the state leaves nothing to write, and others' taints alone.
+    /// Taints converge after one write, and custom taints are preserved.
     #[test]
-    fn taints_settle(conditions in any_conditions(), taints in any_taints(), cordoned: bool) {
+    fn taints_converge(conditions in any_conditions(), taints in any_taints(), cordoned: bool) {
         let mut node = node(json!({"taints": taints, "unschedulable": cordoned}), conditions);
         let foreign = |node: &Node| -> Vec<String> {
             let taints = node.spec.as_ref().and_then(|spec| spec.taints.clone()).unwrap_or_default();
-            words(&taints).into_iter().filter(|taint| !taint.starts_with("node.kubernetes.io/")).collect()
+            format_taints(&taints).into_iter().filter(|taint| !taint.starts_with("node.kubernetes.io/")).collect()
         };
         let before = foreign(&node);
         if let Some(taints) = taints_to_write(&node, at(0)) {
@@ -220,28 +225,28 @@ proptest! {
         prop_assert_eq!(foreign(&node), before);
     }
 
-    /// A Pod that has to leave after a while has to leave after that while, and not before.
+    /// A Pod is evicted exactly when its toleration expires.
     #[test]
-    fn evictions_come_due(tolerated in 0i64..1000, passed in 0i64..1000) {
+    fn eviction_happens_when_toleration_expires(tolerated in 0i64..1000, elapsed in 0i64..1000) {
         let pod = pod(json!([{"key": "x", "operator": "Exists", "tolerationSeconds": tolerated}]));
-        let decided = eviction(&pod, &[taint("x", Some(0))], at(passed), PRESUMED);
+        let decided = eviction(&pod, &[taint("x", Some(0))], at(elapsed), DEFAULT_TOLERATION);
         match decided {
-            Eviction::After(left) => prop_assert_eq!(left.as_secs(), (tolerated - passed).unsigned_abs()),
-            Eviction::Now => prop_assert!(passed >= tolerated),
+            Eviction::After(remaining) => prop_assert_eq!(remaining.as_secs(), (tolerated - elapsed).unsigned_abs()),
+            Eviction::Now => prop_assert!(elapsed >= tolerated),
             Eviction::Stays => prop_assert!(false),
         }
     }
 
     /// A node's conditions are written once.
     #[test]
-    fn silence_is_told_once(conditions in any_conditions(), silent in 0i64..200) {
+    fn unknown_conditions_are_written_once(conditions in any_conditions(), silent in 0i64..200) {
         let mut node = node(json!({}), conditions);
-        let told = health(&node, at(0), at(silent), GRACE, STARTUP);
-        prop_assert_eq!(told.look_again.is_some(), silent < if condition(&node, "Ready").is_some() { 40 } else { 60 });
-        if told.look_again.is_none() {
+        let result = health(&node, at(0), at(silent), GRACE, STARTUP);
+        prop_assert_eq!(result.look_again.is_some(), silent < if condition(&node, "Ready").is_some() { 40 } else { 60 });
+        if result.look_again.is_none() {
             let mut now = node.status.clone().unwrap().conditions.unwrap_or_default();
-            now.retain(|known| told.conditions.iter().all(|new| new.type_ != known.type_));
-            now.extend(told.conditions);
+            now.retain(|existing| result.conditions.iter().all(|new| new.type_ != existing.type_));
+            now.extend(result.conditions);
             node.status.as_mut().unwrap().conditions = Some(now);
             prop_assert!(health(&node, at(0), at(silent + 100), GRACE, STARTUP).conditions.is_empty());
             prop_assert_eq!(condition(&node, "Ready"), Some("Unknown"));

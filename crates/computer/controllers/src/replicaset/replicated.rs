@@ -1,5 +1,4 @@
-//! The kinds that keep a number of Pods: ReplicaSets, and ReplicationControllers, which are decided
-//! on as if they were.
+//! Adapts ReplicationControllers to the ReplicaSet logic.
 
 use controller_runtime::ApiResource;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetSpec, ReplicaSetStatus};
@@ -7,17 +6,17 @@ use k8s_openapi::api::core::v1::{ReplicationController, ReplicationControllerCon
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use std::borrow::Cow;
 
-/// A kind that keeps a number of Pods.
+/// A kind that can be reconciled as a ReplicaSet.
 pub(super) trait Replicated: ApiResource {
     /// Name of its controller.
     const CONTROLLER: &'static str;
-    /// Who its events are from.
+    /// The source component of its events.
     const COMPONENT: &'static str;
 
-    /// What it is as a ReplicaSet.
+    /// Converts the object to a ReplicaSet.
     fn as_set(&self) -> Cow<'_, ReplicaSet>;
 
-    /// The object with that status; `None` when it has it already.
+    /// Returns a copy with the new status, or `None` if the status is unchanged.
     fn with_status(&self, status: ReplicaSetStatus) -> Option<Self>;
 }
 
@@ -46,16 +45,16 @@ impl Replicated for ReplicationController {
             selector: LabelSelector { match_labels: spec.selector, match_expressions: None },
             template: spec.template,
         });
-        Cow::Owned(ReplicaSet { metadata: self.metadata.clone(), spec, status: self.status.clone().map(as_of_set) })
+        Cow::Owned(ReplicaSet { metadata: self.metadata.clone(), spec, status: self.status.clone().map(to_set_status) })
     }
 
     fn with_status(&self, status: ReplicaSetStatus) -> Option<Self> {
-        let status = Some(as_of_controller(status));
+        let status = Some(to_controller_status(status));
         (self.status != status).then(|| Self { status, ..self.clone() })
     }
 }
 
-fn as_of_set(status: ReplicationControllerStatus) -> ReplicaSetStatus {
+fn to_set_status(status: ReplicationControllerStatus) -> ReplicaSetStatus {
     let condition = |condition: ReplicationControllerCondition| ReplicaSetCondition {
         last_transition_time: condition.last_transition_time,
         message: condition.message,
@@ -74,8 +73,8 @@ fn as_of_set(status: ReplicationControllerStatus) -> ReplicaSetStatus {
     }
 }
 
-/// A ReplicationController does not tell how many of its Pods are going.
-fn as_of_controller(status: ReplicaSetStatus) -> ReplicationControllerStatus {
+/// Drops `terminatingReplicas`, which a ReplicationController does not have.
+fn to_controller_status(status: ReplicaSetStatus) -> ReplicationControllerStatus {
     let condition = |condition: ReplicaSetCondition| ReplicationControllerCondition {
         last_transition_time: condition.last_transition_time,
         message: condition.message,

@@ -24,7 +24,7 @@ fn pod(name: &str, phase: &str, node: &str, ready: bool) -> Arc<Pod> {
 }
 
 #[test]
-fn lacking_pods_are_created_and_ended_ones_do_not_count() {
+fn missing_and_finished_pods_are_replaced() {
     let pods = [pod("a", "Running", "n1", true), pod("b", "Failed", "n1", false)];
     assert_eq!(decide(&set(3, 0), &pods, 500), Step::Create(2));
     assert_eq!(decide(&set(3, 0), &pods, 1), Step::Create(1), "bounded");
@@ -32,11 +32,11 @@ fn lacking_pods_are_created_and_ended_ones_do_not_count() {
     let mut deleted = Pod::clone(&pods[0]);
     deleted.metadata.deletion_timestamp =
         Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(jiff::Timestamp::UNIX_EPOCH));
-    assert_eq!(decide(&set(1, 0), &[Arc::new(deleted)], 500), Step::Create(1), "what is going is replaced");
+    assert_eq!(decide(&set(1, 0), &[Arc::new(deleted)], 500), Step::Create(1), "a terminating Pod is replaced");
 }
 
 #[test]
-fn the_least_useful_pods_go_first() {
+fn scale_down_follows_deletion_rank() {
     let pods = [
         pod("ready", "Running", "n1", true),
         pod("crowded", "Running", "n2", true),
@@ -45,36 +45,36 @@ fn the_least_useful_pods_go_first() {
         pod("pending", "Pending", "n4", false),
         pod("unassigned", "Pending", "", false),
     ];
-    let Step::Delete(gone) = decide(&set(2, 0), &pods, 500) else { panic!("too many") };
-    let names: Vec<&str> = gone.iter().map(|pod| crate::meta::name(&pod.metadata)).collect();
+    let Step::Delete(deleted) = decide(&set(2, 0), &pods, 500) else { panic!("too many") };
+    let names: Vec<&str> = deleted.iter().map(|pod| crate::meta::name(&pod.metadata)).collect();
     assert_eq!(names, ["unassigned", "pending", "unready", "crowded"]);
 }
 
 #[test]
-fn the_status_counts_and_says_when_to_look_again() {
+fn status_has_counts_and_requeue_delay() {
     let now: jiff::Timestamp = "2026-01-01T00:00:15Z".parse().unwrap();
     let pods = [pod("a", "Running", "n", true), pod("b", "Running", "n", false)];
-    let Observed { status: first, look_again } = status(&set(2, 30), &pods, None, now);
+    let StatusUpdate { status: first, requeue_after } = status(&set(2, 30), &pods, None, now);
     assert_eq!((first.replicas, first.ready_replicas, first.available_replicas), (2, Some(1), None));
     assert_eq!((first.fully_labeled_replicas, first.observed_generation), (Some(2), Some(2)));
-    assert_eq!(look_again, Some(std::time::Duration::from_secs(25)));
-    let Observed { status: later, look_again } = status(&set(2, 5), &pods, None, now);
-    assert_eq!((later.available_replicas, look_again), (Some(1), None));
+    assert_eq!(requeue_after, Some(std::time::Duration::from_secs(25)));
+    let StatusUpdate { status: later, requeue_after } = status(&set(2, 5), &pods, None, now);
+    assert_eq!((later.available_replicas, requeue_after), (Some(1), None));
 }
 
 #[test]
-fn a_failure_is_a_condition_until_it_is_over() {
+fn failure_condition_is_set_and_cleared() {
     let mut set = set(1, 0);
     let at = |second| jiff::Timestamp::from_second(second).unwrap();
     let first = status(&set, &[], Some(("FailedCreate", "quota".into())), at(1)).status;
     set.status = Some(first.clone());
     let again = status(&set, &[], Some(("FailedCreate", "quota".into())), at(2)).status;
-    assert_eq!(again, first, "the same failure is not news");
+    assert_eq!(again, first, "the same failure does not change the status");
     assert_eq!(status(&set, &[], None, at(3)).status.conditions, None);
 }
 
 #[test]
-fn a_replication_controller_is_one_by_another_name() {
+fn replication_controller_behaves_like_replica_set() {
     let mut controller: ReplicationController = test_support::from_value(json!({
         "metadata": {"name": "web", "namespace": "default", "uid": "rc", "generation": 2},
         "spec": {"replicas": 3, "selector": {"app": "web"}, "template": {"metadata": {"labels": {"app": "web"}}}},
@@ -87,10 +87,11 @@ fn a_replication_controller_is_one_by_another_name() {
     assert!(selector(&spec.selector).matches(pods[0].metadata.labels.as_ref().unwrap()));
 
     let at = jiff::Timestamp::from_second(1).unwrap();
-    let failed = |of: &ReplicationController| status(&of.as_set(), &pods, Some(("FailedCreate", "quota".into())), at);
+    let failed =
+        |object: &ReplicationController| status(&object.as_set(), &pods, Some(("FailedCreate", "quota".into())), at);
     controller = controller.with_status(failed(&controller).status).unwrap();
-    let told = controller.status.clone().unwrap();
-    assert_eq!((told.replicas, told.ready_replicas, told.observed_generation), (1, Some(1), Some(2)));
-    assert_eq!(told.conditions.unwrap()[0].type_, "ReplicaFailure");
-    assert!(controller.with_status(failed(&controller).status).is_none(), "that is no news");
+    let written = controller.status.clone().unwrap();
+    assert_eq!((written.replicas, written.ready_replicas, written.observed_generation), (1, Some(1), Some(2)));
+    assert_eq!(written.conditions.unwrap()[0].type_, "ReplicaFailure");
+    assert!(controller.with_status(failed(&controller).status).is_none(), "the status is unchanged");
 }

@@ -1,4 +1,4 @@
-//! Binds waiting Pods, cluster by cluster, and says why others wait.
+//! Binds the pending Pods of each cluster, and reports those that are unschedulable.
 
 use super::prepare::Volumes;
 use crate::node_lifecycle::taints_by_state;
@@ -16,7 +16,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use runtime::{BoxError, Shrink, TaskSet};
 use scheduling::daemons::Daemons;
 use scheduling::pods::{custom_scheduler, is_daemon, is_finished, is_pending, node_of, nominated_node, queue_key};
-use scheduling::{Preparation, Progress, Snapshot, Storage};
+use scheduling::{BindingState, Preparation, Snapshot, Storage};
 use serde_json::json;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,24 +24,24 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The index of Pods that wait for a node.
-const WAITING: &str = "scheduler.waiting";
+const PENDING_INDEX: &str = "scheduler.waiting";
 
 /// Limits of the scheduler.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Of its workers and its queue. A worker serves one cluster at a time.
+    /// Worker and queue limits. A worker serves one cluster at a time.
     pub controller: ControllerOptions,
-    /// Requests of one cluster that are under way at a time.
+    /// Maximum concurrent requests per cluster.
     pub concurrent_requests: usize,
-    /// Pods of one cluster that are bound in one step.
+    /// Maximum number of Pods that one reconcile binds.
     pub max_bindings: usize,
-    /// Pods of one cluster that are told in one step why they wait.
+    /// Maximum number of Pods that one reconcile marks unschedulable.
     pub max_refusals: usize,
-    /// For how long a Pod counts as bound that the watch has not told of.
+    /// How long a Pod is assumed to be bound before the watch confirms it.
     pub assumed_for: Duration,
-    /// For how long a Pod is promised its node while its volumes are bound or made.
+    /// How long a Pod reserves its node while its volumes are bound or provisioned.
     pub promised_for: Duration,
-    /// After how long Pods that fit nowhere are looked at again though nothing changed.
+    /// Retry interval for unschedulable Pods when nothing changes.
     pub retry: Duration,
 }
 
@@ -65,7 +65,7 @@ pub fn spawn(client: &Client, informers: &Informers, events: EventRecorder, opti
     let (claims, volumes) = (informers.of::<PersistentVolumeClaim>(), informers.of::<PersistentVolume>());
     let classes = informers.of::<StorageClass>();
     let (daemon_sets, limit_ranges) = (informers.of::<DaemonSet>(), informers.of::<LimitRange>());
-    pods.store().add_index(WAITING, |pod| if waits(pod) { vec![String::new()] } else { Vec::new() });
+    pods.store().add_index(PENDING_INDEX, |pod| if needs_scheduling(pod) { vec![String::new()] } else { Vec::new() });
     let scheduler = Scheduler {
         client: client.clone(),
         pods: pods.store().clone(),
@@ -80,9 +80,9 @@ pub fn spawn(client: &Client, informers: &Informers, events: EventRecorder, opti
         assumed: Mutex::default(),
     };
     Controller::<Arc<str>>::new("scheduler", options.controller)
-        .watch(&pods, |change| cluster_if(change, pod_matters(change)))
-        .watch(&nodes, |change| cluster_if(change, node_matters(change)))
-        .watch(&namespaces, |change| cluster_if(change, namespace_matters(change)))
+        .watch(&pods, |change| cluster_if(change, pod_affects_scheduling(change)))
+        .watch(&nodes, |change| cluster_if(change, node_affects_scheduling(change)))
+        .watch(&namespaces, |change| cluster_if(change, namespace_affects_scheduling(change)))
         .watch(&claims, |change| cluster_if(change, true))
         .watch(&volumes, |change| cluster_if(change, true))
         .watch(&classes, |change| cluster_if(change, true))
@@ -91,12 +91,12 @@ pub fn spawn(client: &Client, informers: &Informers, events: EventRecorder, opti
         .spawn(tasks, Arc::new(scheduler));
 }
 
-fn cluster_if<K>(change: &Change<K>, matters: bool) -> Vec<Arc<str>> {
-    if matters { vec![change.key.cluster.clone()] } else { Vec::new() }
+fn cluster_if<K>(change: &Change<K>, is_relevant: bool) -> Vec<Arc<str>> {
+    if is_relevant { vec![change.key.cluster.clone()] } else { Vec::new() }
 }
 
-/// Whether a change of a Pod may change where a Pod goes.
-pub(super) fn pod_matters(change: &Change<Pod>) -> bool {
+/// Whether a Pod change can affect scheduling.
+pub(super) fn pod_affects_scheduling(change: &Change<Pod>) -> bool {
     let (Some(before), Some(after)) = (&change.before, &change.after) else { return true };
     before.spec != after.spec
         || before.metadata.labels != after.metadata.labels
@@ -106,8 +106,8 @@ pub(super) fn pod_matters(change: &Change<Pod>) -> bool {
         || nominated_node(before) != nominated_node(after)
 }
 
-/// Whether a change of a node may change where a Pod goes. Heartbeats do not.
-pub(super) fn node_matters(change: &Change<Node>) -> bool {
+/// Whether a node change can affect scheduling. Heartbeats cannot.
+pub(super) fn node_affects_scheduling(change: &Change<Node>) -> bool {
     let (Some(before), Some(after)) = (&change.before, &change.after) else { return true };
     let allocatable = |node: &Node| node.status.as_ref().and_then(|status| status.allocatable.clone());
     let keys = |node: &Node| -> Vec<_> {
@@ -120,33 +120,33 @@ pub(super) fn node_matters(change: &Change<Node>) -> bool {
         || keys(before) != keys(after)
 }
 
-fn namespace_matters(change: &Change<Namespace>) -> bool {
+fn namespace_affects_scheduling(change: &Change<Namespace>) -> bool {
     let labels = |namespace: &Option<Arc<Namespace>>| namespace.as_ref().and_then(|one| one.metadata.labels.clone());
     labels(&change.before) != labels(&change.after)
 }
 
 /// Whether a Pod waits for this scheduler.
-pub(super) fn waits(pod: &Pod) -> bool {
+pub(super) fn needs_scheduling(pod: &Pod) -> bool {
     is_pending(pod) && custom_scheduler(pod).is_none()
 }
 
-/// Puts Pods in the order in which they are placed.
-pub(super) fn in_order(pods: &mut [(ObjectKey, Arc<Pod>)]) {
+/// Sorts Pods into scheduling order.
+pub(super) fn sort_queue(pods: &mut [(ObjectKey, Arc<Pod>)]) {
     pods.sort_by_cached_key(|(_, pod)| queue_key(pod));
 }
 
-/// A Pod that was bound, is just being bound, or will be once its volumes are.
-struct Assumed {
+/// A Pod that has been assigned a node, but that the cache does not show as bound yet.
+struct AssumedPod {
     uid: String,
     node: String,
     since: Instant,
-    promised: bool,
+    awaits_volumes: bool,
 }
 
-/// Where a Pod counts as being.
-struct Place {
+/// The node of an assumed Pod.
+struct Placement {
     node: String,
-    /// Its volumes are there: it can be bound.
+    /// Whether its volumes have become ready, so that it can be bound.
     ready: bool,
 }
 
@@ -161,8 +161,8 @@ struct Scheduler {
     limit_ranges: Store<LimitRange>,
     events: EventRecorder,
     options: Options,
-    /// Never more than Pods were bound within [`Options::assumed_for`].
-    assumed: Mutex<HashMap<Arc<str>, HashMap<ObjectKey, Assumed>>>,
+    /// Bounded, because entries expire after [`Options::assumed_for`] or [`Options::promised_for`].
+    assumed: Mutex<HashMap<Arc<str>, HashMap<ObjectKey, AssumedPod>>>,
 }
 
 fn uid(pod: &Pod) -> &str {
@@ -170,42 +170,41 @@ fn uid(pod: &Pod) -> &str {
 }
 
 impl Scheduler {
-    fn assumed(&self) -> MutexGuard<'_, HashMap<Arc<str>, HashMap<ObjectKey, Assumed>>> {
+    fn assumed(&self) -> MutexGuard<'_, HashMap<Arc<str>, HashMap<ObjectKey, AssumedPod>>> {
         self.assumed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is assumed of a cluster's Pods, without what the watch has told of since, and without
-    /// those whose volumes will not come.
-    fn still_assumed(&self, cluster: &Arc<str>, storage: &Storage) -> HashMap<ObjectKey, Place> {
+    /// Returns a cluster's assumed Pods, after removing those that are confirmed, expired or cannot get their volumes.
+    fn refresh_assumed(&self, cluster: &Arc<str>, storage: &Storage) -> HashMap<ObjectKey, Placement> {
         let mut all = self.assumed();
-        let Some(of_cluster) = all.get_mut(cluster) else { return HashMap::new() };
-        let mut places = HashMap::new();
-        of_cluster.retain(|key, assumed| {
-            let limit = if assumed.promised { self.options.promised_for } else { self.options.assumed_for };
-            let pod = self.pods.get(key).filter(|pod| uid(pod) == assumed.uid && waits(pod));
+        let Some(cluster_pods) = all.get_mut(cluster) else { return HashMap::new() };
+        let mut placements = HashMap::new();
+        cluster_pods.retain(|key, assumed| {
+            let limit = if assumed.awaits_volumes { self.options.promised_for } else { self.options.assumed_for };
+            let pod = self.pods.get(key).filter(|pod| uid(pod) == assumed.uid && needs_scheduling(pod));
             let Some(pod) = pod.filter(|_| assumed.since.elapsed() < limit) else { return false };
             let progress = match self.nodes.get(&ObjectKey::new(cluster.clone(), "", assumed.node.as_str())) {
-                _ if !assumed.promised => Progress::Underway,
+                _ if !assumed.awaits_volumes => BindingState::InProgress,
                 Some(node) => storage.progress(&pod, &node),
-                None => Progress::Off,
+                None => BindingState::Failed,
             };
-            if progress == Progress::Off {
+            if progress == BindingState::Failed {
                 return false;
             }
-            let place = Place { node: assumed.node.clone(), ready: progress == Progress::Ready };
-            places.insert(key.clone(), place);
+            let place = Placement { node: assumed.node.clone(), ready: progress == BindingState::Ready };
+            placements.insert(key.clone(), place);
             true
         });
-        if of_cluster.is_empty() {
+        if cluster_pods.is_empty() {
             all.remove(cluster);
             all.shrink_if_sparse();
         }
-        places
+        placements
     }
 
     /// The volumes of a cluster, if one of the waiting Pods claims any.
-    fn storage(&self, cluster: &Arc<str>, waiting: &[(ObjectKey, Arc<Pod>)]) -> Storage {
-        let claimed = waiting.iter().flat_map(|(key, pod)| claims_of(pod).map(|claim| key.sibling(&claim)));
+    fn storage(&self, cluster: &Arc<str>, pending: &[(ObjectKey, Arc<Pod>)]) -> Storage {
+        let claimed = pending.iter().flat_map(|(key, pod)| claims_of(pod).map(|claim| key.sibling(&claim)));
         let claimed: BTreeSet<ObjectKey> = claimed.collect();
         if claimed.is_empty() {
             return Storage::default();
@@ -217,7 +216,7 @@ impl Scheduler {
         )
     }
 
-    fn snapshot(&self, cluster: &Arc<str>, assumed: &HashMap<ObjectKey, Place>, storage: Storage) -> Snapshot {
+    fn snapshot(&self, cluster: &Arc<str>, assumed: &HashMap<ObjectKey, Placement>, storage: Storage) -> Snapshot {
         let mut snapshot = Snapshot::new(self.nodes.in_cluster(cluster));
         snapshot.set_storage(storage);
         for namespace in self.namespaces.in_cluster(cluster) {
@@ -245,29 +244,29 @@ impl Scheduler {
                 Ok(())
             }
             Err(error) => {
-                self.forget(&key);
+                self.unassume(&key);
                 // A Pod that is gone needs no node.
                 if error.is_not_found() { Ok(()) } else { Err(error) }
             }
         }
     }
 
-    /// Has the volumes of a Pod bound or made that will be bound to that node.
+    /// Starts binding or provisioning a Pod's volumes for its node.
     async fn prepare(&self, key: ObjectKey, node: String, needed: Vec<Preparation>) -> Result<(), ClientError> {
         let client = self.client.cluster(key.cluster.clone());
-        let begun = self.volumes.prepare(&client, &node, needed).await;
-        if begun.is_err() {
-            self.forget(&key);
+        let prepared = self.volumes.prepare(&client, &node, needed).await;
+        if prepared.is_err() {
+            self.unassume(&key);
         }
-        begun
+        prepared
     }
 
-    /// Has Pods count as being on nodes from now on.
+    /// Records Pods as assumed on their nodes.
     fn assume<'a>(
         &self,
         cluster: &Arc<str>,
         pods: impl Iterator<Item = (&'a ObjectKey, &'a Arc<Pod>, &'a String)>,
-        promised: bool,
+        awaits_volumes: bool,
     ) {
         let since = Instant::now();
         let mut pods = pods.peekable();
@@ -275,52 +274,55 @@ impl Scheduler {
             return;
         }
         let mut all = self.assumed();
-        let of_cluster = all.entry(cluster.clone()).or_default();
+        let cluster_pods = all.entry(cluster.clone()).or_default();
         for (key, pod, node) in pods {
-            of_cluster.insert(key.clone(), Assumed { uid: uid(pod).to_owned(), node: node.clone(), since, promised });
+            cluster_pods.insert(
+                key.clone(),
+                AssumedPod { uid: uid(pod).to_owned(), node: node.clone(), since, awaits_volumes },
+            );
         }
     }
 
-    /// Takes back where a Pod counts as being.
-    fn forget(&self, key: &ObjectKey) {
+    /// Removes an assumed Pod.
+    fn unassume(&self, key: &ObjectKey) {
         let mut all = self.assumed();
-        if let Some(of_cluster) = all.get_mut(&key.cluster) {
-            of_cluster.remove(key);
-            if of_cluster.is_empty() {
+        if let Some(cluster_pods) = all.get_mut(&key.cluster) {
+            cluster_pods.remove(key);
+            if cluster_pods.is_empty() {
                 all.remove(&key.cluster);
             }
         }
     }
 
-    async fn refuse(&self, key: ObjectKey, pod: Arc<Pod>, why: String) -> Result<(), ClientError> {
-        let known = pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-        let known = known.iter().find(|condition| condition.type_ == "PodScheduled");
-        if known.is_some_and(|known| {
-            known.status == "False"
-                && known.reason.as_deref() == Some("Unschedulable")
-                && known.message.as_deref() == Some(why.as_str())
+    async fn mark_unschedulable(&self, key: ObjectKey, pod: Arc<Pod>, cause: String) -> Result<(), ClientError> {
+        let existing = pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+        let existing = existing.iter().find(|condition| condition.type_ == "PodScheduled");
+        if existing.is_some_and(|existing| {
+            existing.status == "False"
+                && existing.reason.as_deref() == Some("Unschedulable")
+                && existing.message.as_deref() == Some(cause.as_str())
         }) {
             return Ok(());
         }
-        let since = known
-            .filter(|known| known.status == "False")
-            .and_then(|known| known.last_transition_time.clone())
+        let since = existing
+            .filter(|existing| existing.status == "False")
+            .and_then(|existing| existing.last_transition_time.clone())
             .unwrap_or_else(|| Time(jiff::Timestamp::now()));
         let patch = json!({
             "metadata": {"uid": uid(&pod)},
             "status": {"conditions": [{
-                "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": why,
+                "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": cause,
                 "lastProbeTime": null, "lastTransitionTime": since,
             }]},
         });
         let client = self.client.cluster(key.cluster.clone());
         match client.patch_status::<Pod>(&key.namespace, &key.name, &Patch::Strategic(patch)).await {
-            Ok(told) => {
-                self.events.warning(&key.cluster, &*pod, "FailedScheduling", why);
-                self.pods.observe(&key.cluster, &told);
+            Ok(patched) => {
+                self.events.warning(&key.cluster, &*pod, "FailedScheduling", cause);
+                self.pods.observe(&key.cluster, &patched);
                 Ok(())
             }
-            // It is gone, or another Pod has its name.
+            // The Pod was deleted or recreated.
             Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
             Err(error) => Err(error),
         }
@@ -330,31 +332,31 @@ impl Scheduler {
 #[async_trait]
 impl Reconciler<Arc<str>> for Scheduler {
     async fn reconcile(&self, cluster: &Arc<str>) -> Result<Action, BoxError> {
-        let mut waiting = self.pods.indexed(WAITING, cluster, "");
-        let storage = self.storage(cluster, &waiting);
-        let assumed = self.still_assumed(cluster, &storage);
-        let (mut bindings, mut promises, mut refusals, mut more) = (Vec::new(), Vec::new(), Vec::new(), false);
-        waiting.retain(|(key, pod)| match assumed.get(key) {
-            Some(Place { node, ready: true }) => {
+        let mut pending = self.pods.indexed(PENDING_INDEX, cluster, "");
+        let storage = self.storage(cluster, &pending);
+        let assumed = self.refresh_assumed(cluster, &storage);
+        let (mut bindings, mut reservations, mut unschedulable, mut more) = (Vec::new(), Vec::new(), Vec::new(), false);
+        pending.retain(|(key, pod)| match assumed.get(key) {
+            Some(Placement { node, ready: true }) => {
                 bindings.push((key.clone(), pod.clone(), node.clone()));
                 false
             }
             place => place.is_none(),
         });
-        let underway = assumed.len() > bindings.len();
-        if waiting.is_empty() && bindings.is_empty() {
-            return Ok(if underway { Action::After(self.options.assumed_for) } else { Action::Done });
+        let in_progress = assumed.len() > bindings.len();
+        if pending.is_empty() && bindings.is_empty() {
+            return Ok(if in_progress { Action::After(self.options.assumed_for) } else { Action::Done });
         }
-        in_order(&mut waiting);
+        sort_queue(&mut pending);
         let mut snapshot = self.snapshot(cluster, &assumed, storage);
         let (sets, ranges) = (self.daemon_sets.in_cluster(cluster), self.limit_ranges.in_cluster(cluster));
         let mut daemons = (!sets.is_empty()).then(|| Daemons::new(&sets, &ranges, &self.pods.in_cluster(cluster)));
-        for (key, pod) in waiting {
-            if bindings.len() + promises.len() >= self.options.max_bindings {
+        for (key, pod) in pending {
+            if bindings.len() + reservations.len() >= self.options.max_bindings {
                 more = true;
                 break;
             }
-            // DaemonSet Pods are first in the queue. Those that do not exist yet get their room next.
+            // DaemonSet Pods are first in the queue. After them, reserve capacity for those that do not exist yet.
             if let Some(daemons) = daemons.take_if(|_| !is_daemon(&pod)) {
                 daemons.reserve_all(&mut snapshot);
             }
@@ -363,17 +365,17 @@ impl Reconciler<Arc<str>> for Scheduler {
                     if needed.is_empty() {
                         bindings.push((key, pod, node));
                     } else {
-                        promises.push((key, pod, node, needed));
+                        reservations.push((key, pod, node, needed));
                     }
                 }
-                Err(why) => refusals.push((key, pod, why.to_string())),
+                Err(cause) => unschedulable.push((key, pod, cause.to_string())),
             }
             // A decision may take a while when there are many nodes and Pods.
             tokio::task::yield_now().await;
         }
-        let underway = underway || !promises.is_empty();
+        let in_progress = in_progress || !reservations.is_empty();
         self.assume(cluster, bindings.iter().map(|(key, pod, node)| (key, pod, node)), false);
-        self.assume(cluster, promises.iter().map(|(key, pod, node, _)| (key, pod, node)), true);
+        self.assume(cluster, reservations.iter().map(|(key, pod, node, _)| (key, pod, node)), true);
         let concurrent = self.options.concurrent_requests.max(1);
         let mut failed = None;
         let mut bound =
@@ -381,24 +383,24 @@ impl Reconciler<Arc<str>> for Scheduler {
         while let Some(result) = bound.next().await {
             failed = failed.or(result.err());
         }
-        let mut begun = stream::iter(promises)
+        let mut prepared = stream::iter(reservations)
             .map(|(key, _, node, needed)| self.prepare(key, node, needed))
             .buffer_unordered(concurrent);
-        while let Some(result) = begun.next().await {
+        while let Some(result) = prepared.next().await {
             failed = failed.or(result.err());
         }
-        let refused = !refusals.is_empty();
-        let mut told = stream::iter(refusals.into_iter().take(self.options.max_refusals))
-            .map(|(key, pod, why)| self.refuse(key, pod, why))
+        let has_unschedulable = !unschedulable.is_empty();
+        let mut patched = stream::iter(unschedulable.into_iter().take(self.options.max_refusals))
+            .map(|(key, pod, cause)| self.mark_unschedulable(key, pod, cause))
             .buffer_unordered(concurrent);
-        while let Some(result) = told.next().await {
+        while let Some(result) = patched.next().await {
             failed = failed.or(result.err());
         }
         match failed {
             Some(error) => Err(error.into()),
             None if more => Ok(Action::After(Duration::ZERO)),
-            None if underway => Ok(Action::After(self.options.assumed_for)),
-            None if refused => Ok(Action::After(self.options.retry)),
+            None if in_progress => Ok(Action::After(self.options.assumed_for)),
+            None if has_unschedulable => Ok(Action::After(self.options.retry)),
             None => Ok(Action::Done),
         }
     }

@@ -1,21 +1,21 @@
-//! Has the claims of a Pod bound, or volumes made for them, before the Pod itself is bound.
+//! Starts volume binding and provisioning for a Pod before the Pod is bound.
 
 use crate::meta::annotation;
-use crate::pod_control::change;
+use crate::pod_control::patch_if_unchanged;
 use crate::volumes::{SELECTED_NODE, bind};
 use controller_runtime::{Client, ClientError, Store};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use scheduling::Preparation;
 use serde_json::json;
 
-/// What is known of claims and volumes, and written to them.
+/// The caches of claims and volumes.
 pub(super) struct Volumes {
     pub(super) claims: Store<PersistentVolumeClaim>,
     pub(super) volumes: Store<PersistentVolume>,
 }
 
 impl Volumes {
-    /// Begins what the volumes of a Pod on `node` need. The binder, or who makes volumes, ends it.
+    /// Starts the operations for a Pod on `node`. The volume binder or a provisioner completes them.
     pub(super) async fn prepare(
         &self,
         client: &Client,
@@ -26,13 +26,13 @@ impl Volumes {
             match preparation {
                 Preparation::Bind(claim, volume) => {
                     if let Some(patch) = bind(&volume, &claim) {
-                        change(client, &self.volumes, &*volume, patch).await?;
+                        patch_if_unchanged(client, &self.volumes, &*volume, patch).await?;
                     }
                 }
                 Preparation::Provision(claim) => {
                     if annotation(&claim.metadata, SELECTED_NODE) != Some(node) {
                         let patch = json!({"metadata": {"annotations": {SELECTED_NODE: node}}});
-                        change(client, &self.claims, &*claim, patch).await?;
+                        patch_if_unchanged(client, &self.claims, &*claim, patch).await?;
                     }
                 }
             }

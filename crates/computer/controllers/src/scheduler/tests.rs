@@ -1,27 +1,27 @@
 //! The scheduler's queue and triggers.
 
-use super::controller::{in_order, node_matters, pod_matters, waits};
+use super::controller::{needs_scheduling, node_affects_scheduling, pod_affects_scheduling, sort_queue};
 use controller_runtime::{Change, ObjectKey};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-fn merged(mut base: Value, over: Value) -> Value {
-    fn merge(base: &mut Value, over: Value) {
-        match (base, over) {
-            (Value::Object(base), Value::Object(over)) => {
-                for (key, value) in over {
+fn merged(mut base: Value, overrides: Value) -> Value {
+    fn merge(base: &mut Value, overrides: Value) {
+        match (base, overrides) {
+            (Value::Object(base), Value::Object(overrides)) => {
+                for (key, value) in overrides {
                     merge(base.entry(key).or_insert(Value::Null), value);
                 }
             }
-            (base, over) => *base = over,
+            (base, overrides) => *base = overrides,
         }
     }
-    merge(&mut base, over);
+    merge(&mut base, overrides);
     base
 }
 
-fn node_json(name: &str, over: Value) -> Value {
+fn node_json(name: &str, overrides: Value) -> Value {
     merged(
         json!({
             "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
@@ -31,24 +31,24 @@ fn node_json(name: &str, over: Value) -> Value {
                 "conditions": [{"type": "Ready", "status": "True"}],
             },
         }),
-        over,
+        overrides,
     )
 }
 
-fn node(name: &str, over: Value) -> Arc<Node> {
-    Arc::new(test_support::from_value(node_json(name, over)).unwrap())
+fn node(name: &str, overrides: Value) -> Arc<Node> {
+    Arc::new(test_support::from_value(node_json(name, overrides)).unwrap())
 }
 
-fn pod(name: &str, over: Value) -> Arc<Pod> {
+fn pod(name: &str, overrides: Value) -> Arc<Pod> {
     let base = json!({
         "metadata": {"name": name, "namespace": "default", "uid": name},
         "spec": {"containers": [{"name": "c", "image": "i"}]},
     });
-    Arc::new(test_support::from_value(merged(base, over)).unwrap())
+    Arc::new(test_support::from_value(merged(base, overrides)).unwrap())
 }
 
 #[test]
-fn which_pods_wait() {
+fn only_pending_pods_of_this_scheduler_are_queued() {
     let table = [
         (json!({}), true),
         (json!({"spec": {"schedulerName": "default-scheduler"}}), true),
@@ -58,42 +58,50 @@ fn which_pods_wait() {
         (json!({"status": {"phase": "Failed"}}), false),
         (json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}), false),
     ];
-    for (over, expected) in table {
-        assert_eq!(waits(&pod("p", over.clone())), expected, "{over}");
+    for (overrides, expected) in table {
+        assert_eq!(needs_scheduling(&pod("p", overrides.clone())), expected, "{overrides}");
     }
 }
 
 #[test]
-fn the_important_and_the_old_come_first() {
-    let of = |name: &str, priority: i32, created: &str| {
-        let over = json!({"metadata": {"creationTimestamp": created}, "spec": {"priority": priority}});
-        (ObjectKey::new("c", "default", name), pod(name, over))
+fn queue_is_sorted_by_priority_then_age() {
+    let entry = |name: &str, priority: i32, created: &str| {
+        let overrides = json!({"metadata": {"creationTimestamp": created}, "spec": {"priority": priority}});
+        (ObjectKey::new("c", "default", name), pod(name, overrides))
     };
     let mut pods = vec![
-        of("young", 0, "2026-01-01T00:00:02Z"),
-        of("b", 0, "2026-01-01T00:00:01Z"),
-        of("a", 0, "2026-01-01T00:00:01Z"),
-        of("high", 9, "2026-01-01T00:00:03Z"),
+        entry("young", 0, "2026-01-01T00:00:02Z"),
+        entry("b", 0, "2026-01-01T00:00:01Z"),
+        entry("a", 0, "2026-01-01T00:00:01Z"),
+        entry("high", 9, "2026-01-01T00:00:03Z"),
     ];
-    in_order(&mut pods);
+    sort_queue(&mut pods);
     let names: Vec<&str> = pods.iter().map(|(key, _)| &*key.name).collect();
     assert_eq!(names, ["high", "a", "b", "young"]);
 }
 
 #[test]
-fn only_what_matters_brings_a_cluster_back() {
+fn only_relevant_changes_requeue_the_cluster() {
     let key = ObjectKey::new("c", "", "x");
-    let of_nodes =
-        |over: Value| Change { key: key.clone(), before: Some(node("n", json!({}))), after: Some(node("n", over)) };
-    assert!(!node_matters(&of_nodes(json!({"status": {"conditions": [
+    let node_change = |overrides: Value| Change {
+        key: key.clone(),
+        before: Some(node("n", json!({}))),
+        after: Some(node("n", overrides)),
+    };
+    assert!(!node_affects_scheduling(&node_change(json!({"status": {"conditions": [
         {"type": "Ready", "status": "True", "lastHeartbeatTime": "2026-01-01T00:00:00Z"},
     ]}}))));
-    assert!(node_matters(&of_nodes(json!({"status": {"conditions": []}}))));
-    assert!(node_matters(&of_nodes(json!({"metadata": {"labels": {"a": "b"}}}))));
-    assert!(node_matters(&of_nodes(json!({"status": {"allocatable": {"cpu": "3"}}}))));
-    let of_pods =
-        |over: Value| Change { key: key.clone(), before: Some(pod("p", json!({}))), after: Some(pod("p", over)) };
-    assert!(!pod_matters(&of_pods(json!({"status": {"conditions": [{"type": "PodScheduled", "status": "False"}]}}))));
-    assert!(pod_matters(&of_pods(json!({"status": {"phase": "Failed"}}))));
-    assert!(pod_matters(&of_pods(json!({"spec": {"nodeName": "n"}}))));
+    assert!(node_affects_scheduling(&node_change(json!({"status": {"conditions": []}}))));
+    assert!(node_affects_scheduling(&node_change(json!({"metadata": {"labels": {"a": "b"}}}))));
+    assert!(node_affects_scheduling(&node_change(json!({"status": {"allocatable": {"cpu": "3"}}}))));
+    let pod_change = |overrides: Value| Change {
+        key: key.clone(),
+        before: Some(pod("p", json!({}))),
+        after: Some(pod("p", overrides)),
+    };
+    assert!(!pod_affects_scheduling(&pod_change(
+        json!({"status": {"conditions": [{"type": "PodScheduled", "status": "False"}]}})
+    )));
+    assert!(pod_affects_scheduling(&pod_change(json!({"status": {"phase": "Failed"}}))));
+    assert!(pod_affects_scheduling(&pod_change(json!({"spec": {"nodeName": "n"}}))));
 }

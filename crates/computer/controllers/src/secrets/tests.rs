@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn a_bootstrap_token_ends_when_it_says() {
+fn time_left_follows_expiration() {
     let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
     let table: [(Option<&str>, Option<u64>); 6] = [
         (None, None),
@@ -12,7 +12,7 @@ fn a_bootstrap_token_ends_when_it_says() {
         (Some("tomorrow"), Some(0)),
     ];
     for (expiration, seconds) in table {
-        let left = time_left(expiration.map(str::as_bytes), now);
-        assert_eq!(left, seconds.map(Duration::from_secs), "{expiration:?}");
+        let remaining = time_left(expiration.map(str::as_bytes), now);
+        assert_eq!(remaining, seconds.map(Duration::from_secs), "{expiration:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Makes the claims of a StatefulSet's Pods, and has them go with whom they are to go.
+//! Creates the claims of a StatefulSet's Pods and applies the retention policy.
 
 use super::claims;
 use crate::meta::name;
@@ -7,15 +7,14 @@ use controller_runtime::{Client, ClientError, EventRecorder, ObjectKey, Store};
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
-/// The effects on claims.
+/// Writes PersistentVolumeClaims.
 pub(super) struct ClaimControl {
     pub(super) claims: Store<PersistentVolumeClaim>,
     pub(super) recorder: EventRecorder,
 }
 
 impl ClaimControl {
-    /// Creates those claims of an ordinal's Pod that are lacking. `false` when one is still going: the
-    /// Pod has to wait for that.
+    /// Creates a Pod's missing claims. Returns `false` if the Pod must wait for an old claim to be deleted.
     pub(super) async fn ensure(
         &self,
         client: &Client,
@@ -23,13 +22,13 @@ impl ClaimControl {
         (set, spec): (&StatefulSet, &StatefulSetSpec),
         (ordinal, pod): (i32, &Pod),
     ) -> Result<bool, ClientError> {
-        let (of_pod, of_set) = (name(&pod.metadata), name(&set.metadata));
-        for claim in claims::wanted(set, spec, ordinal) {
+        let (pod_name, set_name) = (name(&pod.metadata), name(&set.metadata));
+        for claim in claims::for_ordinal(set, spec, ordinal) {
             let claim_name = name(&claim.metadata);
-            if let Some(known) = self.claims.get(&key.sibling(claim_name)) {
-                if known.metadata.deletion_timestamp.is_some() || claims::is_stale(spec, &known, pod) {
-                    let why = format!("pvc {claim_name} is being deleted");
-                    let message = format!("create Pod {of_pod} in StatefulSet {of_set} failed error: {why}");
+            if let Some(existing) = self.claims.get(&key.sibling(claim_name)) {
+                if existing.metadata.deletion_timestamp.is_some() || claims::is_stale(spec, &existing, pod) {
+                    let cause = format!("pvc {claim_name} is being deleted");
+                    let message = format!("create Pod {pod_name} in StatefulSet {set_name} failed error: {cause}");
                     self.recorder.warning(&key.cluster, set, "FailedCreate", message);
                     return Ok(false);
                 }
@@ -38,15 +37,16 @@ impl ClaimControl {
             match client.create(&claim).await {
                 Ok(created) => {
                     self.claims.observe(&key.cluster, &created);
-                    let message = format!("create Claim {claim_name} Pod {of_pod} in StatefulSet {of_set} success");
+                    let message = format!("create Claim {claim_name} Pod {pod_name} in StatefulSet {set_name} success");
                     self.recorder.normal(&key.cluster, set, "SuccessfulCreate", message);
                 }
-                // The watch will tell of it.
+                // The informer will deliver the existing claim.
                 Err(error) if error.is_already_exists() => {}
                 Err(error) => {
                     if !error.is_gone() {
-                        let what = format!("create Claim {claim_name} for Pod {of_pod} in StatefulSet {of_set}");
-                        let message = format!("{what} failed error: {error}");
+                        let operation =
+                            format!("create Claim {claim_name} for Pod {pod_name} in StatefulSet {set_name}");
+                        let message = format!("{operation} failed error: {error}");
                         self.recorder.warning(&key.cluster, set, "FailedCreate", message);
                     }
                     return Err(error);
@@ -56,18 +56,18 @@ impl ClaimControl {
         Ok(true)
     }
 
-    /// Writes into the claims of a Pod with whom they go.
-    pub(super) async fn retain(
+    /// Updates the owner references of a Pod's claims to match the retention policy.
+    pub(super) async fn sync_owners(
         &self,
         client: &Client,
         key: &ObjectKey,
         (set, spec): (&StatefulSet, &StatefulSetSpec),
         (ordinal, pod): (i32, &Pod),
     ) -> Result<(), ClientError> {
-        for claim in claims::wanted(set, spec, ordinal) {
-            let Some(known) = self.claims.get(&key.sibling(name(&claim.metadata))) else { continue };
-            if let Some(owners) = claims::owners(set, spec, pod, &known) {
-                set_owners(client, &self.claims, &*known, &owners).await?;
+        for claim in claims::for_ordinal(set, spec, ordinal) {
+            let Some(existing) = self.claims.get(&key.sibling(name(&claim.metadata))) else { continue };
+            if let Some(owners) = claims::owners(set, spec, pod, &existing) {
+                set_owners(client, &self.claims, &*existing, &owners).await?;
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Which of a StatefulSet's Pods comes or goes next, and its status. Without I/O.
+//! Computes the Pods that a StatefulSet creates and deletes next, and its status.
 //!
 //! Source: the Kubernetes documentation of StatefulSets (ordering guarantees, update strategies).
 
@@ -17,19 +17,19 @@ use std::time::Duration;
 const NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 const INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 
-/// The two templates that a rolling update is between; the same when there is none.
+/// The old and new revisions of a rolling update. They are equal if no update is in progress.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Revisions<'a> {
-    /// Name of the revision that is being left.
+    /// The name of the old revision.
     pub(super) current: &'a str,
-    /// Name of the revision of the template as it is.
+    /// The name of the revision for `spec.template`.
     pub(super) update: &'a str,
 }
 
-/// What to do next: to the Pods in that order, before anything is observed anew.
+/// The changes of one reconcile.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Plan {
-    /// Ordinals to make, with the name of the revision to make them of.
+    /// The ordinal and revision name of each Pod to create.
     pub(super) create: Vec<(i32, String)>,
     pub(super) delete: Vec<Arc<Pod>>,
 }
@@ -44,7 +44,7 @@ impl Plan {
 pub(super) fn ordinal(set: &StatefulSet, pod: &Pod) -> Option<i32> {
     let text = name(&pod.metadata).strip_prefix(name(&set.metadata))?.strip_prefix('-')?;
     let ordinal: i32 = text.parse().ok().filter(|ordinal| *ordinal >= 0)?;
-    // `web-01` is nobody's.
+    // Reject non-canonical numbers such as `web-01`.
     (ordinal.to_string() == text).then_some(ordinal)
 }
 
@@ -56,8 +56,8 @@ fn end(spec: &StatefulSetSpec) -> i32 {
     start(spec).saturating_add(spec.replicas.unwrap_or(1).max(0))
 }
 
-/// Whether the set is to have a Pod of that ordinal.
-pub(super) fn is_wanted(spec: &StatefulSetSpec, ordinal: i32) -> bool {
+/// Whether an ordinal is in the desired range.
+pub(super) fn is_desired(spec: &StatefulSetSpec, ordinal: i32) -> bool {
     (start(spec)..end(spec)).contains(&ordinal)
 }
 
@@ -78,7 +78,7 @@ fn revision(pod: &Pod) -> &str {
     labels(&pod.metadata).get(HASH_LABEL).map_or("", String::as_str)
 }
 
-/// The lowest ordinal that a rolling update touches; `None` when only users delete Pods.
+/// The lowest ordinal that a rolling update replaces, or `None` for the `OnDelete` strategy.
 fn partition(spec: &StatefulSetSpec) -> Option<i32> {
     let strategy = spec.update_strategy.as_ref();
     if strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("OnDelete") {
@@ -88,13 +88,13 @@ fn partition(spec: &StatefulSetSpec) -> Option<i32> {
     Some(start(spec).saturating_add(kept))
 }
 
-/// What comes next.
+/// Plans a reconcile that creates at most `max_pods` Pods.
 pub(super) fn plan(
     set: &StatefulSet,
     spec: &StatefulSetSpec,
     revisions: Revisions<'_>,
     pods: &[Arc<Pod>],
-    most: usize,
+    max_pods: usize,
     now: Timestamp,
 ) -> Plan {
     let ordered = spec.pod_management_policy.as_deref() != Some("Parallel");
@@ -104,23 +104,23 @@ pub(super) fn plan(
             by_ordinal.insert(ordinal, pod);
         }
     }
-    let wanted = start(spec)..end(spec);
+    let desired = start(spec)..end(spec);
     let mut plan = Plan::default();
-    // From the first to the last, each when the ones before it are available.
-    for ordinal in wanted.clone() {
+    // Scale up in ascending order. With `OrderedReady`, each Pod waits until its predecessors are available.
+    for ordinal in desired.clone() {
         match by_ordinal.get(&ordinal) {
             None => plan.create.push((ordinal, revision_for(set, spec, revisions, ordinal))),
             Some(pod) if is_finished(pod) && !is_terminating(pod) => plan.delete.push(Arc::clone(pod)),
             Some(pod) if ordered && !is_healthy(pod, spec, now) => return plan,
             Some(_) => {}
         }
-        if ordered && !plan.is_empty() || plan.create.len() >= most {
+        if ordered && !plan.is_empty() || plan.create.len() >= max_pods {
             return plan;
         }
     }
-    // What is beyond goes from the last to the first, each when all that stay are available.
+    // Scale down in descending order. With `OrderedReady`, all desired Pods are available at this point.
     let surplus: Vec<&Arc<Pod>> =
-        by_ordinal.iter().rev().filter(|(ordinal, _)| !wanted.contains(ordinal)).map(|(_, pod)| *pod).collect();
+        by_ordinal.iter().rev().filter(|(ordinal, _)| !desired.contains(ordinal)).map(|(_, pod)| *pod).collect();
     let first_unhealthy = surplus.iter().rev().find(|pod| !is_healthy(pod, spec, now)).map(|pod| name(&pod.metadata));
     for pod in surplus {
         if is_terminating(pod) {
@@ -142,7 +142,8 @@ pub(super) fn plan(
     }
     // An update replaces one at a time, from the last to the partition.
     let Some(partition) = partition(spec) else { return plan };
-    for (_, pod) in by_ordinal.range(wanted.start..wanted.end).rev().take_while(|(at, _)| **at >= partition) {
+    for (_, pod) in by_ordinal.range(desired.start..desired.end).rev().take_while(|(ordinal, _)| **ordinal >= partition)
+    {
         if revision(pod) != revisions.update && !is_terminating(pod) {
             plan.delete.push(Arc::clone(pod));
             return plan;
@@ -154,10 +155,10 @@ pub(super) fn plan(
     plan
 }
 
-/// Which revision a Pod that is lacking is made of: one that the update has not reached stays as it was.
+/// The revision for a missing Pod. Ordinals that the update has not reached use the old revision.
 fn revision_for(set: &StatefulSet, spec: &StatefulSetSpec, revisions: Revisions<'_>, ordinal: i32) -> String {
     let rolling = spec.update_strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
-    let below = match (partition(spec), rolling) {
+    let first_updated = match (partition(spec), rolling) {
         (None, _) => start(spec),
         (Some(partition), Some(_)) => partition,
         (Some(_), None) => {
@@ -165,10 +166,10 @@ fn revision_for(set: &StatefulSet, spec: &StatefulSetSpec, revisions: Revisions<
             start(spec).saturating_add(current)
         }
     };
-    if ordinal < below { revisions.current.to_owned() } else { revisions.update.to_owned() }
+    if ordinal < first_updated { revisions.current.to_owned() } else { revisions.update.to_owned() }
 }
 
-/// The Pod of an ordinal, which always has the same name.
+/// Builds the Pod for an ordinal.
 pub(super) fn pod(
     set: &StatefulSet,
     spec: &StatefulSetSpec,
@@ -177,32 +178,32 @@ pub(super) fn pod(
     ordinal: i32,
 ) -> Pod {
     let pod_name = format!("{}-{ordinal}", name(&set.metadata));
-    let wanted = template.metadata.clone().unwrap_or_default();
-    let mut labels = wanted.labels.unwrap_or_default();
+    let desired = template.metadata.clone().unwrap_or_default();
+    let mut labels = desired.labels.unwrap_or_default();
     labels.insert(NAME_LABEL.to_owned(), pod_name.clone());
     labels.insert(INDEX_LABEL.to_owned(), ordinal.to_string());
     labels.insert(HASH_LABEL.to_owned(), revision.to_owned());
-    let mut body = template.spec.clone().unwrap_or_default();
-    body.hostname = Some(pod_name.clone());
-    body.subdomain = spec.service_name.clone().filter(|name| !name.is_empty()).or(body.subdomain);
-    claims::mount(set, spec, ordinal, &mut body);
+    let mut pod_spec = template.spec.clone().unwrap_or_default();
+    pod_spec.hostname = Some(pod_name.clone());
+    pod_spec.subdomain = spec.service_name.clone().filter(|name| !name.is_empty()).or(pod_spec.subdomain);
+    claims::mount(set, spec, ordinal, &mut pod_spec);
     Pod {
         metadata: ObjectMeta {
             name: Some(pod_name),
             generate_name: Some(format!("{}-", name(&set.metadata))),
             namespace: set.metadata.namespace.clone(),
             labels: Some(labels),
-            annotations: wanted.annotations,
-            finalizers: wanted.finalizers,
+            annotations: desired.annotations,
+            finalizers: desired.finalizers,
             owner_references: Some(vec![controller_reference(set)]),
             ..ObjectMeta::default()
         },
-        spec: Some(body),
+        spec: Some(pod_spec),
         status: None,
     }
 }
 
-/// The status, and when it changes by the mere passing of time.
+/// Computes the status, and the delay until the next Pod becomes available.
 pub(super) fn status(
     set: &StatefulSet,
     spec: &StatefulSetSpec,
@@ -212,14 +213,16 @@ pub(super) fn status(
 ) -> (StatefulSetStatus, Option<Duration>) {
     let before = set.status.clone().unwrap_or_default();
     let (mut replicas, mut ready, mut available, mut current, mut updated) = (0, 0, 0, 0, 0);
-    let mut look_again: Option<Duration> = None;
+    let mut requeue_after: Option<Duration> = None;
     for pod in pods.iter().filter(|pod| ordinal(set, pod).is_some()) {
         replicas += 1;
         if is_running_and_ready(pod) {
             ready += 1;
             match available_in(pod, spec.min_ready_seconds.unwrap_or(0), now) {
                 Some(Duration::ZERO) => available += 1,
-                Some(left) => look_again = Some(look_again.map_or(left, |known| known.min(left))),
+                Some(remaining) => {
+                    requeue_after = Some(requeue_after.map_or(remaining, |existing| existing.min(remaining)))
+                }
                 None => {}
             }
         }
@@ -231,18 +234,18 @@ pub(super) fn status(
     let rolled_out = partition(spec).is_some() && updated == replicas && ready == replicas;
     let (current_revision, current) =
         if rolled_out { (revisions.update, updated) } else { (revisions.current, current) };
-    let some = |count: i32| (count != 0).then_some(count);
+    let non_zero = |count: i32| (count != 0).then_some(count);
     let status = StatefulSetStatus {
         replicas,
-        ready_replicas: some(ready),
+        ready_replicas: non_zero(ready),
         available_replicas: Some(available),
-        current_replicas: some(current),
-        updated_replicas: some(updated),
+        current_replicas: non_zero(current),
+        updated_replicas: non_zero(updated),
         current_revision: Some(current_revision.to_owned()),
         update_revision: Some(revisions.update.to_owned()),
         observed_generation: set.metadata.generation,
         collision_count: before.collision_count.or(Some(0)),
         conditions: before.conditions,
     };
-    (status, look_again)
+    (status, requeue_after)
 }

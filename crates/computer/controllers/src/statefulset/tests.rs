@@ -19,9 +19,9 @@ const SAME: Revisions<'_> = Revisions { current: "db-a", update: "db-a" };
 const ROLLING: Revisions<'_> = Revisions { current: "db-a", update: "db-b" };
 
 /// A Pod of an ordinal: `r` ready, `u` not ready, `t` terminating, `f` failed.
-fn pod(of: &StatefulSet, ordinal: i32, revision: &str, state: char) -> Arc<Pod> {
-    let spec = of.spec.as_ref().unwrap();
-    let mut pod = decide::pod(of, spec, &spec.template, revision, ordinal);
+fn pod(db: &StatefulSet, ordinal: i32, revision: &str, state: char) -> Arc<Pod> {
+    let spec = db.spec.as_ref().unwrap();
+    let mut pod = decide::pod(db, spec, &spec.template, revision, ordinal);
     let ready = if state == 'r' { "True" } else { "False" };
     let phase = if state == 'f' { "Failed" } else { "Running" };
     let since = "2026-01-01T00:00:00Z";
@@ -34,16 +34,16 @@ fn pod(of: &StatefulSet, ordinal: i32, revision: &str, state: char) -> Arc<Pod> 
     Arc::new(pod)
 }
 
-/// Pods that one step makes.
-const MOST: usize = 50;
+/// The limit on Pods per reconcile.
+const MAX_PODS: usize = 50;
 
-/// The plan as text: `+0:db-a` makes, `-2` deletes. `pods` are states by ordinal, of `revision`.
-fn next(of: &StatefulSet, revisions: Revisions<'_>, pods: &[(i32, &str, char)]) -> String {
-    let pods: Vec<_> = pods.iter().map(|(ordinal, revision, state)| pod(of, *ordinal, revision, *state)).collect();
-    let plan = plan(of, of.spec.as_ref().unwrap(), revisions, &pods, MOST, now());
-    let made = plan.create.iter().map(|(ordinal, revision)| format!("+{ordinal}:{revision}"));
-    let gone = plan.delete.iter().map(|pod| format!("-{}", ordinal(of, pod).unwrap()));
-    made.chain(gone).collect::<Vec<_>>().join(" ")
+/// Formats the plan: `+0:db-a` creates a Pod and `-2` deletes one. `pods` holds `(ordinal, revision, state)`.
+fn next_steps(db: &StatefulSet, revisions: Revisions<'_>, pods: &[(i32, &str, char)]) -> String {
+    let pods: Vec<_> = pods.iter().map(|(ordinal, revision, state)| pod(db, *ordinal, revision, *state)).collect();
+    let plan = plan(db, db.spec.as_ref().unwrap(), revisions, &pods, MAX_PODS, now());
+    let created = plan.create.iter().map(|(ordinal, revision)| format!("+{ordinal}:{revision}"));
+    let deleted = plan.delete.iter().map(|pod| format!("-{}", ordinal(db, pod).unwrap()));
+    created.chain(deleted).collect::<Vec<_>>().join(" ")
 }
 
 fn now() -> Timestamp {
@@ -51,7 +51,7 @@ fn now() -> Timestamp {
 }
 
 #[test]
-fn pods_come_and_go_in_order() {
+fn pods_are_created_and_deleted_in_order() {
     let three = set(json!({"replicas": 3}));
     let a = "db-a";
     for (pods, expected) in [
@@ -62,29 +62,29 @@ fn pods_come_and_go_in_order() {
         (vec![(0, a, 'f')], "-0"),
         (vec![(0, a, 'r'), (2, a, 'r')], "+1:db-a"),
         (vec![(0, a, 'r'), (1, a, 'r'), (2, a, 'r')], ""),
-        // Beyond: the last first, and one at a time.
+        // Scaling down deletes the highest ordinal first, one at a time.
         (vec![(0, a, 'r'), (1, a, 'r'), (2, a, 'r'), (3, a, 'r'), (4, a, 'r')], "-4"),
         (vec![(0, a, 'r'), (1, a, 'r'), (2, a, 'r'), (3, a, 'r'), (4, a, 't')], ""),
         (vec![(0, a, 'r'), (1, a, 'r'), (2, a, 'u'), (3, a, 'r')], ""),
-        // Of those beyond, the one that does not work may go, but none above it before it does.
+        // An unhealthy surplus Pod is deleted only if no lower ordinal is unhealthy.
         (vec![(0, a, 'r'), (1, a, 'r'), (2, a, 'r'), (3, a, 'u')], "-3"),
         (vec![(0, a, 'r'), (1, a, 'r'), (2, a, 'r'), (3, a, 'u'), (4, a, 'u')], ""),
     ] {
-        assert_eq!(next(&three, SAME, &pods), expected, "{pods:?}");
+        assert_eq!(next_steps(&three, SAME, &pods), expected, "{pods:?}");
     }
     let shifted = set(json!({"replicas": 2, "ordinals": {"start": 5}}));
-    assert_eq!(next(&shifted, SAME, &[(5, a, 'r')]), "+6:db-a");
-    assert_eq!(next(&shifted, SAME, &[(0, a, 'r'), (5, a, 'r'), (6, a, 'r')]), "-0");
+    assert_eq!(next_steps(&shifted, SAME, &[(5, a, 'r')]), "+6:db-a");
+    assert_eq!(next_steps(&shifted, SAME, &[(0, a, 'r'), (5, a, 'r'), (6, a, 'r')]), "-0");
     let many = set(json!({"replicas": i32::MAX, "podManagementPolicy": "Parallel"}));
-    assert_eq!(next(&many, SAME, &[]).split(' ').count(), MOST);
+    assert_eq!(next_steps(&many, SAME, &[]).split(' ').count(), MAX_PODS);
     let parallel = set(json!({"replicas": 3, "podManagementPolicy": "Parallel"}));
-    assert_eq!(next(&parallel, SAME, &[(1, a, 'u'), (4, a, 'u'), (5, a, 't')]), "+0:db-a +2:db-a -4");
-    let patient = set(json!({"replicas": 2, "minReadySeconds": 60}));
-    assert_eq!(next(&patient, SAME, &[(0, a, 'r')]), "", "ready for 30 s only");
+    assert_eq!(next_steps(&parallel, SAME, &[(1, a, 'u'), (4, a, 'u'), (5, a, 't')]), "+0:db-a +2:db-a -4");
+    let min_ready = set(json!({"replicas": 2, "minReadySeconds": 60}));
+    assert_eq!(next_steps(&min_ready, SAME, &[(0, a, 'r')]), "", "ready for 30 s only");
 }
 
 #[test]
-fn an_update_goes_from_the_last_to_the_partition() {
+fn update_descends_to_the_partition() {
     let (a, b) = ("db-a", "db-b");
     let three = set(json!({"replicas": 3}));
     for (pods, expected) in [
@@ -95,33 +95,37 @@ fn an_update_goes_from_the_last_to_the_partition() {
         (vec![(0, a, 'r'), (1, a, 'r'), (2, b, 'r')], "-1"),
         (vec![(0, b, 'r'), (1, b, 'r'), (2, b, 'r')], ""),
     ] {
-        assert_eq!(next(&three, ROLLING, &pods), expected, "{pods:?}");
+        assert_eq!(next_steps(&three, ROLLING, &pods), expected, "{pods:?}");
     }
     let canary =
         set(json!({"replicas": 3, "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 2}}}));
-    assert_eq!(next(&canary, ROLLING, &[(0, a, 'r'), (1, a, 'r'), (2, b, 'r')]), "");
-    assert_eq!(next(&canary, ROLLING, &[(0, a, 'r'), (2, b, 'r')]), "+1:db-a", "below it, as it was");
+    assert_eq!(next_steps(&canary, ROLLING, &[(0, a, 'r'), (1, a, 'r'), (2, b, 'r')]), "");
+    assert_eq!(
+        next_steps(&canary, ROLLING, &[(0, a, 'r'), (2, b, 'r')]),
+        "+1:db-a",
+        "old revision below the partition"
+    );
     // The partition counts from the first ordinal.
     let shifted = |partition: i32| {
         set(json!({"replicas": 3, "ordinals": {"start": 5},
             "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": partition}}}))
     };
-    assert_eq!(next(&shifted(6), ROLLING, &[(5, a, 'r'), (6, a, 'r'), (7, a, 'r')]), "");
-    assert_eq!(next(&shifted(6), ROLLING, &[(5, a, 'r'), (6, a, 'r')]), "+7:db-a");
-    assert_eq!(next(&shifted(1), ROLLING, &[(5, a, 'r'), (6, a, 'r'), (7, b, 'r')]), "-6");
-    assert_eq!(next(&shifted(1), ROLLING, &[(5, a, 'r'), (6, b, 'r'), (7, b, 'r')]), "");
-    let by_hand = set(json!({"replicas": 2, "updateStrategy": {"type": "OnDelete"}}));
-    assert_eq!(next(&by_hand, ROLLING, &[(0, a, 'r'), (1, a, 'r')]), "");
-    assert_eq!(next(&by_hand, ROLLING, &[(0, a, 'r')]), "+1:db-b");
+    assert_eq!(next_steps(&shifted(6), ROLLING, &[(5, a, 'r'), (6, a, 'r'), (7, a, 'r')]), "");
+    assert_eq!(next_steps(&shifted(6), ROLLING, &[(5, a, 'r'), (6, a, 'r')]), "+7:db-a");
+    assert_eq!(next_steps(&shifted(1), ROLLING, &[(5, a, 'r'), (6, a, 'r'), (7, b, 'r')]), "-6");
+    assert_eq!(next_steps(&shifted(1), ROLLING, &[(5, a, 'r'), (6, b, 'r'), (7, b, 'r')]), "");
+    let on_delete = set(json!({"replicas": 2, "updateStrategy": {"type": "OnDelete"}}));
+    assert_eq!(next_steps(&on_delete, ROLLING, &[(0, a, 'r'), (1, a, 'r')]), "");
+    assert_eq!(next_steps(&on_delete, ROLLING, &[(0, a, 'r')]), "+1:db-b");
 }
 
 #[test]
 fn a_status_counts_by_revision_and_ends_the_update() {
-    let of = set(json!({"replicas": 2}));
-    let spec = of.spec.as_ref().unwrap();
+    let db = set(json!({"replicas": 2}));
+    let spec = db.spec.as_ref().unwrap();
     let count = |pods: &[(i32, &str, char)]| {
-        let pods: Vec<_> = pods.iter().map(|(at, revision, state)| pod(&of, *at, revision, *state)).collect();
-        let status = status(&of, spec, ROLLING, &pods, now()).0;
+        let pods: Vec<_> = pods.iter().map(|(ordinal, revision, state)| pod(&db, *ordinal, revision, *state)).collect();
+        let status = status(&db, spec, ROLLING, &pods, now()).0;
         let counts = [Some(status.replicas), status.ready_replicas, status.current_replicas, status.updated_replicas];
         (counts.map(|count| count.unwrap_or(0)), status.current_revision.unwrap())
     };
@@ -131,18 +135,18 @@ fn a_status_counts_by_revision_and_ends_the_update() {
 }
 
 #[test]
-fn a_pod_is_known_by_its_name() {
-    let of = set(json!({}));
-    let made = pod(&of, 7, "db-a", 'r');
-    assert_eq!(made.metadata.generate_name.as_deref(), Some("db-"));
-    let labels = made.metadata.labels.as_ref().unwrap();
+fn pod_identity_derives_from_ordinal() {
+    let db = set(json!({}));
+    let created = pod(&db, 7, "db-a", 'r');
+    assert_eq!(created.metadata.generate_name.as_deref(), Some("db-"));
+    let labels = created.metadata.labels.as_ref().unwrap();
     assert_eq!(labels["statefulset.kubernetes.io/pod-name"], "db-7");
     assert_eq!(labels["apps.kubernetes.io/pod-index"], "7");
-    let spec = made.spec.as_ref().unwrap();
+    let spec = created.spec.as_ref().unwrap();
     assert_eq!((spec.hostname.as_deref(), spec.subdomain.as_deref()), (Some("db-7"), Some("db")));
     for (name, expected) in [("db-0", Some(0)), ("db-12", Some(12)), ("db-01", None), ("db-x", None), ("dbx-1", None)] {
         let named = test_support::from_value(json!({"metadata": {"name": name}})).unwrap();
-        assert_eq!(ordinal(&of, &named), expected, "{name}");
+        assert_eq!(ordinal(&db, &named), expected, "{name}");
     }
 }
 
@@ -155,47 +159,46 @@ fn with_storage(policy: Value) -> StatefulSet {
 
 #[test]
 fn every_pod_has_claims_of_its_own() {
-    let mut of = with_storage(json!({}));
+    let mut db = with_storage(json!({}));
     let volumes = json!([{"name": "data", "emptyDir": {}}, {"name": "tmp", "emptyDir": {}}]);
-    of.spec.as_mut().unwrap().template.spec.as_mut().unwrap().volumes = test_support::from_value(volumes).unwrap();
-    let spec = of.spec.as_ref().unwrap();
-    let [claim] = &claims::wanted(&of, spec, 1)[..] else { panic!("one template") };
+    db.spec.as_mut().unwrap().template.spec.as_mut().unwrap().volumes = test_support::from_value(volumes).unwrap();
+    let spec = db.spec.as_ref().unwrap();
+    let [claim] = &claims::for_ordinal(&db, spec, 1)[..] else { panic!("one template") };
     assert_eq!(crate::meta::name(&claim.metadata), "data-db-1");
     let labels = claim.metadata.labels.as_ref().unwrap();
     assert_eq!((labels["tier"].as_str(), labels["app"].as_str()), ("one", "db"));
     assert_eq!(claim.metadata.owner_references, None);
-    let made = pod(&of, 1, "db-a", 'r');
-    let volumes = made.spec.as_ref().unwrap().volumes.as_ref().unwrap();
+    let created = pod(&db, 1, "db-a", 'r');
+    let volumes = created.spec.as_ref().unwrap().volumes.as_ref().unwrap();
     let claimed = volumes[0].persistent_volume_claim.as_ref().map(|claim| claim.claim_name.as_str());
     assert_eq!((volumes.len(), claimed, volumes[1].name.as_str()), (2, Some("data-db-1"), "tmp"));
     for (name, expected) in [("data-db-1", true), ("data-db-x", false), ("data-dbs-1", false), ("other-db-1", false)] {
-        assert_eq!(claims::is_named_by(&of, name), expected, "{name}");
+        assert_eq!(claims::matches_template_name(&db, name), expected, "{name}");
     }
 }
 
 #[test]
-fn claims_go_with_whom_the_policy_says() {
+fn claim_owners_follow_retention_policy() {
     let (keep, drop) = ("Retain", "Delete");
-    // The policy when deleted and when scaled, then with whom the claims of a Pod go that is wanted
-    // and of one that is not.
-    for (deleted, scaled, wanted, beyond) in
+    // `whenDeleted`, `whenScaled`, and the expected claim owner for a desired Pod and for a surplus Pod.
+    for (deleted, scaled, desired, surplus) in
         [(keep, keep, "", ""), (drop, keep, "s", "s"), (keep, drop, "", "pod"), (drop, drop, "s", "pod")]
     {
-        let of = with_storage(json!({"whenDeleted": deleted, "whenScaled": scaled}));
-        let spec = of.spec.as_ref().unwrap();
-        for (ordinal, expected) in [(0, wanted), (2, beyond)] {
-            let mut pod = Pod::clone(&pod(&of, ordinal, "db-a", 'r'));
+        let db = with_storage(json!({"whenDeleted": deleted, "whenScaled": scaled}));
+        let spec = db.spec.as_ref().unwrap();
+        for (ordinal, expected) in [(0, desired), (2, surplus)] {
+            let mut pod = Pod::clone(&pod(&db, ordinal, "db-a", 'r'));
             pod.metadata.uid = Some("pod".into());
-            let mut claim = claims::wanted(&of, spec, ordinal).remove(0);
-            if let Some(owners) = claims::owners(&of, spec, &pod, &claim) {
+            let mut claim = claims::for_ordinal(&db, spec, ordinal).remove(0);
+            if let Some(owners) = claims::owners(&db, spec, &pod, &claim) {
                 claim.metadata.owner_references = Some(owners);
             }
             let owners: Vec<&str> =
                 claim.metadata.owner_references.iter().flatten().map(|owner| owner.uid.as_str()).collect();
             assert_eq!(owners.join(" "), expected, "{deleted} {scaled} {ordinal}");
-            assert_eq!(claims::owners(&of, spec, &pod, &claim), None, "once is enough");
+            assert_eq!(claims::owners(&db, spec, &pod, &claim), None, "idempotent");
 
-            // The next Pod of that name waits until what was to go with this one is gone.
+            // A new Pod of the same name must wait for a claim that the old Pod owns.
             pod.metadata.uid = None;
             assert_eq!(claims::is_stale(spec, &claim, &pod), expected == "pod", "{deleted} {scaled} {ordinal}");
         }
@@ -203,21 +206,21 @@ fn claims_go_with_whom_the_policy_says() {
 }
 
 #[test]
-fn a_claim_of_somebody_else_is_left_alone() {
-    let of = with_storage(json!({"whenDeleted": "Delete", "whenScaled": "Retain"}));
-    let spec = of.spec.as_ref().unwrap();
-    let pod = pod(&of, 0, "db-a", 'r');
+fn foreign_claims_are_not_modified() {
+    let db = with_storage(json!({"whenDeleted": "Delete", "whenScaled": "Retain"}));
+    let spec = db.spec.as_ref().unwrap();
+    let pod = pod(&db, 0, "db-a", 'r');
     let owned_by = |kind: &str, name: &str, uid: &str| {
-        let mut claim = claims::wanted(&of, spec, 0).remove(0);
+        let mut claim = claims::for_ordinal(&db, spec, 0).remove(0);
         claim.metadata.owner_references = test_support::from_value(json!([
             {"apiVersion": "v1", "kind": kind, "name": name, "uid": uid, "controller": true}]))
         .unwrap();
         claim
     };
-    assert_eq!(claims::owners(&of, spec, &pod, &owned_by("Backup", "b", "x")), None);
+    assert_eq!(claims::owners(&db, spec, &pod, &owned_by("Backup", "b", "x")), None);
     assert_eq!(
-        claims::owners(&of, spec, &pod, &owned_by("StatefulSet", "db", "before")),
+        claims::owners(&db, spec, &pod, &owned_by("StatefulSet", "db", "before")),
         None,
-        "of a set that is gone"
+        "owned by a deleted set"
     );
 }

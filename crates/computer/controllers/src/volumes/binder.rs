@@ -1,11 +1,11 @@
-//! Binds claims and volumes, tells of both how they are, and lets go of what nobody uses.
+//! The reconciler that binds claims and volumes, updates their status, and removes protection finalizers.
 
-use super::claim::{self, Seen};
+use super::claim::{self, Observation};
 use super::matching::{class_of, volume_of};
-use super::protection::{CLAIM_FINALIZER, VOLUME_FINALIZER, is_kept, keeps_claim, without_finalizer};
+use super::protection::{CLAIM_FINALIZER, VOLUME_FINALIZER, is_in_use, uses_claim, without_finalizer};
 use super::{USED_CLAIMS, volume};
 use crate::meta::{annotation, name, uid};
-use crate::pod_control::{change, write_status};
+use crate::pod_control::{patch_if_unchanged, write_status};
 use crate::pods::{is_finished, node};
 use async_trait::async_trait;
 use controller_runtime::{
@@ -16,11 +16,11 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::json;
 use std::sync::Arc;
 
-/// On the class of claims that name none; the second is its older name.
+/// The annotation that marks the default StorageClass, and its beta form.
 const DEFAULT_CLASS: [&str; 2] =
     ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 
-/// Keys are claims, and volumes, which have no namespace.
+/// Reconciles both kinds: a key with a namespace is a claim, and one without is a volume.
 pub(super) struct Binder {
     pub(super) client: Client,
     pub(super) claims: Store<PersistentVolumeClaim>,
@@ -36,13 +36,13 @@ impl Reconciler for Binder {
         let client = self.client.cluster(key.cluster.clone());
         if key.namespace.is_empty() {
             if let Some(volume) = self.volumes.get(key) {
-                self.settle_volume(&client, key, volume).await?;
+                self.sync_volume(&client, key, volume).await?;
             }
         } else if let Some(claim) = self.claims.get(key) {
             if claim.metadata.deletion_timestamp.is_some() {
-                self.let_claim_go(&client, key, &claim).await?;
+                self.finalize_claim(&client, key, &claim).await?;
             } else {
-                self.settle_claim(&client, key, claim).await?;
+                self.sync_claim(&client, key, claim).await?;
             }
         }
         Ok(Action::Done)
@@ -54,11 +54,11 @@ impl Binder {
         self.volumes.get(&ObjectKey::new(key.cluster.clone(), "", name))
     }
 
-    fn seen(&self, key: &ObjectKey, claim: &PersistentVolumeClaim) -> Seen {
-        let wanted = volume_of(claim);
-        let volumes = match wanted {
+    fn observe(&self, key: &ObjectKey, claim: &PersistentVolumeClaim) -> Observation {
+        let volume_name = volume_of(claim);
+        let volumes = match volume_name {
             "" => self.volumes.in_cluster(&key.cluster),
-            wanted => self.volume(key, wanted).into_iter().collect(),
+            volume_name => self.volume(key, volume_name).into_iter().collect(),
         };
         let class = class_of(claim);
         let mut waiting: Vec<String> = self
@@ -69,7 +69,7 @@ impl Binder {
             .map(|(key, _)| key.name.to_string())
             .collect();
         waiting.sort();
-        Seen {
+        Observation {
             volumes,
             class: self.classes.get(&ObjectKey::new(key.cluster.clone(), "", class)),
             default_class: default_class(&self.classes.in_cluster(&key.cluster)),
@@ -77,57 +77,59 @@ impl Binder {
         }
     }
 
-    async fn settle_claim(
+    async fn sync_claim(
         &self,
         client: &Client,
         key: &ObjectKey,
         mut claim: Arc<PersistentVolumeClaim>,
     ) -> Result<(), ClientError> {
-        let mut seen = self.seen(key, &claim);
-        if seen.class.is_none() && volume_of(&claim).is_empty() {
+        let mut observed = self.observe(key, &claim);
+        if observed.class.is_none() && volume_of(&claim).is_empty() {
             // The built-in class is in the base layer, which informers do not see.
             let classes: Vec<StorageClass> = client.list("", &ListOptions::default()).await?;
             let classes: Vec<_> = classes.into_iter().map(Arc::new).collect();
-            seen.default_class = seen.default_class.or_else(|| default_class(&classes));
-            seen.class = classes.into_iter().find(|class| name(&class.metadata) == class_of(&claim));
+            observed.default_class = observed.default_class.or_else(|| default_class(&classes));
+            observed.class = classes.into_iter().find(|class| name(&class.metadata) == class_of(&claim));
         }
-        let plan = claim::plan(&claim, &seen);
-        // The volume first: what is written there cannot be promised to another claim.
+        let plan = claim::plan(&claim, &observed);
+        // Write the volume first, so that no other claim can bind it.
         if let Some(volume) = &plan.bind
             && let Some(patch) = volume::bind(volume, &claim)
-            && change(client, &self.volumes, &**volume, patch).await?.is_none()
+            && patch_if_unchanged(client, &self.volumes, &**volume, patch).await?.is_none()
         {
             return Ok(());
         }
         if let Some(patch) = claim::patch(&claim, &plan) {
-            let Some(changed) = change(client, &self.claims, &*claim, patch).await? else { return Ok(()) };
+            let Some(changed) = patch_if_unchanged(client, &self.claims, &*claim, patch).await? else { return Ok(()) };
             claim = Arc::new(changed);
         }
         let status = claim::status(&claim, &plan);
-        let news = claim.status.as_ref() != Some(&status);
-        if news {
+        let status_changed = claim.status.as_ref() != Some(&status);
+        if status_changed {
             let updated = PersistentVolumeClaim { status: Some(status), ..PersistentVolumeClaim::clone(&claim) };
             if !write_status(client, &self.claims, &updated).await? {
                 return Ok(());
             }
         }
-        // That a claim is lost is said once, why it waits whenever somebody has looked.
-        if let Some(notice) = plan.notice.filter(|_| news || !plan.lost) {
-            notice.tell(&self.recorder, &key.cluster, &*claim);
+        // Report a lost claim once, but a pending claim on every reconcile.
+        if let Some(event) = plan.event.filter(|_| status_changed || !plan.lost) {
+            event.record(&self.recorder, &key.cluster, &*claim);
         }
         Ok(())
     }
 
-    async fn settle_volume(
+    async fn sync_volume(
         &self,
         client: &Client,
         key: &ObjectKey,
         mut volume: Arc<PersistentVolume>,
     ) -> Result<(), ClientError> {
-        let claim = self.claim_on(client, key, &volume).await?;
+        let claim = self.bound_claim(client, key, &volume).await?;
         let plan = volume::plan(&volume, claim.as_deref());
         if let Some(patch) = volume::patch(&volume, &plan) {
-            let Some(changed) = change(client, &self.volumes, &*volume, patch).await? else { return Ok(()) };
+            let Some(changed) = patch_if_unchanged(client, &self.volumes, &*volume, patch).await? else {
+                return Ok(());
+            };
             volume = Arc::new(changed);
         }
         let status = volume::status(&volume, &plan, jiff::Timestamp::now());
@@ -136,76 +138,76 @@ impl Binder {
             if !write_status(client, &self.volumes, &updated).await? {
                 return Ok(());
             }
-            if let Some(notice) = plan.notice {
-                notice.tell(&self.recorder, &key.cluster, &*volume);
+            if let Some(event) = plan.event {
+                event.record(&self.recorder, &key.cluster, &*volume);
             }
-            // What was written brings the volume back.
+            // The status update triggers another reconcile.
             return Ok(());
         }
-        if !is_kept(&volume)
+        if !is_in_use(&volume)
             && let Some(finalizers) = without_finalizer(&volume.metadata, VOLUME_FINALIZER)
         {
-            release(client, &self.volumes, &*volume, finalizers).await?;
+            set_finalizers(client, &self.volumes, &*volume, finalizers).await?;
         }
         Ok(())
     }
 
     /// The claim that a volume is bound to, if it exists.
-    async fn claim_on(
+    async fn bound_claim(
         &self,
         client: &Client,
         key: &ObjectKey,
         volume: &PersistentVolume,
     ) -> Result<Option<Arc<PersistentVolumeClaim>>, ClientError> {
-        let bound = volume::claimant(volume);
+        let bound = volume::claim_uid(volume);
         let Some(claim) = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) else { return Ok(None) };
         let (namespace, claim) = (claim.namespace.as_deref().unwrap_or_default(), claim.name.as_deref());
         let Some(claim) = claim.filter(|_| !bound.is_empty()) else { return Ok(None) };
-        let is_it = |claim: &PersistentVolumeClaim| uid(&claim.metadata) == bound;
-        let known = self.claims.get(&ObjectKey::new(key.cluster.clone(), namespace, claim));
-        if let Some(known) = known.filter(|known| is_it(known)) {
-            return Ok(Some(known));
+        let uid_matches = |claim: &PersistentVolumeClaim| uid(&claim.metadata) == bound;
+        let cached = self.claims.get(&ObjectKey::new(key.cluster.clone(), namespace, claim));
+        if let Some(cached) = cached.filter(|cached| uid_matches(cached)) {
+            return Ok(Some(cached));
         }
         let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
         if matches!(phase, Some("Released" | "Failed")) {
             return Ok(None);
         }
-        // Who made the volume may know of a claim that has not been told of yet; data depends on it.
+        // Confirm the cache miss. The claim may be newer than the cache, and releasing its volume could lose data.
         let live: Option<PersistentVolumeClaim> = client.get(namespace, claim).await?;
-        Ok(live.filter(is_it).map(Arc::new))
+        Ok(live.filter(uid_matches).map(Arc::new))
     }
 
-    /// Lets a claim go that is being deleted, once no Pod uses it.
-    async fn let_claim_go(
+    /// Removes the finalizer of a terminating claim once no Pod uses it.
+    async fn finalize_claim(
         &self,
         client: &Client,
         key: &ObjectKey,
         claim: &PersistentVolumeClaim,
     ) -> Result<(), ClientError> {
         let Some(finalizers) = without_finalizer(&claim.metadata, CLAIM_FINALIZER) else { return Ok(()) };
-        let known = self.pods.indexed(USED_CLAIMS, &key.cluster, &format!("{}/{}", key.namespace, key.name));
-        if known.iter().any(|(_, pod)| keeps_claim(pod, &key.name)) {
+        let cached = self.pods.indexed(USED_CLAIMS, &key.cluster, &format!("{}/{}", key.namespace, key.name));
+        if cached.iter().any(|(_, pod)| uses_claim(pod, &key.name)) {
             return Ok(());
         }
-        // The scheduler may have found a node for a Pod just now.
+        // Confirm with a live list, because a Pod may just have been scheduled.
         let live: Vec<Pod> = client.list(&key.namespace, &ListOptions::default()).await?;
-        if live.iter().any(|pod| keeps_claim(pod, &key.name)) {
+        if live.iter().any(|pod| uses_claim(pod, &key.name)) {
             return Ok(());
         }
-        release(client, &self.claims, claim, finalizers).await
+        set_finalizers(client, &self.claims, claim, finalizers).await
     }
 }
 
-async fn release<K: ApiResource>(
+async fn set_finalizers<K: ApiResource>(
     client: &Client,
     store: &Store<K>,
     object: &K,
     finalizers: Vec<String>,
 ) -> Result<(), ClientError> {
-    change(client, store, object, json!({"metadata": {"finalizers": finalizers}})).await.map(drop)
+    patch_if_unchanged(client, store, object, json!({"metadata": {"finalizers": finalizers}})).await.map(drop)
 }
 
-/// The newest of the classes that are marked, of equals the first by name.
+/// The newest default class. Ties are broken by name.
 fn default_class(classes: &[Arc<StorageClass>]) -> Option<String> {
     let marked = classes
         .iter()

@@ -1,87 +1,88 @@
-//! What becomes of a claim: bound to a volume, waiting for one, or lost. Without I/O.
+//! Decides whether a claim is Bound, Pending or Lost.
 
 use super::matching::{
-    BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE, Seeker, WITHIN, best, class_of, is_for, says_class,
-    shortcoming, volume_of,
+    BIND_COMPLETED, BOUND_BY_CONTROLLER, IN_TREE_PREFIX, MatchMode, SELECTED_NODE, best_match, class_of,
+    is_reserved_for, mismatch, specifies_class, volume_of,
 };
 use super::protection::{CLAIM_FINALIZER, with_finalizer};
+use crate::event::PlannedEvent;
 use crate::meta::{annotation, name, uid};
-use crate::notice::Notice;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Who is asked to make a volume for a claim; the second is its older name.
+/// The annotation that requests a volume from a provisioner, and its beta form.
 const PROVISIONER: [&str; 2] =
     ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
 
-/// What a claim is decided on.
+/// The objects that the decision depends on.
 #[derive(Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct Observation {
     /// The volumes of its cluster.
     pub(super) volumes: Vec<Arc<PersistentVolume>>,
-    /// The class that it names, if there is one.
+    /// The claim's StorageClass, if it exists.
     pub(super) class: Option<Arc<StorageClass>>,
-    /// The class of claims that name none.
+    /// The name of the default StorageClass.
     pub(super) default_class: Option<String>,
     /// The Pods that use it and have no node yet.
     pub(super) waiting: Vec<String>,
 }
 
-/// What is to be done about a claim.
+/// The changes to make to a claim.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     /// The volume that it is bound to.
     pub(super) bind: Option<Arc<PersistentVolume>>,
-    /// It was bound, and its volume is gone or somebody else's.
+    /// The claim's volume was deleted or is bound to another claim.
     pub(super) lost: bool,
-    /// The class that it gets because it names none.
+    /// The default class to assign.
     class: Option<String>,
-    /// Who is asked to make its volume.
+    /// The provisioner to request a volume from.
     provisioner: Option<String>,
-    pub(super) notice: Option<Notice>,
+    pub(super) event: Option<PlannedEvent>,
 }
 
 impl Plan {
-    fn wait(notice: Notice) -> Self {
-        Self { notice: Some(notice), ..Self::default() }
+    fn wait(event: PlannedEvent) -> Self {
+        Self { event: Some(event), ..Self::default() }
     }
 
     fn lost(reason: &'static str, message: &str) -> Self {
-        Self { lost: true, notice: Some(Notice::warning(reason, message)), ..Self::default() }
+        Self { lost: true, event: Some(PlannedEvent::warning(reason, message)), ..Self::default() }
     }
 }
 
 /// Decides on a claim that is not being deleted.
-pub(super) fn plan(claim: &PersistentVolumeClaim, seen: &Seen) -> Plan {
-    let wanted = volume_of(claim);
-    let volume = seen.volumes.iter().find(|volume| name(&volume.metadata) == wanted);
+pub(super) fn plan(claim: &PersistentVolumeClaim, observed: &Observation) -> Plan {
+    let requested = volume_of(claim);
+    let volume = observed.volumes.iter().find(|volume| name(&volume.metadata) == requested);
     if annotation(&claim.metadata, BIND_COMPLETED).is_some() {
-        return bound(claim, volume);
+        return plan_bound(claim, volume);
     }
-    if wanted.is_empty() {
-        return unbound(claim, seen);
+    if requested.is_empty() {
+        return plan_unbound(claim, observed);
     }
     let Some(volume) = volume else { return Plan::default() };
     let bind = Plan { bind: Some(volume.clone()), ..Plan::default() };
-    if is_for(volume, claim) {
+    if is_reserved_for(volume, claim) {
         return bind;
     }
     if volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_some()) {
-        let message = format!("volume {wanted:?} already bound to a different claim.");
-        return Plan::wait(Notice::warning("FailedBinding", message));
+        let message = format!("volume {requested:?} already bound to a different claim.");
+        return Plan::wait(PlannedEvent::warning("FailedBinding", message));
     }
-    match shortcoming(volume, claim) {
-        Some(why) => {
-            Plan::wait(Notice::warning("VolumeMismatch", format!("Cannot bind to requested volume {wanted:?}: {why}")))
-        }
+    match mismatch(volume, claim) {
+        Some(cause) => Plan::wait(PlannedEvent::warning(
+            "VolumeMismatch",
+            format!("Cannot bind to requested volume {requested:?}: {cause}"),
+        )),
         None => bind,
     }
 }
 
-/// A claim that was bound stays so, as long as its volume is there and is its.
-fn bound(claim: &PersistentVolumeClaim, volume: Option<&Arc<PersistentVolume>>) -> Plan {
+/// A bound claim stays bound while its volume exists and refers to no other claim.
+fn plan_bound(claim: &PersistentVolumeClaim, volume: Option<&Arc<PersistentVolume>>) -> Plan {
     if volume_of(claim).is_empty() {
         let message = "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!";
         return Plan::lost("ClaimLost", message);
@@ -89,43 +90,47 @@ fn bound(claim: &PersistentVolumeClaim, volume: Option<&Arc<PersistentVolume>>) 
     let Some(volume) = volume else {
         return Plan::lost("ClaimLost", "Bound claim has lost its PersistentVolume. Data on the volume is lost!");
     };
-    let claimant = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
-    if claimant.is_none_or(|claimant| claimant.uid.as_deref() == Some(uid(&claim.metadata))) {
+    let claim_ref = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
+    if claim_ref.is_none_or(|claim_ref| claim_ref.uid.as_deref() == Some(uid(&claim.metadata))) {
         return Plan { bind: Some(volume.clone()), ..Plan::default() };
     }
     Plan::lost("ClaimMisbound", "Two claims are bound to the same volume, this one is bound incorrectly")
 }
 
-/// A claim that takes any volume that suits it.
-fn unbound(claim: &PersistentVolumeClaim, seen: &Seen) -> Plan {
-    let class = seen.class.as_ref();
-    let waits = class.is_some_and(|class| class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"));
-    let seeker = if waits { Seeker::BinderThatWaits } else { Seeker::Binder };
-    if let Some(volume) = best(claim, &seen.volumes, seeker) {
+/// Finds or requests a volume for a claim without `spec.volumeName`.
+fn plan_unbound(claim: &PersistentVolumeClaim, observed: &Observation) -> Plan {
+    let class = observed.class.as_ref();
+    let delays_binding =
+        class.is_some_and(|class| class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"));
+    let mode = if delays_binding { MatchMode::PreBoundOnly } else { MatchMode::Binder };
+    if let Some(volume) = best_match(claim, &observed.volumes, mode) {
         return Plan { bind: Some(volume.clone()), ..Plan::default() };
     }
-    if !says_class(claim)
-        && let Some(class) = &seen.default_class
+    if !specifies_class(claim)
+        && let Some(class) = &observed.default_class
     {
         return Plan { class: Some(class.clone()), ..Plan::default() };
     }
-    if waits && annotation(&claim.metadata, SELECTED_NODE).is_none() {
-        return Plan::wait(match &seen.waiting[..] {
-            [] => Notice::normal("WaitForFirstConsumer", "waiting for first consumer to be created before binding"),
-            [pod] => Notice::normal("WaitForPodScheduled", format!("waiting for pod {pod} to be scheduled")),
-            pods => {
-                Notice::normal("WaitForPodScheduled", format!("waiting for pods {} to be scheduled", pods.join(",")))
+    if delays_binding && annotation(&claim.metadata, SELECTED_NODE).is_none() {
+        return Plan::wait(match &observed.waiting[..] {
+            [] => {
+                PlannedEvent::normal("WaitForFirstConsumer", "waiting for first consumer to be created before binding")
             }
+            [pod] => PlannedEvent::normal("WaitForPodScheduled", format!("waiting for pod {pod} to be scheduled")),
+            pods => PlannedEvent::normal(
+                "WaitForPodScheduled",
+                format!("waiting for pods {} to be scheduled", pods.join(",")),
+            ),
         });
     }
-    let wanted = class_of(claim);
-    if wanted.is_empty() {
+    let requested = class_of(claim);
+    if requested.is_empty() {
         let message = "no persistent volumes available for this claim and no storage class is set";
-        return Plan::wait(Notice::normal("FailedBinding", message));
+        return Plan::wait(PlannedEvent::normal("FailedBinding", message));
     }
-    let failed = |why: String| Plan::wait(Notice::warning("ProvisioningFailed", why));
-    let Some(class) = class else { return failed(format!("storageclass.storage.k8s.io {wanted:?} not found")) };
-    if class.provisioner.starts_with(WITHIN) {
+    let failed = |cause: String| Plan::wait(PlannedEvent::warning("ProvisioningFailed", cause));
+    let Some(class) = class else { return failed(format!("storageclass.storage.k8s.io {requested:?} not found")) };
+    if class.provisioner.starts_with(IN_TREE_PREFIX) {
         return failed(format!("no volume plugin matched name: {}", class.provisioner));
     }
     let message = format!(
@@ -134,11 +139,11 @@ fn unbound(claim: &PersistentVolumeClaim, seen: &Seen) -> Plan {
          registered.",
         class.provisioner
     );
-    let notice = Some(Notice::normal("ExternalProvisioning", message));
-    Plan { provisioner: Some(class.provisioner.clone()), notice, ..Plan::default() }
+    let event = Some(PlannedEvent::normal("ExternalProvisioning", message));
+    Plan { provisioner: Some(class.provisioner.clone()), event, ..Plan::default() }
 }
 
-/// What a plan changes of the claim besides its status, as a merge patch.
+/// The merge patch for the claim's metadata and spec, if any.
 pub(super) fn patch(claim: &PersistentVolumeClaim, plan: &Plan) -> Option<Value> {
     let mut patch = json!({});
     if let Some(finalizers) = with_finalizer(&claim.metadata, CLAIM_FINALIZER) {
@@ -177,11 +182,11 @@ pub(super) fn status(claim: &PersistentVolumeClaim, plan: &Plan) -> PersistentVo
         None if plan.lost => "Lost",
         None => "Pending",
     };
-    let news = status.phase.as_deref() != Some(phase);
+    let phase_changed = status.phase.as_deref() != Some(phase);
     match plan.bind.as_ref().and_then(|volume| volume.spec.as_ref()) {
         Some(volume) => {
             status.access_modes = volume.access_modes.clone();
-            if news {
+            if phase_changed {
                 status.capacity = volume.capacity.clone();
                 status.current_volume_attributes_class_name = volume.volume_attributes_class_name.clone();
             }

@@ -1,4 +1,4 @@
-//! Makes the claims of the volumes that live and die with their Pod.
+//! Creates the claims for generic ephemeral volumes. Each claim is owned by its Pod.
 //!
 //! Source: the Kubernetes documentation of ephemeral volumes, "Generic ephemeral volumes".
 
@@ -15,7 +15,7 @@ use std::sync::Arc;
 pub(super) fn start(context: &Context, tasks: &mut TaskSet) {
     let pods = context.informers.of::<Pod>();
     let claims = context.informers.of::<PersistentVolumeClaim>();
-    let reconciler = Ephemeral {
+    let reconciler = EphemeralReconciler {
         client: context.client.clone(),
         pods: pods.store().clone(),
         claims: claims.store().clone(),
@@ -26,7 +26,7 @@ pub(super) fn start(context: &Context, tasks: &mut TaskSet) {
             Some(pod) if change.before.is_none() && volumes(pod).next().is_some() => vec![change.key.clone()],
             _ => Vec::new(),
         })
-        // A Pod whose claim someone has deleted gets another.
+        // Recreate a claim that was deleted.
         .watch(&claims, |change| if change.after.is_none() { controllers(change, "Pod") } else { Vec::new() })
         .spawn(tasks, Arc::new(reconciler));
 }
@@ -36,16 +36,16 @@ fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
     volumes.filter(|volume| volume.ephemeral.is_some())
 }
 
-/// The claim of a volume of a Pod.
+/// Builds the claim for an ephemeral volume.
 pub(super) fn claim(pod: &Pod, volume: &Volume) -> Option<PersistentVolumeClaim> {
     let template = volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?;
-    let wanted = template.metadata.clone().unwrap_or_default();
+    let template_metadata = template.metadata.clone().unwrap_or_default();
     Some(PersistentVolumeClaim {
         metadata: ObjectMeta {
             name: claim_of(pod, volume),
             namespace: pod.metadata.namespace.clone(),
-            labels: wanted.labels,
-            annotations: wanted.annotations,
+            labels: template_metadata.labels,
+            annotations: template_metadata.annotations,
             finalizers: Some(vec![CLAIM_FINALIZER.to_owned()]),
             owner_references: Some(vec![controller_reference(pod)]),
             ..ObjectMeta::default()
@@ -55,7 +55,7 @@ pub(super) fn claim(pod: &Pod, volume: &Volume) -> Option<PersistentVolumeClaim>
     })
 }
 
-struct Ephemeral {
+struct EphemeralReconciler {
     client: Client,
     pods: Store<Pod>,
     claims: Store<PersistentVolumeClaim>,
@@ -63,7 +63,7 @@ struct Ephemeral {
 }
 
 #[async_trait]
-impl Reconciler for Ephemeral {
+impl Reconciler for EphemeralReconciler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         let Some(pod) = self.pods.get(key).filter(|pod| pod.metadata.deletion_timestamp.is_none()) else {
             return Ok(Action::Done);
@@ -72,15 +72,15 @@ impl Reconciler for Ephemeral {
         for volume in volumes(&pod) {
             let Some(claim) = claim(&pod, volume) else { continue };
             let name = claim.metadata.name.as_deref().unwrap_or_default();
-            let mut known = self.claims.get(&key.sibling(name));
-            if known.is_none() {
+            let mut existing = self.claims.get(&key.sibling(name));
+            if existing.is_none() {
                 match client.create(&claim).await {
                     Ok(created) => {
                         self.claims.observe(&key.cluster, &created);
                         continue;
                     }
                     Err(error) if error.is_already_exists() => {
-                        known = client.get(&key.namespace, name).await?.map(Arc::new);
+                        existing = client.get(&key.namespace, name).await?.map(Arc::new);
                     }
                     Err(error) if error.is_gone() => return Ok(Action::Done),
                     Err(error) => {
@@ -90,10 +90,10 @@ impl Reconciler for Ephemeral {
                     }
                 }
             }
-            if known.is_some_and(|known| !is_controlled_by(&known.metadata, uid(&pod.metadata))) {
-                let why =
+            if existing.is_some_and(|existing| !is_controlled_by(&existing.metadata, uid(&pod.metadata))) {
+                let cause =
                     format!("PVC {}/{name} was not created for pod {}/{}", key.namespace, key.namespace, key.name);
-                let message = format!("ephemeral volume {}: {why} (pod is not owner)", volume.name);
+                let message = format!("ephemeral volume {}: {cause} (pod is not owner)", volume.name);
                 self.recorder.warning(&key.cluster, &*pod, "FailedBinding", message);
             }
         }

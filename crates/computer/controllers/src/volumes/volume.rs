@@ -1,27 +1,27 @@
-//! What becomes of a volume: free, bound, or left behind by its claim. Without I/O.
+//! Decides whether a volume is Available, Bound, Released or Failed.
 
-use super::matching::{BOUND_BY_CONTROLLER, WITHIN, differs_in_mode, is_for, volume_of};
+use super::matching::{BOUND_BY_CONTROLLER, IN_TREE_PREFIX, differs_in_mode, is_reserved_for, volume_of};
 use super::protection::{VOLUME_FINALIZER, with_finalizer};
+use crate::event::PlannedEvent;
 use crate::meta::{annotation, name, uid};
-use crate::notice::Notice;
 use controller_runtime::reference;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};
 
-/// Who made a volume, and is to remove it.
+/// The annotation that names the provisioner, which is also responsible for deleting the volume.
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 
-/// What is to be done about a volume.
+/// The changes to make to a volume.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Plan {
-    /// Its phase, unless that stays what it is.
+    /// The new phase, or `None` to keep the current one.
     phase: Option<&'static str>,
     message: String,
-    /// The claim that it names has another volume: it is free again, or kept for the claim.
+    /// Undo the binding, because the claim is bound to another volume.
     pub(super) unbind: bool,
-    pub(super) notice: Option<Notice>,
+    pub(super) event: Option<PlannedEvent>,
 }
 
 impl Plan {
@@ -29,68 +29,71 @@ impl Plan {
         Self { phase: Some(phase), ..Self::default() }
     }
 
-    fn failed(notice: Notice) -> Self {
-        Self { phase: Some("Failed"), message: notice.message.clone(), notice: Some(notice), ..Self::default() }
+    fn failed(event: PlannedEvent) -> Self {
+        Self { phase: Some("Failed"), message: event.message.clone(), event: Some(event), ..Self::default() }
     }
 }
 
-/// The uid of the claim that a volume is bound to; empty when it is bound to none.
-pub(super) fn claimant(volume: &PersistentVolume) -> &str {
+/// The uid in the volume's `claimRef`, or an empty string.
+pub(super) fn claim_uid(volume: &PersistentVolume) -> &str {
     let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     claim.and_then(|claim| claim.uid.as_deref()).unwrap_or_default()
 }
 
 /// Decides on a volume; `claim` is the claim that it is bound to, if that exists.
 pub(super) fn plan(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -> Plan {
-    if claimant(volume).is_empty() {
+    if claim_uid(volume).is_empty() {
         return Plan::phase("Available");
     }
-    let Some(claim) = claim else { return released(volume) };
+    let Some(claim) = claim else { return reclaim(volume) };
     match volume_of(claim) {
         "" if differs_in_mode(volume, claim) => {
             let message = format!(
                 "Cannot bind PersistentVolume to requested PersistentVolumeClaim {:?} due to incompatible volumeMode.",
                 name(&claim.metadata)
             );
-            Plan { notice: Some(Notice::warning("VolumeMismatch", message)), ..Plan::default() }
+            Plan { event: Some(PlannedEvent::warning("VolumeMismatch", message)), ..Plan::default() }
         }
-        // The claim's turn.
+        // The claim's reconcile completes the binding.
         "" => Plan::default(),
         bound if bound == name(&volume.metadata) => Plan::phase("Bound"),
-        _ if annotation(&volume.metadata, PROVISIONED_BY).is_some() && policy(volume) == "Delete" => released(volume),
+        _ if annotation(&volume.metadata, PROVISIONED_BY).is_some() && reclaim_policy(volume) == "Delete" => {
+            reclaim(volume)
+        }
         _ => Plan { unbind: true, ..Plan::phase("Available") },
     }
 }
 
-fn policy(volume: &PersistentVolume) -> &str {
-    let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
-    policy.unwrap_or("Retain")
+fn reclaim_policy(volume: &PersistentVolume) -> &str {
+    let reclaim_policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
+    reclaim_policy.unwrap_or("Retain")
 }
 
-/// A volume without its claim: what it holds is kept, or removed by who made it. Nothing here can
-/// remove data, and that is said.
-fn released(volume: &PersistentVolume) -> Plan {
-    match policy(volume) {
+/// Applies the reclaim policy. Only a provisioner can delete data, so other volumes fail unless they are retained.
+fn reclaim(volume: &PersistentVolume) -> Plan {
+    match reclaim_policy(volume) {
         "Retain" => Plan::phase("Released"),
-        "Delete" if annotation(&volume.metadata, PROVISIONED_BY).is_some_and(|by| !by.starts_with(WITHIN)) => {
+        "Delete" if annotation(&volume.metadata, PROVISIONED_BY).is_some_and(|by| !by.starts_with(IN_TREE_PREFIX)) => {
             Plan::phase("Released")
         }
-        "Delete" => Plan::failed(Notice::warning(
+        "Delete" => Plan::failed(PlannedEvent::warning(
             "VolumeFailedDelete",
             format!(
                 "error getting deleter volume plugin for volume {:?}: no deletable volume plugin matched",
                 name(&volume.metadata)
             ),
         )),
-        "Recycle" => Plan::failed(Notice::warning("VolumeFailedRecycle", "No recycler plugin found for the volume!")),
-        _ => Plan::failed(Notice::warning(
+        "Recycle" => {
+            Plan::failed(PlannedEvent::warning("VolumeFailedRecycle", "No recycler plugin found for the volume!"))
+        }
+        _ => Plan::failed(PlannedEvent::warning(
             "VolumeUnknownReclaimPolicy",
             "Volume has unrecognized PersistentVolumeReclaimPolicy",
         )),
     }
 }
 
-/// What a plan changes of the volume besides its status, as a merge patch.
+/// The merge patch for the volume's metadata and spec, if any.
 pub(super) fn patch(volume: &PersistentVolume, plan: &Plan) -> Option<Value> {
     let mut patch = json!({});
     if let Some(finalizers) = with_finalizer(&volume.metadata, VOLUME_FINALIZER) {
@@ -100,19 +103,19 @@ pub(super) fn patch(volume: &PersistentVolume, plan: &Plan) -> Option<Value> {
         patch["spec"]["claimRef"] = Value::Null;
         patch["metadata"]["annotations"][BOUND_BY_CONTROLLER] = Value::Null;
     } else if plan.unbind {
-        // Its user keeps it for the claim.
+        // The user pre-bound the volume, so keep the claim's name.
         patch["spec"]["claimRef"]["uid"] = Value::Null;
     }
     (patch != json!({})).then_some(patch)
 }
 
-/// What binds a volume to a claim, as a merge patch; `None` when it is.
+/// The merge patch that binds a volume to a claim, or `None` if it is already bound to it.
 pub(crate) fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<Value> {
-    if claimant(volume) == uid(&claim.metadata) {
+    if claim_uid(volume) == uid(&claim.metadata) {
         return None;
     }
     let mut patch = json!({"spec": {"claimRef": reference(claim)}});
-    if !is_for(volume, claim) {
+    if !is_reserved_for(volume, claim) {
         patch["metadata"]["annotations"][BOUND_BY_CONTROLLER] = "yes".into();
     }
     Some(patch)

@@ -5,19 +5,18 @@ use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatu
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 
 #[tokio::test]
-async fn a_budget_asks_custom_controllers_for_their_scale() {
-    let stack = Stack::start();
-    let client = &stack.client;
+async fn budget_uses_scale_subresource_of_custom_controller() {
+    let env = TestEnv::start();
+    let client = &env.client;
     let scale = json!({"specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas"});
     for (kind, plural, subresources) in [("Herd", "herds", json!({"scale": scale})), ("Hermit", "hermits", json!({}))] {
-        stack
-            .create::<CustomResourceDefinition>(json!({
-                "metadata": {"name": format!("{plural}.example.com")},
-                "spec": {"group": "example.com", "scope": "Namespaced", "names": {"kind": kind, "plural": plural},
-                    "versions": [{"name": "v1", "served": true, "storage": true, "subresources": subresources}]},
-            }))
-            .await;
-        let kind_of = controller_runtime::ApiKind {
+        env.create::<CustomResourceDefinition>(json!({
+            "metadata": {"name": format!("{plural}.example.com")},
+            "spec": {"group": "example.com", "scope": "Namespaced", "names": {"kind": kind, "plural": plural},
+                "versions": [{"name": "v1", "served": true, "storage": true, "subresources": subresources}]},
+        }))
+        .await;
+        let api_kind = controller_runtime::ApiKind {
             group: "example.com".into(),
             version: "v1".into(),
             kind: kind.into(),
@@ -25,31 +24,30 @@ async fn a_budget_asks_custom_controllers_for_their_scale() {
             namespaced: true,
         };
         let owner = json!({"metadata": {"name": plural}, "spec": {"replicas": 5}});
-        let owner = client.dynamic(kind_of).create("default", &owner).await.unwrap();
+        let owner = client.dynamic(api_kind).create("default", &owner).await.unwrap();
         let reference = json!({"apiVersion": "example.com/v1", "kind": kind, "name": plural,
             "uid": owner["metadata"]["uid"], "controller": true});
         let metadata = json!({"name": plural, "namespace": "default", "labels": {"app": plural},
             "ownerReferences": [reference]});
-        stack.create::<Pod>(json!({"metadata": metadata, "spec": {"containers": []}})).await;
+        env.create::<Pod>(json!({"metadata": metadata, "spec": {"containers": []}})).await;
         let selector = json!({"matchLabels": {"app": plural}});
-        stack
-            .create::<PodDisruptionBudget>(json!({"metadata": {"name": plural, "namespace": "default"},
+        env.create::<PodDisruptionBudget>(json!({"metadata": {"name": plural, "namespace": "default"},
                 "spec": {"maxUnavailable": 2, "selector": selector}}))
             .await;
     }
     let status = async |name: &str| -> PodDisruptionBudgetStatus {
         client.get::<PodDisruptionBudget>("default", name).await.unwrap().unwrap().status.unwrap_or_default()
     };
-    eventually!("what the scale says", {
+    eventually!("the status reflects the scale", {
         let status = status("herds").await;
         (status.expected_pods, status.desired_healthy) == (Some(5), Some(3))
     });
-    eventually!("why it is not known", {
+    eventually!("the missing subresource is reported", {
         let conditions = status("hermits").await.conditions.unwrap_or_default();
         conditions.iter().any(|condition| {
             condition.reason == "SyncFailed"
                 && condition.message == "hermits.example.com does not implement the scale subresource"
         })
     });
-    stack.stop().await;
+    env.stop().await;
 }

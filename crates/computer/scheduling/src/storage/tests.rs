@@ -1,17 +1,17 @@
-//! Tables of where Pods with claims go.
+//! Tests for scheduling Pods that use PersistentVolumeClaims.
 
-use super::super::tests::{labelled, node, pod, told};
+use super::super::tests::{labelled, node, placement, pod};
 use super::*;
 use serde_json::{Value, json};
 
-fn claim(name: &str, size: &str, over: Value) -> Arc<PersistentVolumeClaim> {
+fn claim(name: &str, size: &str, overrides: Value) -> Arc<PersistentVolumeClaim> {
     let mut claim = json!({
         "metadata": {"name": name, "namespace": "default", "uid": name},
         "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": "late",
             "resources": {"requests": {"storage": size}}},
         "status": {"phase": "Pending"},
     });
-    for (section, fields) in over.as_object().unwrap() {
+    for (section, fields) in overrides.as_object().unwrap() {
         for (field, value) in fields.as_object().unwrap() {
             claim[section][field] = value.clone();
         }
@@ -24,7 +24,7 @@ fn bound(name: &str, volume: &str) -> Arc<PersistentVolumeClaim> {
     claim(name, "1Gi", json!({"metadata": done, "spec": {"volumeName": volume}, "status": {"phase": "Bound"}}))
 }
 
-/// A volume on that node, or everywhere.
+/// A volume with affinity to `node`, or without affinity if `node` is empty.
 fn volume(name: &str, size: &str, node: &str) -> Arc<PersistentVolume> {
     let affinity = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [
         {"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]}]}});
@@ -45,7 +45,7 @@ fn class(name: &str, provisioner: &str) -> Arc<StorageClass> {
     Arc::new(test_support::from_value(class).unwrap())
 }
 
-fn using(name: &str, claims: &[&str]) -> Arc<Pod> {
+fn pod_with_claims(name: &str, claims: &[&str]) -> Arc<Pod> {
     let volumes: Vec<Value> =
         claims.iter().map(|claim| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}})).collect();
     pod(name, json!({"spec": {"volumes": volumes}}))
@@ -61,8 +61,8 @@ fn snapshot(claims: &[Arc<PersistentVolumeClaim>], volumes: &[Arc<PersistentVolu
 const STATIC: &str = "kubernetes.io/no-provisioner";
 
 #[test]
-fn a_pod_is_where_its_volumes_are() {
-    let nowhere = |why: &str| format!("0/2 nodes are available: {why}.");
+fn claims_restrict_feasible_nodes() {
+    let unschedulable = |why: &str| format!("0/2 nodes are available: {why}.");
     let deleted = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
     let lost = json!({"status": {"phase": "Lost"}, "spec": {"volumeName": "v"}});
     let now = json!({"spec": {"storageClassName": "now"}});
@@ -70,80 +70,85 @@ fn a_pod_is_where_its_volumes_are() {
     for (claims, volumes, expected) in [
         (vec![bound("a", "v")], on("n2"), "n2".to_owned()),
         (vec![bound("a", "v")], on(""), "n1".to_owned()),
-        (vec![bound("a", "v")], on("n3"), nowhere("2 node(s) didn't match PersistentVolume's node affinity")),
+        (vec![bound("a", "v")], on("n3"), unschedulable("2 node(s) didn't match PersistentVolume's node affinity")),
         (
             vec![bound("a", "w")],
             on(""),
-            nowhere("2 node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)"),
+            unschedulable("2 node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)"),
         ),
         (vec![claim("a", "1Gi", json!({}))], on("n2"), "n2".to_owned()),
         (
             vec![claim("a", "2Gi", json!({}))],
             on("n2"),
-            nowhere("2 node(s) didn't find available persistent volumes to bind"),
+            unschedulable("2 node(s) didn't find available persistent volumes to bind"),
         ),
-        (vec![claim("a", "1Gi", now)], on(""), nowhere("pod has unbound immediate PersistentVolumeClaims")),
-        (vec![], on(""), nowhere("persistentvolumeclaim \"a\" not found")),
-        (vec![claim("a", "1Gi", deleted)], on(""), nowhere("persistentvolumeclaim \"a\" is being deleted")),
+        (vec![claim("a", "1Gi", now)], on(""), unschedulable("pod has unbound immediate PersistentVolumeClaims")),
+        (vec![], on(""), unschedulable("persistentvolumeclaim \"a\" not found")),
+        (vec![claim("a", "1Gi", deleted)], on(""), unschedulable("persistentvolumeclaim \"a\" is being deleted")),
         (
             vec![claim("a", "1Gi", lost)],
             vec![],
-            nowhere("persistentvolumeclaim \"a\" bound to non-existent persistentvolume \"v\""),
+            unschedulable("persistentvolumeclaim \"a\" bound to non-existent persistentvolume \"v\""),
         ),
     ] {
-        assert_eq!(told(&snapshot(&claims, &volumes, STATIC), &using("p", &["a"])), expected);
+        assert_eq!(placement(&snapshot(&claims, &volumes, STATIC), &pod_with_claims("p", &["a"])), expected);
     }
-    assert_eq!(told(&snapshot(&[], &[], STATIC), &labelled("p", "web")), "n1", "others do not care");
+    assert_eq!(
+        placement(&snapshot(&[], &[], STATIC), &labelled("p", "web")),
+        "n1",
+        "Pods without claims are unaffected"
+    );
 }
 
 #[test]
-fn all_claims_of_a_pod_have_volumes_of_one_node() {
+fn all_claims_bind_on_the_same_node() {
     let claims = [claim("large", "5Gi", json!({})), claim("small", "1Gi", json!({}))];
     let volumes = [volume("a", "5Gi", "n1"), volume("b", "5Gi", "n2"), volume("c", "1Gi", "n2")];
     let snapshot = snapshot(&claims, &volumes, STATIC);
-    let pod = using("p", &["large", "small"]);
-    assert_eq!(told(&snapshot, &pod), "n2");
-    let of = Claims::of(&snapshot.storage, &pod).unwrap();
-    let needed = of.preparations(&snapshot.storage, &snapshot.node("n2").unwrap().node).unwrap();
+    let pod = pod_with_claims("p", &["large", "small"]);
+    assert_eq!(placement(&snapshot, &pod), "n2");
+    let pod_claims = Claims::of(&snapshot.storage, &pod).unwrap();
+    let needed = pod_claims.preparations(&snapshot.storage, &snapshot.node("n2").unwrap().node).unwrap();
     let expected = [(&claims[1], &volumes[2]), (&claims[0], &volumes[1])];
     assert_eq!(needed, expected.map(|(claim, volume)| Preparation::Bind(claim.clone(), volume.clone())));
 }
 
 #[test]
-fn what_was_promised_is_not_promised_again() {
+fn assumed_volume_is_not_reused() {
     let claims = [claim("a", "1Gi", json!({})), claim("b", "1Gi", json!({}))];
     let mut snapshot = snapshot(&claims, &[volume("v", "1Gi", "n1")], STATIC);
-    let (first, second, n1) = (using("p", &["a"]), using("q", &["b"]), snapshot.nodes[0].node.clone());
-    assert_eq!(snapshot.storage.progress(&first, &n1), Progress::Off);
+    let (first, second, n1) =
+        (pod_with_claims("p", &["a"]), pod_with_claims("q", &["b"]), snapshot.nodes[0].node.clone());
+    assert_eq!(snapshot.storage.progress(&first, &n1), BindingState::Failed);
     let needed = Claims::of(&snapshot.storage, &first).unwrap().preparations(&snapshot.storage, &n1).unwrap();
-    snapshot.storage.promise("n1", &needed);
-    assert_eq!(told(&snapshot, &first), "n1", "its own");
-    assert_eq!(snapshot.storage.progress(&first, &n1), Progress::Underway);
-    assert!(told(&snapshot, &second).contains("didn't find available persistent volumes to bind"));
+    snapshot.storage.assume("n1", &needed);
+    assert_eq!(placement(&snapshot, &first), "n1", "the volume is reserved for this Pod");
+    assert_eq!(snapshot.storage.progress(&first, &n1), BindingState::InProgress);
+    assert!(placement(&snapshot, &second).contains("didn't find available persistent volumes to bind"));
 }
 
 #[test]
-fn volumes_are_made_for_a_node() {
+fn provisioning_pins_pod_to_selected_node() {
     let mut snapshot = snapshot(&[claim("a", "1Gi", json!({}))], &[], "example.com/disk");
-    let (pod, n1) = (using("p", &["a"]), snapshot.nodes[0].node.clone());
+    let (pod, n1) = (pod_with_claims("p", &["a"]), snapshot.nodes[0].node.clone());
     let needed = Claims::of(&snapshot.storage, &pod).unwrap().preparations(&snapshot.storage, &n1).unwrap();
     assert!(matches!(&needed[..], [Preparation::Provision(_)]));
-    snapshot.storage.promise("n2", &needed);
-    assert_eq!(told(&snapshot, &pod), "n2", "it is being made there");
-    assert_eq!(snapshot.storage.progress(&pod, &n1), Progress::Off);
+    snapshot.storage.assume("n2", &needed);
+    assert_eq!(placement(&snapshot, &pod), "n2", "the volume is being provisioned on n2");
+    assert_eq!(snapshot.storage.progress(&pod, &n1), BindingState::Failed);
     let ready = Storage::new([bound("a", "v")], [volume("v", "1Gi", "n1")], []);
-    assert_eq!(ready.progress(&pod, &n1), Progress::Ready);
+    assert_eq!(ready.progress(&pod, &n1), BindingState::Ready);
 }
 
 #[test]
-fn some_claims_are_for_one_pod_at_a_time() {
-    let alone = json!({"metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}},
+fn read_write_once_pod_is_exclusive() {
+    let exclusive = json!({"metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}},
         "spec": {"accessModes": ["ReadWriteOncePod"], "volumeName": "v"}});
-    let mut snapshot = snapshot(&[claim("a", "1Gi", alone)], &[volume("v", "1Gi", "")], STATIC);
-    assert_eq!(told(&snapshot, &using("p", &["a"])), "n1");
-    snapshot.place(using("q", &["a"]), "n1");
+    let mut snapshot = snapshot(&[claim("a", "1Gi", exclusive)], &[volume("v", "1Gi", "")], STATIC);
+    assert_eq!(placement(&snapshot, &pod_with_claims("p", &["a"])), "n1");
+    snapshot.place(pod_with_claims("q", &["a"]), "n1");
     assert_eq!(
-        told(&snapshot, &using("p", &["a"])),
+        placement(&snapshot, &pod_with_claims("p", &["a"])),
         "0/2 nodes are available: 2 node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod \
          access mode."
     );
@@ -156,12 +161,15 @@ fn a_disk_is_used_on_one_node_at_a_time() {
         Arc::new(test_support::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap())
     };
     let mut snapshot = snapshot(&[bound("a", "va"), bound("b", "vb")], &[disk("va"), disk("vb")], STATIC);
-    let mut finished = using("finished", &["a"]);
+    let mut finished = pod_with_claims("finished", &["a"]);
     Arc::make_mut(&mut finished).status.get_or_insert_default().phase = Some("Succeeded".to_owned());
     snapshot.place(finished, "n2");
-    assert_eq!(told(&snapshot, &using("p", &["a"])), "n1");
-    snapshot.place(using("first", &["a"]), "n2");
-    assert_eq!(told(&snapshot, &using("p", &["a"])), "n2");
-    snapshot.place(using("second", &["b"]), "n1");
-    assert!(told(&snapshot, &using("p", &["a", "b"])).contains("2 node(s) couldn't attach a ReadWriteOnce volume"));
+    assert_eq!(placement(&snapshot, &pod_with_claims("p", &["a"])), "n1");
+    snapshot.place(pod_with_claims("first", &["a"]), "n2");
+    assert_eq!(placement(&snapshot, &pod_with_claims("p", &["a"])), "n2");
+    snapshot.place(pod_with_claims("second", &["b"]), "n1");
+    assert!(
+        placement(&snapshot, &pod_with_claims("p", &["a", "b"]))
+            .contains("2 node(s) couldn't attach a ReadWriteOnce volume")
+    );
 }

@@ -1,27 +1,26 @@
-//! Custom and external metrics: where they are, and what is said of them. Without I/O.
+//! Builds request paths and interprets responses for custom and external metrics.
 //!
 //! Source: `k8s.io/metrics`, the types of `custom.metrics.k8s.io` and `external.metrics.k8s.io`.
 
 use super::super::usage::{Sample, Samples};
-use super::answer::Metric;
-use super::{WINDOW, unread};
+use super::response::Metric;
+use super::{DEFAULT_WINDOW, fetch_error};
 use apimachinery::selector::LabelSelector;
 use controller_runtime::encode;
 use jiff::SignedDuration;
 use k8s_openapi::api::autoscaling::v2::MetricIdentifier;
 
-/// The API of metrics of objects.
-pub(super) const CUSTOM: &str = "custom.metrics.k8s.io";
-/// Its versions, which tell what is read here in the same way.
+/// The API group of custom metrics.
+pub(super) const CUSTOM_GROUP: &str = "custom.metrics.k8s.io";
+/// The supported versions. They agree on the fields that are decoded.
 pub(super) const VERSIONS: [&str; 2] = ["v1beta2", "v1beta1"];
-/// The API of metrics of anything else.
-pub(super) const EXTERNAL: &str = "external.metrics.k8s.io";
-/// Its only version.
+/// The API group of external metrics.
+pub(super) const EXTERNAL_GROUP: &str = "external.metrics.k8s.io";
 const EXTERNAL_VERSION: &str = "v1beta1";
 
-/// Of what a metric is.
+/// The subject of a custom metric.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Of<'a> {
+pub(super) enum Subject<'a> {
     /// Each Pod that a selector selects.
     Pods(&'a str),
     /// One object of a resource, such as `ingresses.networking.k8s.io`.
@@ -31,19 +30,24 @@ pub(super) enum Of<'a> {
 }
 
 /// The path of a metric in a version of the custom metrics API.
-pub(super) fn path(version: &str, namespace: &str, of: Of<'_>, metric: &MetricIdentifier) -> Result<String, String> {
-    let (object, pods) = match of {
-        Of::Pods(selector) => ("pods/*".to_owned(), selector),
-        Of::Object(resource, name) => (format!("{resource}/{}", encode(name)), ""),
-        Of::Namespace => ("metrics".to_owned(), ""),
+pub(super) fn path(
+    version: &str,
+    namespace: &str,
+    subject: Subject<'_>,
+    metric: &MetricIdentifier,
+) -> Result<String, String> {
+    let (object, pods) = match subject {
+        Subject::Pods(selector) => ("pods/*".to_owned(), selector),
+        Subject::Object(resource, name) => (format!("{resource}/{}", encode(name)), ""),
+        Subject::Namespace => ("metrics".to_owned(), ""),
     };
-    let path = format!("/apis/{CUSTOM}/{version}/namespaces/{namespace}/{object}/{}", encode(&metric.name));
+    let path = format!("/apis/{CUSTOM_GROUP}/{version}/namespaces/{namespace}/{object}/{}", encode(&metric.name));
     Ok(path + &query([("labelSelector", pods), ("metricLabelSelector", &selector(metric)?)]))
 }
 
 /// The path of an external metric.
 pub(super) fn external_path(namespace: &str, metric: &MetricIdentifier) -> Result<String, String> {
-    let path = format!("/apis/{EXTERNAL}/{EXTERNAL_VERSION}/namespaces/{namespace}/{}", encode(&metric.name));
+    let path = format!("/apis/{EXTERNAL_GROUP}/{EXTERNAL_VERSION}/namespaces/{namespace}/{}", encode(&metric.name));
     Ok(path + &query([("labelSelector", &selector(metric)?)]))
 }
 
@@ -53,37 +57,37 @@ fn selector(metric: &MetricIdentifier) -> Result<String, String> {
     LabelSelector::from_object(&selector).map(|selector| selector.to_string()).map_err(|error| error.message)
 }
 
-/// The parameters that say something, as a query.
+/// Builds a query string, omitting empty parameters.
 pub(super) fn query<const N: usize>(parameters: [(&str, &str); N]) -> String {
-    let said = parameters.iter().filter(|(_, value)| !value.is_empty());
-    let said: Vec<String> = said.map(|(name, value)| format!("{name}={}", encode(value))).collect();
-    if said.is_empty() { String::new() } else { format!("?{}", said.join("&")) }
+    let pairs = parameters.iter().filter(|(_, value)| !value.is_empty());
+    let pairs: Vec<String> = pairs.map(|(name, value)| format!("{name}={}", encode(value))).collect();
+    if pairs.is_empty() { String::new() } else { format!("?{}", pairs.join("&")) }
 }
 
-/// What was measured of each Pod.
-pub(super) fn of_pods(items: Vec<Metric>) -> Result<Samples, String> {
+/// Converts a response into one sample per Pod.
+pub(super) fn pod_samples(items: Vec<Metric>) -> Result<Samples, String> {
     if items.is_empty() {
         return Err("no metrics returned from custom metrics API".to_owned());
     }
     let sample = |item: Metric| {
-        let window = item.window_seconds.map_or(WINDOW, SignedDuration::from_secs);
+        let window = item.window_seconds.map_or(DEFAULT_WINDOW, SignedDuration::from_secs);
         Some((item.described_object?.name, Sample { value: item.value.0, at: item.timestamp?, window }))
     };
     Ok(items.into_iter().filter_map(sample).collect())
 }
 
-/// What was measured of one object.
-pub(super) fn of_object(items: &[Metric]) -> Result<i64, String> {
+/// Extracts the single value of an object metric.
+pub(super) fn object_value(items: &[Metric]) -> Result<i64, String> {
     let [item] = items else {
-        let many = items.len();
-        let why = format!("the custom metrics API server returned {many} results when we asked for exactly one");
-        return Err(unread("custom", why));
+        let count = items.len();
+        let cause = format!("the custom metrics API server returned {count} results when we asked for exactly one");
+        return Err(fetch_error("custom", cause));
     };
     Ok(item.value.0)
 }
 
-/// All that was measured together.
-pub(super) fn of_all(items: &[Metric]) -> Result<i64, String> {
+/// Sums the series of an external metric.
+pub(super) fn sum_values(items: &[Metric]) -> Result<i64, String> {
     if items.is_empty() {
         return Err("no metrics returned from external metrics API".to_owned());
     }

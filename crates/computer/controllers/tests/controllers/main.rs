@@ -1,6 +1,6 @@
-//! The controllers together, against an API server in memory; the tests play the nodes' part.
+//! Runs all controllers against an in-memory API server. The tests simulate the nodes.
 
-#![allow(clippy::unwrap_used, reason = "a test stops where something is missing")]
+#![allow(clippy::unwrap_used, reason = "test helpers panic on failure")]
 
 use bytes::Bytes;
 use controller_runtime::{
@@ -16,12 +16,12 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
-struct Stack {
+struct TestEnv {
     client: Client,
     tasks: TaskSet,
 }
 
-/// The API server in memory, which also binds Pods to nodes.
+/// A `FakeApi` that also supports the Pod `binding` subresource.
 struct Api(FakeApi);
 
 #[async_trait::async_trait]
@@ -39,12 +39,12 @@ impl Transport for Api {
     }
 }
 
-impl Stack {
+impl TestEnv {
     fn start() -> Self {
         let api = Arc::new(Api(FakeApi::default()));
         let client = Client::new(api, "one");
         let mut tasks = TaskSet::new(Shutdown::new());
-        let options = controllers::Options::new(apimachinery::builtin::definitions(), "the authority");
+        let options = controllers::Options::new(apimachinery::builtin::definitions(), "test-ca");
         let informers = Arc::new(Informers::new(&client, InformerOptions::default()));
         controllers::run(&client, &informers, options, &mut tasks);
         informers.start(&mut tasks);
@@ -64,8 +64,8 @@ impl Stack {
         self.client.list("default", &ListOptions::default()).await.unwrap()
     }
 
-    /// Makes every Pod what a node would make of it.
-    async fn play(&self, phase: &str) {
+    /// Sets the phase and readiness of every Pod, as a node would.
+    async fn set_pod_phases(&self, phase: &str) {
         for pod in self.pods().await {
             let status = json!({"status": {"phase": phase, "conditions": [{
                 "type": "Ready", "status": if phase == "Running" { "True" } else { "False" },
@@ -78,18 +78,18 @@ impl Stack {
     }
 }
 
-/// Waits until a condition on what the API server says holds.
+/// Polls until a condition is true, or panics after a timeout.
 macro_rules! eventually {
     ($what:expr, $condition:expr) => {{
-        let mut held = false;
+        let mut satisfied = false;
         for _ in 0..1500 {
             if $condition {
-                held = true;
+                satisfied = true;
                 break;
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        assert!(held, "never: {}", $what);
+        assert!(satisfied, "timed out waiting for: {}", $what);
     }};
 }
 
@@ -99,36 +99,29 @@ fn workload(kind: &str, replicas: i32, image: &str) -> Value {
         "template": {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": image}]}}}})
 }
 
-#[path = "controllers/cluster_roles.rs"]
 mod cluster_roles;
-#[path = "controllers/custom_resources.rs"]
 mod custom_resources;
-#[path = "controllers/disruption.rs"]
 mod disruption;
-#[path = "controllers/endpoints.rs"]
 mod endpoints;
-#[path = "controllers/jobs.rs"]
 mod jobs;
-#[path = "controllers/secrets.rs"]
 mod secrets;
-#[path = "controllers/volumes.rs"]
 mod volumes;
 
 #[tokio::test]
-async fn a_deployment_rolls_out_rolls_on_rolls_back_and_goes_with_everything() {
-    let stack = Stack::start();
-    let client = &stack.client;
-    stack.create::<Deployment>(workload("Deployment", 3, "one")).await;
+async fn deployment_rolls_out_rolls_back_scales_and_is_deleted() {
+    let env = TestEnv::start();
+    let client = &env.client;
+    env.create::<Deployment>(workload("Deployment", 3, "one")).await;
     let deployment = || async { client.get::<Deployment>("default", "web").await.unwrap().unwrap() };
-    let complete = |of: &Deployment, replicas: i32| {
-        let status = of.status.clone().unwrap_or_default();
-        status.observed_generation == of.metadata.generation
+    let complete = |object: &Deployment, replicas: i32| {
+        let status = object.status.clone().unwrap_or_default();
+        status.observed_generation == object.metadata.generation
             && status.updated_replicas == Some(replicas)
             && status.available_replicas == Some(replicas)
             && status.replicas == Some(replicas)
     };
     eventually!("three Pods", {
-        stack.play("Running").await;
+        env.set_pod_phases("Running").await;
         complete(&deployment().await, 3)
     });
     let image = |image: &str| {
@@ -137,9 +130,9 @@ async fn a_deployment_rolls_out_rolls_on_rolls_back_and_goes_with_everything() {
     };
     client.patch::<Deployment>("default", "web", &image("two")).await.unwrap();
     eventually!("all replaced", {
-        stack.play("Running").await;
+        env.set_pod_phases("Running").await;
         complete(&deployment().await, 3)
-            && stack
+            && env
                 .pods()
                 .await
                 .iter()
@@ -147,134 +140,131 @@ async fn a_deployment_rolls_out_rolls_on_rolls_back_and_goes_with_everything() {
     });
     assert_eq!(deployment().await.metadata.annotations.unwrap()["deployment.kubernetes.io/revision"], "2");
     client.patch::<Deployment>("default", "web", &image("one")).await.unwrap();
-    eventually!("the first again, as the third", {
-        stack.play("Running").await;
+    eventually!("the rollback becomes revision 3", {
+        env.set_pod_phases("Running").await;
         let now = deployment().await;
         complete(&now, 3) && now.metadata.annotations.unwrap()["deployment.kubernetes.io/revision"] == "3"
     });
     assert_eq!(client.list::<ReplicaSet>("default", &ListOptions::default()).await.unwrap().len(), 2);
     client.patch::<Deployment>("default", "web", &Patch::Merge(json!({"spec": {"replicas": 1}}))).await.unwrap();
     eventually!("scaled down", {
-        stack.play("Running").await;
-        complete(&deployment().await, 1) && stack.pods().await.len() == 1
+        env.set_pod_phases("Running").await;
+        complete(&deployment().await, 1) && env.pods().await.len() == 1
     });
 
     let options = DeleteOptions::default().with_propagation(Propagation::Foreground);
     client.delete::<Deployment>("default", "web", &options).await.unwrap();
     eventually!("everything is gone", {
-        stack.pods().await.is_empty()
+        env.pods().await.is_empty()
             && client.list::<ReplicaSet>("default", &ListOptions::default()).await.unwrap().is_empty()
             && client.get::<Deployment>("default", "web").await.unwrap().is_none()
     });
-    stack.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test]
-async fn dependents_go_in_the_background_and_orphans_stay() {
-    let stack = Stack::start();
-    let client = &stack.client;
-    stack.create::<ReplicaSet>(workload("ReplicaSet", 2, "one")).await;
-    eventually!("two Pods", stack.pods().await.len() == 2);
+async fn orphan_deletion_keeps_pods_and_background_deletion_removes_them() {
+    let env = TestEnv::start();
+    let client = &env.client;
+    env.create::<ReplicaSet>(workload("ReplicaSet", 2, "one")).await;
+    eventually!("two Pods", env.pods().await.len() == 2);
     let orphan = DeleteOptions::default().with_propagation(Propagation::Orphan);
     client.delete::<ReplicaSet>("default", "web", &orphan).await.unwrap();
     eventually!("it is gone", client.get::<ReplicaSet>("default", "web").await.unwrap().is_none());
-    let orphans = stack.pods().await;
+    let orphans = env.pods().await;
     assert!(orphans.len() == 2 && orphans.iter().all(|pod| pod.metadata.owner_references.is_none()));
-    stack.create::<ReplicaSet>(workload("ReplicaSet", 2, "one")).await;
-    eventually!("they are adopted", stack.pods().await.iter().all(|pod| pod.metadata.owner_references.is_some()));
-    assert_eq!(stack.pods().await.len(), 2);
+    env.create::<ReplicaSet>(workload("ReplicaSet", 2, "one")).await;
+    eventually!("they are adopted", env.pods().await.iter().all(|pod| pod.metadata.owner_references.is_some()));
+    assert_eq!(env.pods().await.len(), 2);
     let background = DeleteOptions::default().with_propagation(Propagation::Background);
     client.delete::<ReplicaSet>("default", "web", &background).await.unwrap();
-    eventually!("they are gone", stack.pods().await.is_empty());
-    stack.stop().await;
+    eventually!("they are gone", env.pods().await.is_empty());
+    env.stop().await;
 }
 
 #[tokio::test]
 async fn a_daemon_set_follows_the_nodes() {
-    let stack = Stack::start();
-    let client = &stack.client;
+    let env = TestEnv::start();
+    let client = &env.client;
     let mut set = workload("DaemonSet", 0, "one");
     set["spec"].as_object_mut().unwrap().remove("replicas");
-    stack.create::<DaemonSet>(set).await;
+    env.create::<DaemonSet>(set).await;
     for name in ["n1", "n2"] {
         let heartbeat = jiff::Timestamp::now();
         let ready = json!({"type": "Ready", "status": "True", "lastHeartbeatTime": heartbeat});
-        stack.create::<Node>(json!({"metadata": {"name": name}, "status": {"conditions": [ready]}})).await;
+        env.create::<Node>(json!({"metadata": {"name": name}, "status": {"conditions": [ready]}})).await;
     }
     eventually!("one Pod on each", {
-        stack.play("Running").await;
+        env.set_pod_phases("Running").await;
         let set = client.get::<DaemonSet>("default", "web").await.unwrap().unwrap();
         set.status.is_some_and(|status| status.number_available == Some(2) && status.desired_number_scheduled == 2)
     });
     client.delete::<Node>("", "n1", &DeleteOptions::default()).await.unwrap();
-    eventually!("one Pod is left", stack.pods().await.len() == 1);
-    stack.stop().await;
+    eventually!("one Pod is left", env.pods().await.len() == 1);
+    env.stop().await;
 }
 
 #[tokio::test]
 async fn a_pod_waits_for_a_node_that_is_yet_to_join() {
-    let stack = Stack::start();
-    for name in ["early", "going"] {
-        stack
-            .create::<Pod>(json!({"metadata": {"name": name, "namespace": "default"},
+    let env = TestEnv::start();
+    for name in ["early", "deleted"] {
+        env.create::<Pod>(json!({"metadata": {"name": name, "namespace": "default"},
                 "spec": {"nodeName": "late", "containers": [{"name": "c"}]}}))
             .await;
     }
-    stack.client.delete::<Pod>("default", "going", &DeleteOptions::default()).await.unwrap();
-    eventually!("who need not wait is gone", stack.pods().await.len() < 2);
-    assert_eq!(stack.pods().await[0].metadata.name.as_deref(), Some("early"));
-    stack.stop().await;
+    env.client.delete::<Pod>("default", "deleted", &DeleteOptions::default()).await.unwrap();
+    eventually!("the deleted Pod is gone", env.pods().await.len() < 2);
+    assert_eq!(env.pods().await[0].metadata.name.as_deref(), Some("early"));
+    env.stop().await;
 }
 
 #[tokio::test]
 async fn a_job_completes_and_expires() {
-    let stack = Stack::start();
-    let client = &stack.client;
-    stack
-        .create::<Job>(json!({"metadata": {"name": "work", "namespace": "default"}, "spec": {
+    let env = TestEnv::start();
+    let client = &env.client;
+    env.create::<Job>(json!({"metadata": {"name": "work", "namespace": "default"}, "spec": {
             "completions": 3, "parallelism": 2, "ttlSecondsAfterFinished": 3,
             "template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c"}]}}}}))
         .await;
-    eventually!("it begins", stack.pods().await.len() == 2);
+    eventually!("the Job starts", env.pods().await.len() == 2);
     eventually!("it completes", {
-        stack.play("Succeeded").await;
+        env.set_pod_phases("Succeeded").await;
         let job = client.get::<Job>("default", "work").await.unwrap();
         let conditions = job.and_then(|job| job.status?.conditions).unwrap_or_default();
         conditions.iter().any(|condition| condition.type_ == "Complete" && condition.status == "True")
     });
     eventually!("it expires with its Pods", {
-        client.get::<Job>("default", "work").await.unwrap().is_none() && stack.pods().await.is_empty()
+        client.get::<Job>("default", "work").await.unwrap().is_none() && env.pods().await.is_empty()
     });
-    stack.stop().await;
+    env.stop().await;
 }
 
 #[tokio::test]
-async fn a_namespace_gets_its_account_and_goes_with_its_contents() {
-    let stack = Stack::start();
-    let client = &stack.client;
-    stack.create::<Namespace>(json!({"metadata": {"name": "team"}})).await;
-    eventually!("its account", client.get::<ServiceAccount>("team", "default").await.unwrap().is_some());
-    eventually!("its bundle", {
+async fn namespace_gets_defaults_and_is_emptied_on_deletion() {
+    let env = TestEnv::start();
+    let client = &env.client;
+    env.create::<Namespace>(json!({"metadata": {"name": "team"}})).await;
+    eventually!("the default account exists", client.get::<ServiceAccount>("team", "default").await.unwrap().is_some());
+    eventually!("the CA bundle exists", {
         let map = client.get::<ConfigMap>("team", "kube-root-ca.crt").await.unwrap();
-        map.and_then(|map| map.data).is_some_and(|data| data["ca.crt"] == "the authority")
+        map.and_then(|map| map.data).is_some_and(|data| data["ca.crt"] == "test-ca")
     });
     client
         .patch::<ConfigMap>("team", "kube-root-ca.crt", &Patch::Merge(json!({"data": {"ca.crt": "forged"}})))
         .await
         .unwrap();
-    eventually!("its bundle again", {
+    eventually!("the CA bundle is restored", {
         let map = client.get::<ConfigMap>("team", "kube-root-ca.crt").await.unwrap();
-        map.and_then(|map| map.data).is_some_and(|data| data["ca.crt"] == "the authority")
+        map.and_then(|map| map.data).is_some_and(|data| data["ca.crt"] == "test-ca")
     });
-    stack
-        .create::<ConfigMap>(
-            json!({"metadata": {"name": "held", "namespace": "team", "finalizers": ["example.com/hold"]}}),
-        )
-        .await;
+    env.create::<ConfigMap>(
+        json!({"metadata": {"name": "held", "namespace": "team", "finalizers": ["example.com/hold"]}}),
+    )
+    .await;
     client.delete::<Namespace>("", "team", &DeleteOptions::default()).await.unwrap();
-    eventually!("it says what holds it", {
-        let of = client.get::<Namespace>("", "team").await.unwrap();
-        let conditions = of.and_then(|of| of.status?.conditions).unwrap_or_default();
+    eventually!("the remaining finalizers are reported", {
+        let object = client.get::<Namespace>("", "team").await.unwrap();
+        let conditions = object.and_then(|object| object.status?.conditions).unwrap_or_default();
         conditions
             .iter()
             .any(|condition| condition.type_ == "NamespaceFinalizersRemaining" && condition.status == "True")
@@ -282,5 +272,5 @@ async fn a_namespace_gets_its_account_and_goes_with_its_contents() {
     assert!(client.get::<ServiceAccount>("team", "default").await.unwrap().is_none());
     client.patch::<ConfigMap>("team", "held", &Patch::Merge(json!({"metadata": {"finalizers": []}}))).await.unwrap();
     eventually!("it is gone", client.get::<Namespace>("", "team").await.unwrap().is_none());
-    stack.stop().await;
+    env.stop().await;
 }

@@ -1,4 +1,4 @@
-//! What metrics APIs answer, as far as it is read. Whoever serves them may answer anything, so nothing else is kept.
+//! Response types of the metrics APIs. Responses are untrusted, so only the needed fields are decoded.
 
 use apimachinery::quantity::Quantity;
 use jiff::{SignedDuration, Timestamp};
@@ -6,51 +6,51 @@ use serde::de::{Deserialize, Deserializer, Error as _};
 use serde_json::value::RawValue;
 use std::collections::HashMap;
 
-/// A list of anything.
+/// A list response.
 #[derive(serde::Deserialize)]
 pub(in super::super) struct List<T> {
     pub(in super::super) items: Option<Vec<T>>,
 }
 
-/// What a Pod uses.
+/// The resource usage of a Pod (`PodMetrics`).
 #[derive(Debug, serde::Deserialize)]
 pub(in super::super) struct PodUsage {
-    pub(super) metadata: Named,
+    pub(super) metadata: ObjectName,
     pub(super) timestamp: Option<Timestamp>,
     pub(super) window: Option<SignedDuration>,
     pub(super) containers: Option<Vec<ContainerUsage>>,
 }
 
-/// What a container uses, by resource.
+/// The usage of a container, by resource name.
 #[derive(Debug, serde::Deserialize)]
 pub(super) struct ContainerUsage {
     pub(super) name: String,
-    pub(super) usage: Option<HashMap<String, Amount>>,
+    pub(super) usage: Option<HashMap<String, MilliValue>>,
 }
 
 /// A custom or an external metric.
 #[derive(Debug, serde::Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Metric {
-    pub(super) described_object: Option<Named>,
+    pub(super) described_object: Option<ObjectName>,
     pub(super) timestamp: Option<Timestamp>,
     pub(super) window_seconds: Option<i64>,
-    pub(super) value: Amount,
+    pub(super) value: MilliValue,
 }
 
-/// Whose metric it is.
+/// The name in object metadata or in an object reference.
 #[derive(Debug, serde::Deserialize)]
-pub(super) struct Named {
+pub(super) struct ObjectName {
     #[serde(default)]
     pub(super) name: String,
 }
 
-/// A quantity, in thousandths.
+/// A quantity in milli-units.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Amount(pub(super) i64);
+pub(super) struct MilliValue(pub(super) i64);
 
-impl<'de> Deserialize<'de> for Amount {
-    /// As upstream does: with or without quotes.
+impl<'de> Deserialize<'de> for MilliValue {
+    /// Accepts a JSON string or number, as upstream does.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = <&RawValue>::deserialize(deserializer)?.get();
         Quantity::parse(text.trim_matches('"')).map(|quantity| Self(quantity.milli_value())).map_err(D::Error::custom)

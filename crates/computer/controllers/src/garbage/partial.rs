@@ -1,4 +1,4 @@
-//! An object of a kind that nobody else in this process watches: nothing but its metadata is read.
+//! Metadata-only objects, for kinds that only the garbage collector watches.
 
 use controller_runtime::ApiResource;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -6,24 +6,24 @@ use k8s_openapi::{Metadata, Resource};
 use serde::{Deserialize, Serialize};
 use std::marker::PhantomData;
 
-/// An object of kind `K` without its contents.
+/// An object of kind `K`, decoded as metadata only.
 #[derive(Clone, Deserialize, Serialize)]
 #[serde(bound = "")]
-pub(super) struct Bare<K> {
+pub(super) struct PartialObjectMetadata<K> {
     metadata: ObjectMeta,
     #[serde(skip)]
     kind: PhantomData<fn() -> K>,
 }
 
-impl<K> Bare<K> {
-    /// Leaves out of the metadata what the collector does not ask for.
+impl<K> PartialObjectMetadata<K> {
+    /// Drops the metadata that the collector does not need.
     pub(super) fn trim(&mut self) {
         self.metadata.annotations = None;
         self.metadata.labels = None;
     }
 }
 
-impl<K: ApiResource> Resource for Bare<K> {
+impl<K: ApiResource> Resource for PartialObjectMetadata<K> {
     const API_VERSION: &'static str = K::API_VERSION;
     const GROUP: &'static str = K::GROUP;
     const KIND: &'static str = K::KIND;
@@ -32,7 +32,7 @@ impl<K: ApiResource> Resource for Bare<K> {
     type Scope = K::Scope;
 }
 
-impl<K: ApiResource> Metadata for Bare<K> {
+impl<K: ApiResource> Metadata for PartialObjectMetadata<K> {
     type Ty = ObjectMeta;
 
     fn metadata(&self) -> &ObjectMeta {

@@ -1,0 +1,61 @@
+//! Maps logical clusters to their `Cluster` objects.
+
+use api::Cluster;
+use controller_runtime::{Change, Informer, ObjectKey};
+use runtime::Shrink;
+use std::collections::HashMap;
+use std::sync::{Arc, PoisonError, RwLock};
+
+/// The key of the `Cluster` for each logical cluster name.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ClusterIndex(Arc<RwLock<HashMap<Box<str>, ObjectKey>>>);
+
+impl ClusterIndex {
+    /// Creates an index that the informer keeps up to date.
+    pub(crate) fn new(clusters: &Informer<Cluster>) -> Self {
+        let index = Self::default();
+        let updated = index.clone();
+        clusters.store().on_change(move |change| updated.apply(change));
+        index
+    }
+
+    fn apply(&self, change: &Change<Cluster>) {
+        let Some(logical) = change.object().status.logical_cluster.as_deref() else { return };
+        let mut index = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        if change.after.is_some() {
+            index.insert(logical.into(), change.key.clone());
+        } else {
+            index.remove(logical);
+            index.shrink_if_sparse();
+        }
+    }
+
+    /// The `Cluster` object of a logical cluster.
+    pub(crate) fn get(&self, logical: &str) -> Option<ObjectKey> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).get(logical).cloned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn deleted_clusters_release_memory() {
+        let index = ClusterIndex::default();
+        let key = |number: u32| ObjectKey::new("root", "", format!("cluster-{number}"));
+        let change = |number: u32, exists: bool| {
+            let mut cluster = Cluster::default();
+            cluster.status.logical_cluster = Some(format!("cluster-{number}-0123abcd"));
+            let cluster = Some(Arc::new(cluster));
+            let (before, after) = if exists { (None, cluster) } else { (cluster, None) };
+            Change { key: key(number), before, after }
+        };
+        (0..5000).for_each(|number| index.apply(&change(number, true)));
+        assert_eq!(index.get("cluster-7-0123abcd"), Some(key(7)));
+        (0..5000).for_each(|number| index.apply(&change(number, false)));
+        let map = index.0.read().unwrap();
+        assert!(map.is_empty() && map.capacity() < 100, "{}", map.capacity());
+    }
+}

@@ -1,0 +1,30 @@
+//! Accounts for cordoned, tainted and terminating nodes. Their Pods need no other node, but they accept no new Pods.
+//! Part of the legacy algorithm.
+
+use super::baseline::Demand;
+use super::observation::{Observation, Pod, WorkloadKey};
+use std::collections::HashMap;
+
+/// Subtracts the Pods that run on unschedulable nodes from the demand.
+pub(super) fn exclude<'a>(observation: &'a Observation, demand: &Demand<'a>) -> Demand<'a> {
+    let closed: Vec<&str> =
+        observation.nodes.iter().filter(|node| node.closed).map(|node| node.name.as_str()).collect();
+    let on_unschedulable_node = |pod: &Pod| pod.node.as_deref().is_some_and(|node| closed.contains(&node));
+    let mut staying: HashMap<&WorkloadKey, u32> = HashMap::new();
+    // A terminating Pod is not subtracted, because its replacement needs another node.
+    for pod in observation.pods.iter().filter(|pod| !pod.terminal && !pod.going && on_unschedulable_node(pod)) {
+        if let Some(key) = &pod.workload {
+            *staying.entry(key).or_default() += 1;
+        }
+    }
+    let remaining = |wants: u32, key| wants.saturating_sub(staying.get(key).copied().unwrap_or(0));
+    Demand {
+        workloads: demand
+            .workloads
+            .iter()
+            .map(|(workload, wants)| (*workload, remaining(*wants, &workload.key)))
+            .collect(),
+        bare_pods: demand.bare_pods.iter().copied().filter(|pod| !on_unschedulable_node(pod)).collect(),
+        closed,
+    }
+}
