@@ -1,16 +1,18 @@
-//! Builds: from a binding to a sealed release, a few at a time, beside everything else.
+//! The build queue. Background threads turn a target's source into a sealed release.
 
+pub mod input;
+pub mod runner;
 mod work;
 
-use crate::binding::Binding;
-use crate::cgroup::Cgroups;
-use crate::command::Cancel;
-use crate::document::Document;
-use crate::input::Inputs;
-use crate::plan::Plan;
+use crate::build::input::Inputs;
+use crate::build::runner::log::Log;
+use crate::config::binding::Binding;
+use crate::config::document::Document;
+use crate::config::plan::Plan;
 use crate::release::{self, Manifest};
-use crate::runner::log::Log;
 use crate::source::{Facts, Sources};
+use crate::system::cgroup::Cgroups;
+use crate::system::command::Cancel;
 use idunn_runtime::{Digest, Name};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -21,67 +23,67 @@ use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Where builds work, and how much.
+/// Directories and limits for builds.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Workspaces: one directory for each transaction. Whoever steps run as must be able to pass through its parents.
+    /// The parent of each transaction's workspace. The runners' users must be able to traverse its ancestors.
     pub workspaces: PathBuf,
-    /// Logs: one file for each transaction.
+    /// The directory with one log per transaction.
     pub logs: PathBuf,
     /// How many logs are kept.
     pub retain_logs: usize,
-    /// The repositories.
+    /// The repository mirrors.
     pub sources: Sources,
     /// The external inputs.
     pub inputs: Inputs,
-    /// Where steps get control groups; without, each process is limited by itself.
+    /// The parent cgroup of steps. Without it, per-process rlimits apply.
     pub cgroups: Option<Cgroups>,
-    /// How many builds go on at once.
+    /// The maximum number of concurrent builds.
     pub at_once: usize,
-    /// How many more may wait for their turn.
+    /// The maximum number of queued builds.
     pub waiting: usize,
 }
 
-/// A release that was made, with everything that it was made from.
+/// A built release and its provenance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Built {
-    /// What was admitted.
+    /// The recipe and binding.
     pub plan: Plan,
-    /// The source.
+    /// The selected commit.
     pub facts: Facts,
     /// The release's id.
     pub release: Digest,
-    /// What it consists of.
+    /// The list of artifacts.
     pub manifest: Manifest,
 }
 
-/// How a build stands.
+/// The status of a build.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// Nobody started it since this process began, and it did not end before.
+    /// This process has not started the build, and no earlier process completed it.
     Unknown,
-    /// Others come first.
+    /// The build is queued.
     Waiting,
-    /// It goes on. The text says with what.
+    /// The build is running the described activity.
     Running(String),
-    /// It cannot be made, and why.
+    /// The build failed with this message.
     Failed(String),
-    /// It is sealed, and stays until its workspace is removed.
+    /// The build succeeded. The release is available until its workspace is removed.
     Sealed(Box<Built>),
 }
 
 /// A build cannot be started now.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// As many wait as may.
-    #[error("{0} builds wait already")]
+    /// The queue is full.
+    #[error("the build queue is full ({0} waiting)")]
     Busy(usize),
-    /// This host has no room for another thread.
-    #[error("no thread can be started")]
+    /// A worker thread could not be spawned.
+    #[error("cannot spawn a build thread")]
     Thread(#[source] io::Error),
 }
 
-/// All builds. Clones are the same builds.
+/// A cloneable handle to the build queue.
 #[derive(Clone, Debug)]
 pub struct Builds(Arc<Shared>);
 
@@ -93,49 +95,50 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct State {
-    known: BTreeMap<Name, Known>,
-    queue: VecDeque<Order>,
+    builds: BTreeMap<Name, BuildEntry>,
+    queue: VecDeque<BuildRequest>,
     running: usize,
 }
 
 #[derive(Debug)]
-struct Order {
+struct BuildRequest {
     transaction: Name,
     binding: Document<Binding>,
     admitted: Option<Arc<Built>>,
-    anew: bool,
+    force: bool,
 }
 
 #[derive(Debug)]
-struct Known {
+struct BuildEntry {
     progress: Progress,
     cancel: Cancel,
 }
 
 impl Builds {
-    /// Makes the directories, and starts nothing.
+    /// Creates the directories and an empty queue.
     ///
     /// # Errors
-    /// When a directory cannot be made.
+    /// Fails if a directory cannot be created.
     pub fn new(options: Options) -> io::Result<Self> {
-        // Steps pass through the workspaces' directory but cannot list it.
+        // Steps can traverse this directory but cannot list it.
         DirBuilder::new().recursive(true).mode(0o711).create(&options.workspaces)?;
         DirBuilder::new().recursive(true).mode(0o750).create(&options.logs)?;
         Ok(Self(Arc::new(Shared { options, state: Mutex::default() })))
     }
 
-    /// Starts the build of a transaction, unless it was started. One that failed is started again; one that was sealed
-    /// before this process began is found again. It has to understand the state of what is admitted. If all would be made
-    /// from what that was made from, nothing is made, and that release is the result, unless it is to be made `anew`.
+    /// Queues the build of a transaction, unless it is already queued, running or sealed. A failed build is retried.
+    ///
+    /// The new release must be compatible with the state of the `admitted` release. If the inputs are unchanged, the
+    /// result is the `admitted` release, unless `force` is set.
     ///
     /// # Errors
-    /// When too many wait, or this host is out of threads.
+    /// Fails if the queue is full or no thread can be spawned.
     pub fn start(
         &self,
         transaction: &Name,
         binding: &Document<Binding>,
         admitted: Option<Arc<Built>>,
-        anew: bool,
+        force: bool,
     ) -> Result<(), StartError> {
         if matches!(self.observe(transaction), Progress::Waiting | Progress::Running(_) | Progress::Sealed(_)) {
             return Ok(());
@@ -146,22 +149,27 @@ impl Builds {
         }
         if state.running < self.0.options.at_once {
             let shared = Arc::clone(&self.0);
-            // It finds the build below, for which it needs the state that is held here.
+            // The worker blocks on the state lock until the request is queued below.
             let thread = std::thread::Builder::new().name("build".to_owned()).spawn(move || shared.work());
             thread.map_err(StartError::Thread)?;
             state.running += 1;
         }
-        state.known.insert(transaction.clone(), Known { progress: Progress::Waiting, cancel: Cancel::default() });
-        state.queue.push_back(Order { transaction: transaction.clone(), binding: binding.clone(), admitted, anew });
+        state.builds.insert(transaction.clone(), BuildEntry { progress: Progress::Waiting, cancel: Cancel::default() });
+        state.queue.push_back(BuildRequest {
+            transaction: transaction.clone(),
+            binding: binding.clone(),
+            admitted,
+            force,
+        });
         Ok(())
     }
 
-    /// Fails the build of a transaction before it begins, for a reason that its log tells too.
+    /// Marks a build as failed without running it, and writes the reason to its log.
     ///
     /// # Errors
-    /// When its workspace or its log cannot be made.
-    pub fn refuse(&self, transaction: &Name, why: String) -> io::Result<()> {
-        self.conclude(transaction, &why, Progress::Failed(why.clone()))
+    /// Fails if its workspace or its log cannot be created.
+    pub fn refuse(&self, transaction: &Name, reason: String) -> io::Result<()> {
+        self.conclude(transaction, &reason, Progress::Failed(reason.clone()))
     }
 
     /// Makes an installed release the result of a transaction, without building.
@@ -172,41 +180,41 @@ impl Builds {
 
     fn conclude(&self, transaction: &Name, message: &str, progress: Progress) -> io::Result<()> {
         let options = &self.0.options;
-        // With a workspace, it is forgotten as every other build.
+        // Create a workspace so that the normal cleanup also removes this build.
         fs::create_dir_all(work::Workspace::of(options, transaction).0)?;
-        Log::create(&options.log(transaction))?.say(message);
-        let known = Known { progress, cancel: Cancel::default() };
-        self.0.state().known.insert(transaction.clone(), known);
+        Log::create(&options.log(transaction))?.write_status(message);
+        let entry = BuildEntry { progress, cancel: Cancel::default() };
+        self.0.state().builds.insert(transaction.clone(), entry);
         Ok(())
     }
 
-    /// How the build of a transaction stands.
+    /// Returns the status of a transaction's build.
     #[must_use]
     pub fn observe(&self, transaction: &Name) -> Progress {
         let mut state = self.0.state();
-        if let Some(known) = state.known.get(transaction) {
-            return known.progress.clone();
+        if let Some(entry) = state.builds.get(transaction) {
+            return entry.progress.clone();
         }
         let Some(built) = work::sealed(&self.0.options, transaction) else { return Progress::Unknown };
         let progress = Progress::Sealed(Box::new(built));
-        state.known.insert(transaction.clone(), Known { progress: progress.clone(), cancel: Cancel::default() });
+        state.builds.insert(transaction.clone(), BuildEntry { progress: progress.clone(), cancel: Cancel::default() });
         progress
     }
 
-    /// Ends a build. It fails soon, unless it was sealed already.
+    /// Cancels a build asynchronously. Has no effect on a sealed build.
     pub fn cancel(&self, transaction: &Name) {
-        if let Some(known) = self.0.state().known.get(transaction) {
-            known.cancel.cancel();
+        if let Some(entry) = self.0.state().builds.get(transaction) {
+            entry.cancel.cancel();
         }
     }
 
-    /// Where the sealed release of a transaction is, to be installed from there.
+    /// Returns the directory from which a transaction's sealed release can be installed.
     #[must_use]
     pub fn sealed_release(&self, transaction: &Name) -> PathBuf {
         work::Workspace::of(&self.0.options, transaction).release()
     }
 
-    /// The log of a transaction. It grows while the build goes on.
+    /// Returns the path of a transaction's build log.
     #[must_use]
     pub fn log(&self, transaction: &Name) -> PathBuf {
         self.0.options.log(transaction)
@@ -215,7 +223,7 @@ impl Builds {
     /// The transactions that have a workspace.
     ///
     /// # Errors
-    /// When they cannot be listed.
+    /// Fails if the directory cannot be listed.
     pub fn workspaces(&self) -> io::Result<Vec<Name>> {
         let mut found = Vec::new();
         for entry in fs::read_dir(&self.0.options.workspaces)? {
@@ -224,22 +232,21 @@ impl Builds {
         Ok(found)
     }
 
-    /// Forgets a transaction and removes its workspace. A build that still goes on is cancelled, and this is to be asked
-    /// again.
+    /// Removes a transaction's build and workspace. An unfinished build is cancelled, and the caller must retry.
     ///
     /// # Errors
-    /// When it still goes on, or something cannot be removed.
+    /// Fails if the build is unfinished or the workspace cannot be removed.
     pub fn remove_workspace(&self, transaction: &Name) -> io::Result<()> {
         let mut state = self.0.state();
-        if let Some(known) = state.known.get(transaction) {
-            if matches!(known.progress, Progress::Waiting | Progress::Running(_)) {
-                known.cancel.cancel();
+        if let Some(entry) = state.builds.get(transaction) {
+            if matches!(entry.progress, Progress::Waiting | Progress::Running(_)) {
+                entry.cancel.cancel();
                 return Err(io::Error::new(
                     io::ErrorKind::ResourceBusy,
                     format!("the build {transaction} is being cancelled"),
                 ));
             }
-            state.known.remove(transaction);
+            state.builds.remove(transaction);
         }
         drop(state);
         release::remove(&work::Workspace::of(&self.0.options, transaction).0)
@@ -254,50 +261,50 @@ impl Options {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        // Nothing panics while it holds the lock, and every change under it is whole.
+        // No code panics while it holds the lock, so the state is always consistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// One worker: it builds until nothing waits.
+    /// Runs builds until the queue is empty.
     fn work(&self) {
-        while let Some((order, cancel)) = self.next() {
-            let transaction = order.transaction.clone();
-            let report = |doing: &str| self.set(&transaction, Progress::Running(doing.to_owned()));
+        while let Some((request, cancel)) = self.next() {
+            let transaction = request.transaction.clone();
+            let report = |activity: &str| self.set(&transaction, Progress::Running(activity.to_owned()));
             report("starting");
-            // A fault of ours in one build must not look like one that goes on for ever, nor hold up the others.
-            let build = || work::build(&self.options, &order, &cancel, &report);
+            // A panic must not leave the build running forever or block the queue.
+            let build = || work::build(&self.options, &request, &cancel, &report);
             let result = std::panic::catch_unwind(AssertUnwindSafe(build));
-            let result =
-                result.unwrap_or_else(|_| Err("it ended by a fault of Idunn itself, which its log tells".to_owned()));
+            let result = result
+                .unwrap_or_else(|_| Err("internal error: the build thread panicked; see the daemon's log".to_owned()));
             self.set(&transaction, result.map_or_else(Progress::Failed, |built| Progress::Sealed(Box::new(built))));
         }
     }
 
-    fn next(&self) -> Option<(Order, Cancel)> {
+    fn next(&self) -> Option<(BuildRequest, Cancel)> {
         let mut state = self.state();
-        let Some(order) = state.queue.pop_front() else {
+        let Some(request) = state.queue.pop_front() else {
             state.running -= 1;
             return None;
         };
-        let cancel = state.known.get(&order.transaction).map(|known| known.cancel.clone()).unwrap_or_default();
-        Some((order, cancel))
+        let cancel = state.builds.get(&request.transaction).map(|entry| entry.cancel.clone()).unwrap_or_default();
+        Some((request, cancel))
     }
 
     fn set(&self, transaction: &Name, progress: Progress) {
-        if let Some(known) = self.state().known.get_mut(transaction) {
-            known.progress = progress;
+        if let Some(entry) = self.state().builds.get_mut(transaction) {
+            entry.progress = progress;
         }
     }
 }
 
-/// Removes the oldest logs, so that `most` are left.
-fn prune_logs(logs: &Path, most: usize) -> io::Result<()> {
+/// Removes the oldest logs, so that at most `limit` remain.
+fn prune_logs(logs: &Path, limit: usize) -> io::Result<()> {
     let mut found = Vec::new();
     for entry in fs::read_dir(logs)? {
         let entry = entry?;
         found.push((entry.metadata()?.modified()?, entry.path()));
     }
     found.sort();
-    let excess = found.len().saturating_sub(most);
+    let excess = found.len().saturating_sub(limit);
     found.into_iter().take(excess).try_for_each(|(_, path)| fs::remove_file(path))
 }

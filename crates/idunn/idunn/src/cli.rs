@@ -1,20 +1,20 @@
-//! What the programs say: one module per command.
+//! The `idunn` command line.
 
 pub mod arguments;
+mod diagnostics;
 mod doctor;
 mod follow;
 mod init;
 mod logs;
-mod orders;
 mod profile;
+mod requests;
 mod status;
-mod trouble;
 pub mod validate;
 
-use crate::bindings::{BindingError, Bindings};
-use crate::document::Problems;
+use crate::config::bindings::{BindingError, Bindings};
+use crate::config::document::Problems;
+use crate::daemon::{self, Drivers, NginxOptions, ServeError};
 use crate::odin::OrderError;
-use crate::service::{self, Drivers, NginxOptions, ServeError};
 use crate::source::SourceError;
 use crate::store::{Control, History, Incidents, Releases, StoreError};
 use arguments::{Arguments, Command, Output};
@@ -24,12 +24,11 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use validate::Format;
 
-/// What the caller's shell sees of a command that did not do what it was asked for.
+/// The exit code of a failed command.
 pub const FAILED: u8 = 1;
-/// What it sees when `idunn up` stopped to wait, while the deployment goes on.
+/// The exit code when `idunn up` stops waiting while the deployment continues.
 pub const UNDER_WAY: u8 = 3;
 
-/// Why a command did not do what it was asked for.
 #[derive(Debug, thiserror::Error)]
 enum CommandError {
     #[error(transparent)]
@@ -50,7 +49,7 @@ enum CommandError {
     Recipe(#[from] Problems),
     #[error("{0}")]
     Other(String),
-    #[error("cannot write what was asked for")]
+    #[error("cannot write to stdout")]
     Output(#[source] io::Error),
     #[error(transparent)]
     System(#[from] io::Error),
@@ -63,7 +62,7 @@ type Result<T> = std::result::Result<T, CommandError>;
 pub fn run(arguments: Arguments) -> ExitCode {
     match dispatch(arguments) {
         Ok(code) => ExitCode::from(code),
-        // Whoever reads has enough.
+        // The reader closed the pipe, as `head` does.
         Err(CommandError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {}", runtime::error_chain(&error));
@@ -76,9 +75,9 @@ fn dispatch(arguments: Arguments) -> Result<u8> {
     let json = arguments.output == Output::Json;
     let paths = arguments.paths();
     let nginx = NginxOptions { configuration: "".into(), pid_file: "".into(), error_log: "".into() };
-    let records = Records {
+    let ctx = Context {
         built: Releases::new(&paths.state),
-        // Commands only read what services said, which needs neither a keeper nor nginx.
+        // Commands only observe services, which needs neither the keeper nor nginx.
         drivers: Drivers::new(paths.clone(), "".into(), nginx),
         control: Control::new(&paths.state),
         history: History::new(&paths.state, usize::MAX),
@@ -89,36 +88,36 @@ fn dispatch(arguments: Arguments) -> Result<u8> {
     match arguments.command {
         Command::Serve(options) => {
             options.start_log().map_err(|error| CommandError::Other(error.to_string()))?;
-            match service::serve(options.into_options(records.paths, arguments.node)?)? {}
+            match daemon::serve(options.into_options(ctx.paths, arguments.node)?)? {}
         }
-        Command::Up(up) => orders::up(&records, &up),
-        Command::Down(down) => orders::change_to(Kind::Down, &records, &down),
-        Command::Rollback(back) => orders::change_to(Kind::Rollback, &records, &back),
-        Command::Restart(restart) => orders::change_to(Kind::Restart, &records, &restart),
-        Command::Init(options) => init::init(&records, &arguments.root, &options),
-        Command::Odin => crate::odin::server::run(&records.paths.topology())
+        Command::Up(up) => requests::up(&ctx, &up),
+        Command::Down(down) => requests::request_change(Kind::Down, &ctx, &down),
+        Command::Rollback(back) => requests::request_change(Kind::Rollback, &ctx, &back),
+        Command::Restart(restart) => requests::request_change(Kind::Restart, &ctx, &restart),
+        Command::Init(options) => init::init(&ctx, &arguments.root, &options),
+        Command::Odin => crate::odin::server::run(&ctx.paths.topology())
             .map(|()| 0)
             .map_err(|error| CommandError::Other(runtime::error_chain(&*error))),
-        Command::Cancel(order) => orders::cancel(&records, &order),
-        Command::Expire(order) => orders::expire(&records, &order),
-        Command::Status { target, incarnations } => status::status(&records, target.as_deref(), incarnations, json),
-        Command::Incidents { all } => status::incidents(&records, all, json),
-        Command::Logs(logs) => logs::logs(&records, &logs),
-        Command::Doctor(options) => doctor::doctor(&records, &options, json),
+        Command::Cancel(order) => requests::cancel(&ctx, &order),
+        Command::Expire(order) => requests::expire(&ctx, &order),
+        Command::Status { target, incarnations } => status::status(&ctx, target.as_deref(), incarnations, json),
+        Command::Incidents { all } => status::incidents(&ctx, all, json),
+        Command::Logs(logs) => logs::logs(&ctx, &logs),
+        Command::Doctor(options) => doctor::doctor(&ctx, &options, json),
         Command::Validate { files } => {
             let format = if json { Format::Json } else { Format::Human };
-            let bindings = records.paths.bindings();
+            let bindings = ctx.paths.bindings();
             let report =
                 validate::validate(if files.is_empty() { std::slice::from_ref(&bindings) } else { &files }, &bindings);
-            say(&report.text(format))?;
+            print(&report.text(format))?;
             Ok(report.exit_code())
         }
     }
 }
 
-/// What commands read and order by.
-struct Records {
-    paths: crate::paths::Paths,
+/// The stores and drivers that commands use.
+struct Context {
+    paths: crate::system::paths::Paths,
     control: Control,
     history: History,
     incidents: Incidents,
@@ -127,15 +126,15 @@ struct Records {
     drivers: Drivers,
 }
 
-impl Records {
-    /// Whether a daemon serves these targets.
-    fn is_served(&self) -> bool {
+impl Context {
+    /// Whether the daemon is running.
+    fn daemon_is_running(&self) -> bool {
         self.control.is_claimed()
     }
 }
 
 /// Writes to standard output.
-fn say(text: &str) -> Result<()> {
+fn print(text: &str) -> Result<()> {
     let mut output = io::stdout().lock();
     output.write_all(text.as_bytes()).and_then(|()| output.flush()).map_err(CommandError::Output)
 }
@@ -144,8 +143,8 @@ fn name(text: &str) -> Result<Name> {
     Ok(text.parse()?)
 }
 
-/// How long ago something was, as people say it.
-fn ago(millis: u64) -> String {
+/// Formats an age, such as `5m` or `3d`.
+fn format_age(millis: u64) -> String {
     let seconds = millis / 1000;
     match seconds {
         0..60 => format!("{seconds}s"),

@@ -1,39 +1,37 @@
-//! Idunn, the deployment authority: which exact incarnation of a service may run, write state and take traffic.
+//! Idunn deploys services and static sites from Git to one Linux host, and controls which process of a service runs,
+//! writes state and receives traffic.
+//!
+//! The modules follow the stages of a deployment:
+//!
+//! | Module | Stage |
+//! | --- | --- |
+//! | [`config`] | Parse the recipe and the binding, and combine them into a plan |
+//! | [`provision`] | Check and create the host resources that a binding needs |
+//! | [`source`] | Fetch, select and verify a commit |
+//! | [`build`] | Run the build steps in a sandbox |
+//! | [`release`] | Seal and install the artifacts |
+//! | [`workload`] | Start and stop processes |
+//! | [`odin`] | Check readiness and resolve dependencies |
+//! | [`state`] | Migrate the state directory and hand it to the new process |
+//! | [`route`] | Move client traffic |
+//!
+//! The [`daemon`] drives these stages, following the decisions of `idunn-promotion`. The [`cli`] sends it requests
+//! through the [`store`].
 
-pub mod accounts;
-pub mod admission;
-pub mod binding;
-pub mod bindings;
 pub mod build;
-pub mod cgroup;
 pub mod cli;
-pub mod command;
-pub mod declaration;
-mod disk;
-pub mod document;
-mod exit_log;
-#[cfg(test)]
-mod golden;
-mod guard;
-mod helper;
-mod http;
-pub mod incarnation;
-pub mod input;
-pub mod migration;
+pub mod config;
+pub mod daemon;
+mod deprecated;
 pub mod odin;
-pub mod paths;
-pub mod plan;
 pub mod provision;
 pub mod release;
-pub mod release_link;
-mod replace;
 pub mod route;
-pub mod runner;
-pub mod service;
 pub mod source;
-pub mod state_access;
-pub mod stops;
+pub mod state;
 pub mod store;
-pub mod supervisor;
-mod together;
+pub mod system;
+mod util;
 pub mod workload;
+
+pub use deprecated::modules::*;

@@ -1,29 +1,33 @@
-//! Odin's part: what is expected, present and ready of every incarnation, and who provides what others need.
+//! Odin: checks the readiness of incarnations and resolves their dependencies.
 //!
-//! It reads what Idunn publishes, asks processes what they are, and tells both apart. It decides nothing: Idunn itself
-//! proves that a candidate is ready, keeps what is admitted alive, and asks here only before it changes who provides what.
-//! The same correlation can also run as a managed service, which then has to confirm every deployment.
+//! Odin compares the projection that the daemon publishes with the signed presence responses of the processes. It makes
+//! no decisions. The daemon verifies candidates and restarts services itself, and consults Odin only before it changes
+//! the dependency graph. Odin can also run as a managed service, which then has to confirm every deployment.
 
 pub(crate) mod client;
 mod correlation;
 mod order;
+mod prober;
 mod providers;
 pub(crate) mod relay;
 mod report;
 pub(crate) mod server;
 #[cfg(test)]
 mod tests;
-mod watch;
 
-pub use correlation::{Correlation, Heard, Incarnation, Observations, Outside, Resolved, correlate, offers};
+pub use crate::deprecated::odin::*;
+
+pub use correlation::{
+    Correlation, ExternalProvider, Incarnation, Observations, PresenceResponse, Resolved, correlate, offers,
+};
 pub use order::{Member, Order, OrderError, Start, order};
-pub use providers::{Lack, Offer, is_required, providers};
-pub use watch::Watch;
+pub use prober::Prober;
+pub use providers::{Offer, UnresolvedReason, is_required, providers};
 
-use crate::binding::ExternalCapability;
-use crate::incarnation;
-use crate::plan::Plan;
-use crate::service::Drivers;
+use crate::config::binding::ExternalCapability;
+use crate::config::plan::Plan;
+use crate::daemon::Drivers;
+use crate::release::incarnation;
 use crate::store::Releases;
 use cultcache::{Record, Snapshot};
 use idunn_promotion::State;
@@ -38,14 +42,14 @@ use std::path::Path;
 /// The capability that a managed Odin provides.
 pub(crate) const CAPABILITY: &str = "odin.verse-rendezvous";
 
-/// All incarnations of a host at one moment.
+/// A snapshot of all incarnations on a host.
 pub struct Topology<'a> {
     incarnations: Vec<Incarnation>,
     workers: Workers<'a>,
     idunn: PublicKey,
 }
 
-/// The way to services without a route.
+/// How services without a route are reached.
 enum Workers<'a> {
     Direct(&'a Releases, &'a Drivers),
     /// Through the daemon that publishes this projection file.
@@ -57,7 +61,7 @@ enum Workers<'a> {
 pub(crate) struct Context {
     /// The target's admitted instance, which may belong to another incarnation.
     pub(crate) admitted: Option<Digest>,
-    pub(crate) external: Vec<(Dependency, Outside)>,
+    pub(crate) external: Vec<(Dependency, ExternalProvider)>,
 }
 
 impl Record for Context {
@@ -66,8 +70,8 @@ impl Record for Context {
 }
 
 impl<'a> Topology<'a> {
-    /// Reads what Idunn with this key has published. The states say which of it is admitted, the releases how providers
-    /// outside are looked at, and the drivers where processes are that have no address.
+    /// Reads the projection of the daemon whose public key is `idunn`. `states` identifies the admitted instances,
+    /// `releases` supplies the external providers, and `drivers` connects to services without a route.
     #[must_use]
     pub fn read<'s>(
         published: &Snapshot,
@@ -80,56 +84,57 @@ impl<'a> Topology<'a> {
             states.filter_map(State::serving).map(|admitted| admitted.member.instance).collect();
         let mut incarnations = incarnations(published);
         // The private records can be ahead of the projection.
-        for one in &mut incarnations {
-            let Expected { target, release, dependencies, .. } = &one.expected;
-            let asks = dependencies.iter().any(|needed| needed.kind == DependencyKind::ExternalOperatorBinding);
-            let built = asks.then(|| releases.get(target, release).ok()).flatten();
-            one.admitted = one.activation.as_ref().is_some_and(|activation| admitted.contains(&activation.instance));
-            one.outside = built.map(|built| outside(&built.plan)).unwrap_or_default();
+        for item in &mut incarnations {
+            let Expected { target, release, dependencies, .. } = &item.expected;
+            let has_external =
+                dependencies.iter().any(|dependency| dependency.kind == DependencyKind::ExternalOperatorBinding);
+            let built = has_external.then(|| releases.get(target, release).ok()).flatten();
+            item.admitted = item.activation.as_ref().is_some_and(|activation| admitted.contains(&activation.instance));
+            item.outside = built.map(|built| outside(&built.plan)).unwrap_or_default();
         }
         Self { incarnations, workers: Workers::Direct(releases, drivers), idunn }
     }
 
-    /// What is true of the incarnations of a target, or of all. Only processes that this depends on are asked, and none
-    /// that was asked a moment ago.
+    /// Returns the status of the incarnations of one target, or of all targets. Probes only those and their transitive
+    /// providers, and reuses recent results.
     #[must_use]
-    pub fn correlate(&self, watch: &Watch, target: Option<&Name>) -> Vec<Correlation> {
-        let is_meant = |one: &Name| target.is_none_or(|target| one == target);
-        let own = || self.incarnations.iter().filter(|one| is_meant(&one.expected.target));
-        let mut asked = self.involved(own().flat_map(|one| &one.expected.dependencies));
-        asked.extend(own().map(|one| &one.expected.target));
-        let (_, mut found) = self.ask(watch, &asked, &BTreeMap::new());
-        found.retain(|one| is_meant(&one.target));
+    pub fn correlate(&self, prober: &Prober, target: Option<&Name>) -> Vec<Correlation> {
+        let is_selected = |item: &Name| target.is_none_or(|target| item == target);
+        let selected = || self.incarnations.iter().filter(|item| is_selected(&item.expected.target));
+        let mut targets = self.involved(selected().flat_map(|item| &item.expected.dependencies));
+        targets.extend(selected().map(|item| &item.expected.target));
+        let (_, mut found) = self.probe(prober, &targets, &BTreeMap::new());
+        found.retain(|item| is_selected(&item.target));
         found
     }
 
-    /// Who provides what a release cannot do without.
+    /// Resolves the required dependencies of a plan.
     #[must_use]
-    pub fn resolve(&self, watch: &Watch, plan: &Plan) -> Vec<Resolved> {
-        let (mut dependencies, own) = (incarnation::dependencies(plan), outside(plan));
+    pub fn resolve(&self, prober: &Prober, plan: &Plan) -> Vec<Resolved> {
+        let (mut dependencies, selected) = (incarnation::dependencies(plan), outside(plan));
         dependencies.retain(is_required);
-        let (seen, found) = self.ask(watch, &self.involved(&dependencies), &own);
-        Resolved::all(plan.target(), &dependencies, &own, &offers(&self.incarnations, &found), &seen)
+        let (observed, found) = self.probe(prober, &self.involved(&dependencies), &selected);
+        Resolved::all(plan.target(), &dependencies, &selected, &offers(&self.incarnations, &found), &observed)
     }
 
-    fn ask(
+    fn probe(
         &self,
-        watch: &Watch,
-        asked: &BTreeSet<&Name>,
-        more: &BTreeMap<Dependency, Outside>,
+        prober: &Prober,
+        targets: &BTreeSet<&Name>,
+        extra: &BTreeMap<Dependency, ExternalProvider>,
     ) -> (Observations, Vec<Correlation>) {
         let all = &self.incarnations;
-        let involved: Vec<&Incarnation> = all.iter().filter(|one| asked.contains(&one.expected.target)).collect();
-        let outside = involved.iter().flat_map(|one| one.outside.values()).chain(more.values()).collect();
-        let seen = watch.observe(all, &involved, &outside, &|one| self.reach(one));
-        let found = correlate(all, &seen, &self.idunn, unix_millis());
-        (seen, found)
+        let involved: Vec<&Incarnation> = all.iter().filter(|item| targets.contains(&item.expected.target)).collect();
+        let outside = involved.iter().flat_map(|item| item.outside.values()).chain(extra.values()).collect();
+        let observed = prober.observe(all, &involved, &outside, &|item| self.reach(item));
+        let found = correlate(all, &observed, &self.idunn, unix_millis());
+        (observed, found)
     }
 
-    /// A connection to a process that has no address.
-    fn reach(&self, one: &Incarnation) -> Result<UnixStream, String> {
-        let Expected { target, release, .. } = &one.expected;
-        let activation = one.activation.as_ref().ok_or("it was not seen to run")?;
+    /// Connects to a service without a route.
+    fn reach(&self, item: &Incarnation) -> Result<UnixStream, String> {
+        let Expected { target, release, .. } = &item.expected;
+        let activation = item.activation.as_ref().ok_or("it has no activation")?;
         let (releases, drivers) = match self.workers {
             Workers::Direct(releases, drivers) => (releases, drivers),
             Workers::Relayed(projection) => {
@@ -142,15 +147,16 @@ impl<'a> Topology<'a> {
         connection.map_err(|error| runtime::error_chain(&*error))
     }
 
-    /// The targets that may provide these, and those that may provide what they need in turn.
+    /// Returns the targets that may provide these dependencies, directly or transitively.
     fn involved<'s>(&'s self, dependencies: impl IntoIterator<Item = &'s Dependency>) -> BTreeSet<&'s Name> {
         let mut involved = BTreeSet::new();
-        let mut left: Vec<&Dependency> = dependencies.into_iter().collect();
-        while let Some(needed) = left.pop() {
-            for one in self.incarnations.iter().filter(|one| one.admitted) {
-                let provides = one.expected.capabilities.iter().any(|offered| providers::fits(offered, needed));
-                if provides && involved.insert(&one.expected.target) {
-                    left.extend(one.expected.dependencies.iter().filter(|needed| is_required(needed)));
+        let mut pending: Vec<&Dependency> = dependencies.into_iter().collect();
+        while let Some(dependency) = pending.pop() {
+            for item in self.incarnations.iter().filter(|item| item.admitted) {
+                let provides =
+                    item.expected.capabilities.iter().any(|offered| providers::satisfies(offered, dependency));
+                if provides && involved.insert(&item.expected.target) {
+                    pending.extend(item.expected.dependencies.iter().filter(|dependency| is_required(dependency)));
                 }
             }
         }
@@ -161,7 +167,7 @@ impl<'a> Topology<'a> {
 /// Reads the incarnations from the projection alone.
 fn incarnations(published: &Snapshot) -> Vec<Incarnation> {
     // Earlier formats keyed records by target. Those are ignored.
-    let own = published.list::<Expected>().records.into_iter().filter(|(key, expected)| *key == expected.key());
+    let selected = published.list::<Expected>().records.into_iter().filter(|(key, expected)| *key == expected.key());
     let incarnation = |(key, expected): (String, Expected)| {
         let activation: Option<Activation> = published.get(&key).ok().flatten();
         let context: Context = published.get(&key).ok().flatten().unwrap_or_default();
@@ -174,34 +180,37 @@ fn incarnations(published: &Snapshot) -> Vec<Incarnation> {
             expected,
         }
     };
-    own.map(incarnation).collect()
+    selected.map(incarnation).collect()
 }
 
-/// The catalogue: what is true of each incarnation, in words or as JSON.
+/// Formats the status of each incarnation as text or JSON.
 #[must_use]
 pub fn catalogue(found: &[Correlation], json: bool) -> String {
     if json {
         let text = serde_json::to_string_pretty(&serde_json::json!({ "incarnations": found }));
-        return text.expect("names, numbers and text are JSON") + "\n";
+        return text.expect("the catalogue is serializable") + "\n";
     }
     if found.is_empty() {
-        "Nothing is expected yet.\n".to_owned()
+        "No incarnations are published.\n".to_owned()
     } else {
         found.iter().map(ToString::to_string).collect()
     }
 }
 
-/// How the providers are looked at that the operator named for a release.
-pub(crate) fn outside(plan: &Plan) -> BTreeMap<Dependency, Outside> {
+/// Returns the external provider that the binding assigns to each external dependency.
+pub(crate) fn outside(plan: &Plan) -> BTreeMap<Dependency, ExternalProvider> {
     let external = &plan.binding().external_capabilities;
-    let look = |needed: Dependency| {
-        let is_it = |one: &&ExternalCapability| {
-            Some(&one.provider_id) == needed.provider.as_ref() && one.capability == needed.capability
+    let resolve = |dependency: Dependency| {
+        let matches = |one: &&ExternalCapability| {
+            Some(&one.provider_id) == dependency.provider.as_ref() && one.capability == dependency.capability
         };
-        let one = external.iter().find(is_it)?;
+        let one = external.iter().find(matches)?;
         let health_path = one.health_path.as_ref().map(ToString::to_string);
-        Some((needed, Outside { endpoint: one.endpoint.to_string(), health_path }))
+        Some((dependency, ExternalProvider { endpoint: one.endpoint.to_string(), health_path }))
     };
     let dependencies = incarnation::dependencies(plan).into_iter();
-    dependencies.filter(|needed| needed.kind == DependencyKind::ExternalOperatorBinding).filter_map(look).collect()
+    dependencies
+        .filter(|dependency| dependency.kind == DependencyKind::ExternalOperatorBinding)
+        .filter_map(resolve)
+        .collect()
 }

@@ -1,7 +1,7 @@
-//! What a binding takes for granted on its host: groups, directories, keys, files and drivers, found or made.
+//! Checks and creates the host resources that a binding needs: groups, directories, keys, files and drivers.
 //!
-//! What is missing is made; nothing that is there is changed. Where it does not fit, a command says what would help, and
-//! an operator decides. What was made is removed when an operator says so and the target is down.
+//! Provisioning creates missing resources but never changes existing ones. For those, it suggests a fix to the
+//! operator. Resources are removed only on request, and only while the target is down.
 
 pub mod command;
 mod directory;
@@ -11,11 +11,13 @@ mod removal;
 #[cfg(test)]
 mod tests;
 
-use crate::accounts;
-use crate::binding::{Binding, PRESENCE_IDENTITY, WorkloadDriver};
-use crate::bindings::check_trusted;
-use crate::document::text::{AbsolutePath, GroupName, Login};
-use crate::service::Drivers;
+pub use crate::deprecated::provision::*;
+
+use crate::config::binding::{Binding, PRESENCE_IDENTITY, WorkloadDriver};
+use crate::config::bindings::check_trusted;
+use crate::config::document::text::{AbsolutePath, GroupName, Login};
+use crate::daemon::Drivers;
+use crate::system::accounts;
 use directory::Directory;
 use identity::Identity;
 use std::fmt;
@@ -24,89 +26,88 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
 
-/// Something that must be on the host.
+/// A resource that must exist on the host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Item {
-    /// Somebody with an account.
+    /// A user account.
     Login(Login),
     /// The group that a service's state belongs to.
     Group(GroupName),
     Directory(Directory),
-    /// The key that a service signs with, and the anchor that makes Idunn believe it.
+    /// A service's signing key and its trust anchor.
     Identity(Identity),
-    /// A file that only the operator can bring.
+    /// A file that the operator must supply.
     File {
         path: AbsolutePath,
-        what: &'static str,
-        safe_from: Others,
+        description: &'static str,
+        deny: DeniedAccess,
     },
-    /// A driver, as it was found.
+    /// A driver and the result of its self-check.
     Driver {
-        what: String,
-        standing: Standing,
+        description: String,
+        status: ItemStatus,
     },
 }
 
-/// From whom a file must be safe.
+/// The access to a file that other users must not have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Others {
-    Nobody,
-    Readers,
-    Writers,
+enum DeniedAccess {
+    Unrestricted,
+    Read,
+    Write,
 }
 
-/// How an item stands.
+/// The result of checking an item.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Standing {
-    /// As it must be.
-    There,
-    /// It can be made.
+enum ItemStatus {
+    Present,
+    /// The item does not exist and can be created.
     Missing,
-    /// It will do, but less well or less safely than it could: why, and what helps.
-    Weak(String),
-    /// Only the operator can mend it: what is wrong, and what helps.
-    Wrong(String),
+    /// The item works, but is degraded or insecure.
+    Warning(String),
+    /// The operator must fix the item.
+    Invalid(String),
 }
 
-/// Something that a binding takes for granted and that is not as it should be.
+/// A missing or misconfigured host resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Lack {
-    /// Whether a deployment would fail for it.
+pub struct HostProblem {
+    /// Whether it would make a deployment fail.
     pub fatal: bool,
-    /// What it is, and what helps.
+    /// The description and a suggested fix.
     pub text: String,
 }
 
-/// What this host lacks of what the binding of a target takes for granted. Nothing is changed.
+/// Checks the host resources that a binding needs, without changing anything.
 #[must_use]
-pub fn lacks(binding: &Binding, drivers: &Drivers) -> Vec<Lack> {
+pub fn check_host(binding: &Binding, drivers: &Drivers) -> Vec<HostProblem> {
     let mut items = items(binding);
     items.extend(drivers::items(binding, drivers));
-    let lack = |item: Item| {
-        let (fatal, why) = match item.look() {
-            Standing::There => return None,
-            Standing::Missing => {
-                (true, format!("it is missing, and `idunn-provision target {}` makes it", binding.target))
+    let to_problem = |item: Item| {
+        let (fatal, reason) = match item.check() {
+            ItemStatus::Present => return None,
+            ItemStatus::Missing => {
+                (true, format!("it is missing; `idunn-provision target {}` creates it", binding.target))
             }
-            Standing::Weak(why) => (false, why),
-            Standing::Wrong(why) => (true, why),
+            ItemStatus::Warning(reason) => (false, reason),
+            ItemStatus::Invalid(reason) => (true, reason),
         };
-        Some(Lack { fatal, text: format!("{item}: {why}") })
+        Some(HostProblem { fatal, text: format!("{item}: {reason}") })
     };
-    items.into_iter().filter_map(lack).collect()
+    items.into_iter().filter_map(to_problem).collect()
 }
 
-/// What the binding of a target takes for granted, in the order in which it can be made.
+/// Lists the resources that a binding needs, in creation order.
 fn items(binding: &Binding) -> Vec<Item> {
     let mut items = Vec::new();
     let workload = &binding.workload;
     if let Some(steward) = &binding.brakes.steward {
         items.push(Item::Login(steward.user.clone()));
-        items.extend(Directory::around(&steward.store).map(|own| Item::Directory(own.of_user(&steward.user))));
+        items.extend(Directory::parent_of(&steward.store).map(|own| Item::Directory(own.of_user(&steward.user))));
     }
-    let mut around = vec![binding.deployment_brake(), binding.lifecycle_brake()];
+    let mut trusted_files = vec![binding.deployment_brake(), binding.lifecycle_brake()];
     if workload.driver == WorkloadDriver::StaticRelease {
-        around.push(binding.current_link());
+        trusted_files.push(binding.current_link());
     } else {
         items.extend(workload.state_group.clone().map(Item::Group));
         if workload.state_group.is_some() || workload.state_root.is_some() {
@@ -114,17 +115,18 @@ fn items(binding: &Binding) -> Vec<Item> {
             items.push(Item::Directory(state));
         }
         let identity = Identity::of(binding);
-        around.extend([identity.key.clone(), identity.anchor.clone()]);
-        // Who could remove the lock of the lease could have two processes write. Idunn makes its directory in time.
+        trusted_files.extend([identity.key.clone(), identity.anchor.clone()]);
+        // A user who can remove the lease's lock could cause two writers. The daemon creates this directory if it is
+        // missing.
         let lease = binding.write_lease_record();
         if lease.as_path().parent().is_some_and(Path::exists) {
-            around.push(lease);
+            trusted_files.push(lease);
         }
         items.push(Item::Identity(identity));
     }
-    let around = around.iter().filter_map(Directory::around).map(Item::Directory);
-    // Before what is in them.
-    items.splice(0..0, around);
+    let trusted_files = trusted_files.iter().filter_map(Directory::parent_of).map(Item::Directory);
+    // Directories must be created before their files.
+    items.splice(0..0, trusted_files);
     items.extend(files(binding));
     let mut unique = Vec::new();
     items.into_iter().for_each(|item| {
@@ -136,81 +138,83 @@ fn items(binding: &Binding) -> Vec<Item> {
 }
 
 fn files(binding: &Binding) -> Vec<Item> {
-    use Others::{Nobody, Readers, Writers};
+    use DeniedAccess::{Read, Unrestricted, Write};
     let mut files = Vec::new();
-    let mut add = |path: &AbsolutePath, what, safe_from| files.push(Item::File { path: path.clone(), what, safe_from });
+    let mut add =
+        |path: &AbsolutePath, description, deny| files.push(Item::File { path: path.clone(), description, deny });
     let workload = &binding.workload;
-    let of_builds = binding.runners.values().flat_map(|runner| runner.secret_files.values());
-    let of_service = workload.secret_files.iter().filter(|(name, _)| name.as_str() != PRESENCE_IDENTITY);
-    of_builds.for_each(|path| add(path, "a secret of its builds", Readers));
-    of_service.for_each(|(_, path)| add(path, "a secret of the service", Readers));
+    let build_secrets = binding.runners.values().flat_map(|runner| runner.secret_files.values());
+    let service_secrets = workload.secret_files.iter().filter(|(name, _)| name.as_str() != PRESENCE_IDENTITY);
+    build_secrets.for_each(|path| add(path, "a build secret", Read));
+    service_secrets.for_each(|(_, path)| add(path, "a service secret", Read));
     let repository = &binding.repository;
-    repository.credentials_file.iter().for_each(|path| add(path, "the credentials for its repository", Readers));
-    repository.ssh_key_file.iter().for_each(|path| add(path, "the SSH key for its repository", Readers));
-    repository.ssh_known_hosts_file.iter().for_each(|path| add(path, "the SSH host keys", Writers));
-    repository.release_authority_store.iter().for_each(|path| add(path, "who may sign releases", Writers));
-    workload.carry.iter().for_each(|carry| add(&carry.source, "the file that goes beside each release", Nobody));
+    repository.credentials_file.iter().for_each(|path| add(path, "the credentials for its repository", Read));
+    repository.ssh_key_file.iter().for_each(|path| add(path, "the SSH key for its repository", Read));
+    repository.ssh_known_hosts_file.iter().for_each(|path| add(path, "the SSH host keys", Write));
+    repository.release_authority_store.iter().for_each(|path| add(path, "the release signing keys", Write));
+    workload
+        .carry
+        .iter()
+        .for_each(|carry| add(&carry.source, "the file that is copied into each release", Unrestricted));
     if let Some(incidents) = &binding.incidents {
         let program = incidents.command.first().and_then(|program| program.as_str().parse().ok());
-        program.iter().for_each(|path| add(path, "the program that is told of incidents", Writers));
+        program.iter().for_each(|path| add(path, "the incident notification program", Write));
         let webhook = &incidents.webhook_file;
-        webhook.iter().for_each(|path| add(path, "the address that is told of incidents", Readers));
+        webhook.iter().for_each(|path| add(path, "the incident webhook URL", Read));
     }
     files
 }
 
 impl Item {
-    fn look(&self) -> Standing {
+    fn check(&self) -> ItemStatus {
         match self {
             Self::Login(login) => match accounts::user(login.as_str()) {
-                Ok(Some((uid, _))) if uid != 0 => Standing::There,
-                Ok(Some(_)) => Standing::Wrong("they are root under another name".to_owned()),
-                Ok(None) => Standing::Wrong(format!("there is no such account: `adduser {login}` makes one")),
-                Err(error) => Standing::Wrong(format!("the accounts cannot be read: {error}")),
+                Ok(Some((uid, _))) if uid != 0 => ItemStatus::Present,
+                Ok(Some(_)) => ItemStatus::Invalid("the account has UID 0".to_owned()),
+                Ok(None) => ItemStatus::Invalid(format!("there is no such account: `adduser {login}` creates it")),
+                Err(error) => ItemStatus::Invalid(format!("the accounts cannot be read: {error}")),
             },
             Self::Group(group) => match accounts::group(group.as_str()) {
-                Ok(Some(0)) => Standing::Wrong("it is root's under another name".to_owned()),
-                Ok(Some(_)) => Standing::There,
+                Ok(Some(0)) => ItemStatus::Invalid("the group has GID 0".to_owned()),
+                Ok(Some(_)) => ItemStatus::Present,
                 Ok(None) if !rustix::process::geteuid().is_root() => {
-                    Standing::Wrong("only root can make it; without root, leave `state_group` out".to_owned())
+                    ItemStatus::Invalid("only root can create it; without root, omit `state_group`".to_owned())
                 }
-                Ok(None) => Standing::Missing,
-                Err(error) => Standing::Wrong(format!("the groups cannot be read: {error}")),
+                Ok(None) => ItemStatus::Missing,
+                Err(error) => ItemStatus::Invalid(format!("the groups cannot be read: {error}")),
             },
-            Self::Directory(directory) => directory.look(),
-            Self::Identity(identity) => identity.look(),
-            Self::File { path, safe_from, .. } => match path.as_path().metadata() {
-                Ok(found) if !found.is_file() => Standing::Wrong("it is no file".to_owned()),
-                Ok(found) if *safe_from == Others::Readers && found.mode() & 0o077 != 0 => {
-                    Standing::Weak(format!("others may read it: `chmod 0600 {path}`, and a new secret if they did"))
+            Self::Directory(directory) => directory.check(),
+            Self::Identity(identity) => identity.check(),
+            Self::File { path, deny, .. } => match path.as_path().metadata() {
+                Ok(found) if !found.is_file() => ItemStatus::Invalid("it is not a regular file".to_owned()),
+                Ok(found) if *deny == DeniedAccess::Read && found.mode() & 0o077 != 0 => ItemStatus::Warning(format!(
+                    "other users can read it: run `chmod 0600 {path}`, and rotate the secret if it was exposed"
+                )),
+                Ok(_) if *deny == DeniedAccess::Write => {
+                    check_trusted(path.as_path()).map_or_else(ItemStatus::Invalid, |()| ItemStatus::Present)
                 }
-                Ok(_) if *safe_from == Others::Writers => {
-                    check_trusted(path.as_path()).map_or_else(Standing::Wrong, |()| Standing::There)
-                }
-                Ok(_) => Standing::There,
+                Ok(_) => ItemStatus::Present,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    Standing::Wrong("it is missing, and only you can bring it".to_owned())
+                    ItemStatus::Invalid("it is missing, and you must supply it".to_owned())
                 }
-                Err(error) => Standing::Wrong(format!("it cannot be looked at: {error}")),
+                Err(error) => ItemStatus::Invalid(format!("cannot stat it: {error}")),
             },
-            Self::Driver { standing, .. } => standing.clone(),
+            Self::Driver { status, .. } => status.clone(),
         }
     }
 
-    /// Makes what is missing.
-    fn make(&self) -> Result<(), String> {
+    /// Creates a missing item.
+    fn create(&self) -> Result<(), String> {
         match self {
             Self::Group(group) => {
                 let output = Command::new("groupadd").args(["--system", group.as_str()]).output();
                 let output = output.map_err(|error| format!("`groupadd` cannot be run: {error}"))?;
-                let said = String::from_utf8_lossy(&output.stderr);
-                if output.status.success() { Ok(()) } else { Err(said.trim().to_owned()) }
+                let text = String::from_utf8_lossy(&output.stderr);
+                if output.status.success() { Ok(()) } else { Err(text.trim().to_owned()) }
             }
-            Self::Directory(directory) => directory.make().map_err(|error| error.to_string()),
-            Self::Identity(identity) => identity.make().map_err(|error| runtime::error_chain(&*error)),
-            Self::Login(_) | Self::File { .. } | Self::Driver { .. } => {
-                Err("only the operator can bring it".to_owned())
-            }
+            Self::Directory(directory) => directory.create().map_err(|error| error.to_string()),
+            Self::Identity(identity) => identity.create().map_err(|error| runtime::error_chain(&*error)),
+            Self::Login(_) | Self::File { .. } | Self::Driver { .. } => Err("the operator must supply it".to_owned()),
         }
     }
 }
@@ -222,8 +226,8 @@ impl fmt::Display for Item {
             Self::Group(group) => write!(f, "group {group}"),
             Self::Directory(directory) => directory.fmt(f),
             Self::Identity(identity) => identity.fmt(f),
-            Self::File { path, what, .. } => write!(f, "file {path}, {what}"),
-            Self::Driver { what, .. } => f.write_str(what),
+            Self::File { path, description, .. } => write!(f, "file {path}, {description}"),
+            Self::Driver { description, .. } => f.write_str(description),
         }
     }
 }

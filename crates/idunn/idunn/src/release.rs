@@ -1,13 +1,15 @@
-//! Releases: sealed by what they hold, installed whole and read-only, and removed when nobody needs them.
+//! Content-addressed releases: sealing, atomic read-only installation, verification and removal.
 
 mod content;
+pub mod incarnation;
+pub mod link;
 #[cfg(test)]
 mod tests;
 
-use crate::declaration::Artifact;
-use crate::disk::Room;
-use crate::document::text::{LeafName, Revision};
-use crate::replace::replace_file;
+use crate::config::document::text::{LeafName, Revision};
+use crate::config::recipe::Artifact;
+use crate::system::disk::WriteBudget;
+use crate::util::atomic_file::replace_file;
 pub(crate) use content::digest;
 pub use content::{MANIFEST, remove};
 use idunn_runtime::{Digest, Name};
@@ -17,30 +19,30 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// What a release is. The digest of its text is the release's id, so the id vouches for every byte in it.
+/// Describes a release. The digest of the manifest is the release ID, so the ID covers every artifact.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
-    /// The form of this text.
+    /// The format version.
     pub schema: ManifestSchema,
-    /// The transaction that made it. Each makes a release of its own.
+    /// The transaction that built the release. It makes each build's ID unique.
     pub transaction: Name,
-    /// What it is a release of.
+    /// The name of the target.
     pub target: Name,
-    /// The plan it was made by.
+    /// The ID of the plan.
     pub plan: Digest,
-    /// The commit it was made from.
+    /// The source commit.
     pub revision: Revision,
-    /// What was fetched for it, by the names in the recipe.
+    /// The digest of each external input, by ID.
     pub inputs: Vec<(Name, Digest)>,
-    /// What it consists of.
+    /// The artifacts.
     pub artifacts: Vec<Sealed>,
 }
 
-/// Which version of the manifest's form this is.
+/// The version of the manifest format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ManifestSchema {
-    /// The first.
+    /// Version 1.
     #[serde(rename = "idunn.sealed_release.v1")]
     V1,
 }
@@ -53,30 +55,30 @@ pub struct Sealed {
     pub id: Name,
     /// Its name in the release.
     pub destination: LeafName,
-    /// Of a file, the SHA-256 of its content; of a tree, that of the list of its files.
+    /// The SHA-256 of a file's content, or of a directory's file listing.
     pub digest: Digest,
 }
 
 /// A release cannot be sealed, installed or removed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReleaseError {
-    /// An artifact is missing, or not what it should be.
+    /// An artifact is missing or invalid.
     #[error("artifact {artifact}: {problem}")]
     Artifact {
-        /// Its name.
+        /// The ID of the artifact.
         artifact: String,
-        /// What is wrong.
+        /// The description of the problem.
         problem: String,
     },
-    /// There is no such release, or it is not what was sealed.
-    #[error("release {0} is not there, or no longer what was sealed")]
+    /// The release is missing or does not match its ID.
+    #[error("release {0} is missing or was modified")]
     Unsound(Digest),
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("cannot {doing}")]
     Io {
-        /// What failed.
+        /// The operation.
         doing: String,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -87,32 +89,37 @@ impl ReleaseError {
     }
 }
 
-/// Copies an artifact out of the tree that was built, into a release that is being made.
+/// Copies an artifact from the build tree into the release directory.
 ///
 /// # Errors
-/// When it is not there, leads outside of the tree, holds anything but files, or is not what the recipe expects.
-pub(crate) fn collect(artifact: &Artifact, tree: &Path, release: &Path, room: &Room) -> Result<Sealed, ReleaseError> {
-    let wrong = |problem: String| ReleaseError::Artifact { artifact: artifact.id.to_string(), problem };
+/// Fails if the artifact is missing, links outside the tree, contains special files, or has an unexpected digest.
+pub(crate) fn collect(
+    artifact: &Artifact,
+    tree: &Path,
+    release: &Path,
+    budget: &WriteBudget,
+) -> Result<Sealed, ReleaseError> {
+    let invalid = |problem: String| ReleaseError::Artifact { artifact: artifact.id.to_string(), problem };
     let source =
         match tree.canonicalize().and_then(|tree| Ok((tree.join(artifact.source.as_str()).canonicalize()?, tree))) {
             Ok((source, tree)) if source.starts_with(&tree) => source,
-            Ok(_) => return Err(wrong(format!("{} is a link that leads out of the source", artifact.source))),
-            Err(error) => return Err(wrong(format!("{}: {error}", artifact.source))),
+            Ok(_) => return Err(invalid(format!("{} is a symlink that points outside the source", artifact.source))),
+            Err(error) => return Err(invalid(format!("{}: {error}", artifact.source))),
         };
     let destination = release.join(artifact.destination.as_str());
-    let copied = content::copy(&source, &destination, artifact.executable, room);
-    let digest = copied.map_err(|error| wrong(format!("{}: {error}", artifact.source)))?;
+    let copied = content::copy(&source, &destination, artifact.executable, budget);
+    let digest = copied.map_err(|error| invalid(format!("{}: {error}", artifact.source)))?;
     let expected = artifact.expected_sha256.as_ref().map(|expected| expected.digest());
     if let Some(expected) = expected.filter(|expected| *expected != digest) {
-        return Err(wrong(format!("it has the digest {digest}, and the recipe expects {expected}")));
+        return Err(invalid(format!("it has the digest {digest}, and the recipe expects {expected}")));
     }
     Ok(Sealed { id: artifact.id.clone(), destination: artifact.destination.clone(), digest })
 }
 
-/// Writes the manifest into a release whose artifacts are all there, and gives the release its id. It is then on disk.
+/// Syncs the artifacts to disk, writes the manifest, and returns the release ID.
 ///
 /// # Errors
-/// When it cannot be written.
+/// Fails if the file cannot be written.
 pub fn seal(release: &Path, manifest: &Manifest) -> Result<Digest, ReleaseError> {
     let text = serde_json::to_vec_pretty(manifest).expect("a manifest is JSON");
     let write = || {
@@ -123,33 +130,33 @@ pub fn seal(release: &Path, manifest: &Manifest) -> Result<Digest, ReleaseError>
     Ok(Digest::of(text))
 }
 
-/// The installed releases of one target, each in a directory named by its id's digits.
+/// The installed releases of one target. Each directory is named by the release ID in hex.
 #[derive(Clone, Debug)]
 pub struct Releases {
     root: PathBuf,
 }
 
 impl Releases {
-    /// Those below `root`, which this makes.
+    /// Opens the release directory `root`, creating it if necessary.
     ///
     /// # Errors
-    /// When the directory cannot be made.
+    /// Fails if the directory cannot be created.
     pub fn open(root: &Path) -> io::Result<Self> {
         fs::create_dir_all(root)?;
         Ok(Self { root: root.to_owned() })
     }
 
-    /// Where a release is, or would be.
+    /// Returns the installation path of a release.
     #[must_use]
     pub fn path(&self, release: &Digest) -> PathBuf {
         self.root.join(release.hex())
     }
 
-    /// Installs the sealed release in `sealed`, or finds it installed. It is there whole or not at all, whenever this is
-    /// interrupted; the same call again finishes it.
+    /// Atomically installs the release in `sealed`, or verifies it if it is already installed. Safe to retry after an
+    /// interruption.
     ///
     /// # Errors
-    /// When `sealed` is not that release, or cannot be copied.
+    /// Fails if `sealed` is not that release, or cannot be copied.
     pub fn install(&self, release: &Digest, sealed: &Path) -> Result<(), ReleaseError> {
         if self.path(release).exists() {
             return self.verify(release).map(drop);
@@ -157,7 +164,7 @@ impl Releases {
         let staged = self.root.join(format!(".{}", release.hex()));
         let copy = || {
             content::remove(&staged)?;
-            content::copy(sealed, &staged, false, &Room::any())
+            content::copy(sealed, &staged, false, &WriteBudget::unlimited())
         };
         let failed = || ReleaseError::io(format!("install release {release} in {}", self.root.display()));
         let result = copy().map_err(failed()).and_then(|_| {
@@ -173,10 +180,10 @@ impl Releases {
         result.inspect_err(|_| _ = content::remove(&staged))
     }
 
-    /// What a release is, when every byte of it still is what was sealed.
+    /// Verifies the digest of every artifact and returns the manifest.
     ///
     /// # Errors
-    /// When it is not, or the release is not there.
+    /// Fails if the release is missing or was modified.
     pub fn verify(&self, release: &Digest) -> Result<Manifest, ReleaseError> {
         content::verify(&self.path(release), release).ok_or(ReleaseError::Unsound(*release))
     }
@@ -184,14 +191,14 @@ impl Releases {
     /// The installed releases, newest first.
     ///
     /// # Errors
-    /// When they cannot be listed.
+    /// Fails if the directory cannot be listed.
     pub fn list(&self) -> io::Result<Vec<Digest>> {
         let mut found = Vec::new();
         for entry in fs::read_dir(&self.root)? {
             let entry = entry?;
             let id = entry.file_name().to_str().and_then(|name| format!("sha256-{name}").parse::<Digest>().ok());
             if let Some(id) = id {
-                // Carrying a file beside the artifacts changes the directory's own time, but not the manifest's.
+                // Use the manifest's mtime, because copying a carried file changes the directory's.
                 let sealed = entry.path().join(MANIFEST).metadata().and_then(|metadata| metadata.modified());
                 found.push((sealed.unwrap_or(std::time::UNIX_EPOCH), id));
             }
@@ -200,35 +207,35 @@ impl Releases {
         Ok(found.into_iter().map(|(_, id)| id).collect())
     }
 
-    /// Removes a release. The caller knows that nothing uses it. One that is gone is a success.
+    /// Removes a release if it exists. The caller must ensure that it is not in use.
     ///
     /// # Errors
-    /// When it cannot be removed.
+    /// Fails if it cannot be removed.
     pub fn prune(&self, release: &Digest) -> Result<(), ReleaseError> {
-        // Under another name first, so that no half of it is ever taken for the whole.
-        let doomed = self.root.join(format!(".{}", release.hex()));
+        // Rename it first, so that a partly removed release is never listed.
+        let trash = self.root.join(format!(".{}", release.hex()));
         let remove = || {
-            match fs::rename(self.path(release), &doomed) {
+            match fs::rename(self.path(release), &trash) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    content::remove(&doomed)?;
-                    fs::rename(self.path(release), &doomed)?;
+                    content::remove(&trash)?;
+                    fs::rename(self.path(release), &trash)?;
                 }
                 _ => {}
             }
-            content::remove(&doomed)
+            content::remove(&trash)
         };
         remove().map_err(ReleaseError::io(format!("remove release {release}")))
     }
 
-    /// Removes what interrupted installations and removals left. Not to be called while one goes on.
+    /// Removes the leftovers of interrupted installations and removals. Must not run concurrently with them.
     ///
     /// # Errors
-    /// When something cannot be removed.
+    /// Fails if a file cannot be removed.
     pub fn sweep(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.root)? {
             let entry = entry?;
-            let ours = |name: &str| name.len() == 65 && name.starts_with('.');
-            if entry.file_name().to_str().is_some_and(ours) {
+            let is_temporary = |name: &str| name.len() == 65 && name.starts_with('.');
+            if entry.file_name().to_str().is_some_and(is_temporary) {
                 content::remove(&entry.path())?;
             }
         }

@@ -1,56 +1,58 @@
-//! The route seam: which instance the stable endpoint of a service leads to.
+//! Route drivers, which forward a service's stable endpoint to one of its instances.
 //!
-//! Every call is idempotent, and what a driver answers is what the proxy uses, not what it was told to. An error means
-//! that the answer is unknown. Proxies outlive the daemon.
+//! Every call is idempotent. A driver reports the proxy's actual state, not the requested one, and an error means that
+//! the state is unknown. Proxies outlive the daemon.
 
 pub mod conformance;
 pub mod firewall;
-pub mod front;
+pub mod l4;
 pub mod nginx;
 
-use crate::binding::Binding;
-use crate::document::text::AbsolutePath;
+pub use crate::deprecated::route::*;
+
+use crate::config::binding::Binding;
+use crate::config::document::text::AbsolutePath;
 use idunn_runtime::{Digest, Name};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::net::SocketAddr;
 
-/// Leads new connections to instances.
+/// Controls the proxy that forwards new connections to instances.
 pub trait Route: Send + Sync {
-    /// Whether a membership could be set. Changes nothing.
+    /// Checks that [`Route::set`] could succeed, without changing anything.
     ///
     /// # Errors
-    /// [`Error::Refused`] when not, with the reason.
+    /// Returns [`Error::Refused`] with the reason if it could not.
     fn preflight(&self, membership: &Membership) -> Result<(), Error>;
 
-    /// Leads new connections of the route to this instance, and says whether that needed a change. When it returns, the
-    /// proxy has adopted it; older connections go on until they end or the proxy's patience does.
+    /// Forwards new connections to this instance. Returns once the proxy has applied the change. Existing connections
+    /// continue until they close or the proxy's drain timeout expires.
     ///
     /// # Errors
-    /// When it is not adopted, or not known to be; ask again.
+    /// Fails if the change is not confirmed. The caller should retry.
     fn set(&self, membership: &Membership) -> Result<Changed, Error>;
 
-    /// Ends the route: its endpoint takes no more connections.
+    /// Removes the route, so that its endpoint accepts no more connections.
     ///
     /// # Errors
-    /// When it is not ended, or not known to be; ask again.
+    /// Fails if the removal is not confirmed. The caller should retry.
     fn withdraw(&self, route: &Name) -> Result<Changed, Error>;
 
-    /// Where the proxy leads new connections of the route now; `None` when it takes none.
+    /// Returns the route's current backend, or `None` if the proxy does not serve the route.
     ///
     /// # Errors
-    /// When it cannot be told now, as while the proxy changes over.
+    /// Fails if the state is unknown, for example during a reload.
     fn observe(&self, route: &Name) -> Result<Option<Membership>, Error>;
 
-    /// Whether it is known that no client is connected any more to an instance to which the route has led.
+    /// Whether a former backend is known to have no client connections left.
     fn is_left(&self, _former: &Membership) -> bool {
         false
     }
 
-    /// Every route of which something is left, whether it is served or not.
+    /// Lists all routes, including inactive ones that still have files.
     ///
     /// # Errors
-    /// When it cannot be told now.
+    /// Fails if the routes cannot be listed.
     fn routes(&self) -> Result<Vec<Name>, Error>;
 
     /// Like [`Route::preflight`], with an optional virtual host.
@@ -102,74 +104,74 @@ impl VirtualHost {
     }
 }
 
-/// One route and the one instance that it leads to.
+/// A route and the instance that it forwards to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Membership {
-    /// Names the route on this host.
+    /// The name of the route on this host.
     pub route: Name,
-    /// Where clients connect.
+    /// The address that clients connect to.
     pub stable: SocketAddr,
     /// The instance that serves them.
     pub instance: Digest,
-    /// Where it listens.
+    /// The instance's private address.
     pub backend: SocketAddr,
 }
 
 impl Membership {
-    /// Refuses what would lead in a circle.
+    /// Rejects a route that forwards to itself.
     fn check(&self) -> Result<(), Error> {
         if self.stable == self.backend {
-            return Err(Error::Refused(format!("route {} would lead from {} to itself", self.route, self.stable)));
+            return Err(Error::Refused(format!("route {} would forward {} to itself", self.route, self.stable)));
         }
         Ok(())
     }
 
-    /// The stable endpoint cannot be had.
-    fn taken(&self, error: &io::Error) -> Error {
+    /// Builds the error for a stable endpoint that cannot be bound.
+    fn bind_error(&self, error: &io::Error) -> Error {
         let Self { route, stable, .. } = self;
         Error::Refused(format!(
-            "route {route} cannot be served at {stable}: {error}; `ss -lntup` shows who listens, and if that is this target's \
-             own route as it was before, `idunn down TARGET` frees it first"
+            "route {route} cannot be served at {stable}: {error}; `ss -lntup` shows the listener. If it is this \
+             target's previous route, run `idunn down TARGET` first"
         ))
     }
 }
 
-/// Whether something had to be done.
+/// Whether an idempotent call changed anything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Changed {
-    /// It is different now.
+    /// The call made a change.
     Yes,
-    /// All was as asked already, and nothing was touched.
+    /// The state was already as requested.
     No,
 }
 
-/// Why a driver did not do or tell something.
+/// An error from a route driver.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It will not work until a person changes something.
+    /// A permanent error that the operator must fix.
     #[error("{0}")]
     Refused(String),
-    /// It is not known or not done yet; ask again.
-    #[error("route {0} {1}; ask again")]
+    /// The proxy is in transition. The caller should retry.
+    #[error("route {0} {1}; try again")]
     Unsettled(Name, String),
-    /// The system failed, and may not fail next time.
+    /// A system call failed. A retry may succeed.
     #[error("cannot {action}")]
     System {
-        /// What was tried, to what.
+        /// The operation that failed.
         action: String,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// Adds what was tried to an error of the system.
-trait Tried<T> {
-    fn tried(self, action: impl FnOnce() -> String) -> Result<T, Error>;
+/// Wraps an I/O error in [`Error::System`] with a description of the operation.
+trait IoContext<T> {
+    fn context(self, action: impl FnOnce() -> String) -> Result<T, Error>;
 }
 
-impl<T, E: Into<io::Error>> Tried<T> for Result<T, E> {
-    fn tried(self, action: impl FnOnce() -> String) -> Result<T, Error> {
+impl<T, E: Into<io::Error>> IoContext<T> for Result<T, E> {
+    fn context(self, action: impl FnOnce() -> String) -> Result<T, Error> {
         self.map_err(|source| Error::System { action: action(), source: source.into() })
     }
 }

@@ -1,4 +1,4 @@
-//! Source: which commit is deployed, proved from the repository itself, and its tree, copied and verified.
+//! Fetches repositories, selects and verifies the commit to deploy, and unpacks its tree.
 
 mod git;
 pub(crate) mod lfs;
@@ -8,9 +8,9 @@ mod ssh;
 mod tests;
 mod tree;
 
-use crate::binding::{Repository, Selection};
-use crate::command::Bounds;
-use crate::document::text::{Origin, RelativePath, Revision};
+use crate::config::binding::{Repository, Selection};
+use crate::config::document::text::{Origin, RelativePath, Revision};
+use crate::system::command::Bounds;
 use git::Git;
 use idunn_runtime::{Digest, Name};
 use serde::{Deserialize, Serialize};
@@ -18,51 +18,51 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The repositories of all targets, each a mirror that belongs to the user that Git runs as.
+/// The repository mirrors of all targets. Each belongs to the user that Git runs as.
 #[derive(Clone, Debug)]
 pub struct Sources {
     root: PathBuf,
 }
 
-/// What was selected, and what proves it. Recorded, it names the same source for ever.
+/// The selected commit and the evidence for selecting it. It identifies the source exactly.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Facts {
     /// The commit.
     pub revision: Revision,
     /// Its tree.
     pub tree: Revision,
-    /// The recipe's file in it.
+    /// The blob ID of the recipe.
     pub recipe: Revision,
-    /// What the admitted branch pointed to. The commit is on that branch, and descends from the minimum revision.
+    /// The head of the admitted branch. The commit is on that branch, and descends from the minimum revision.
     pub head: Revision,
-    /// The signed tag that released it, when signatures decide.
+    /// The signed release tag, for the selection `signed-release`.
     pub release: Option<String>,
     /// The commits of its submodules, by path: exactly those that the binding names.
     pub gitlinks: Vec<(RelativePath, Revision)>,
 }
 
-/// The source cannot be had, or is not admitted.
+/// An error from fetching or verifying the source.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
-    /// The repository does not have what the binding demands.
+    /// The repository does not satisfy the binding.
     #[error("{0}")]
     Refused(String),
     /// Git failed.
     #[error("git {verb} failed for {origin}: {complaint}")]
     Git {
-        /// What it was to do.
+        /// The Git subcommand.
         verb: String,
-        /// Where the repository comes from.
+        /// The repository's origin.
         origin: String,
-        /// What it said.
+        /// Git's error output.
         complaint: String,
     },
-    /// Something failed on this host, or took too long, or was cancelled.
+    /// A local I/O error, a timeout or a cancellation.
     #[error("{doing}")]
     Io {
-        /// What failed.
+        /// The operation that failed.
         doing: String,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -73,33 +73,33 @@ impl SourceError {
     }
 }
 
-/// Where the mirrors of a target are, below the directory of all.
+/// Returns the paths of a target's mirrors below `root`.
 #[must_use]
 pub fn mirrors(root: &Path, target: &Name, repository: &Repository) -> Vec<PathBuf> {
     let origins = std::iter::once(&repository.origin).chain(repository.gitlinks.values().map(|link| &link.origin));
     origins.map(|origin| mirror(root, target, repository, origin)).collect()
 }
 
-/// Another origin or another user gets another mirror, so that none inherits what it could not have fetched.
+/// The path depends on the origin and the user, so that a mirror never holds objects that its user could not fetch.
 fn mirror(root: &Path, target: &Name, repository: &Repository, origin: &Origin) -> PathBuf {
     let key = format!("{target}\0{origin}\0{}\0{}", repository.user, repository.minimum_revision.as_str().len());
     root.join(format!("{}.git", &Digest::of(key).hex()[..32]))
 }
 
 impl Sources {
-    /// Keeps mirrors below `root`, which this makes.
+    /// Opens the mirror directory `root`, creating it if necessary.
     ///
     /// # Errors
-    /// When the directory cannot be made.
+    /// Fails if the directory cannot be created.
     pub fn open(root: &Path) -> io::Result<Self> {
         git::prepare(root)?;
         Ok(Self { root: root.to_owned() })
     }
 
-    /// Fetches, selects the commit as the binding says, and proves that it is admitted. Also returns the recipe.
+    /// Fetches the repository, then selects and verifies a commit according to the binding. Also returns its recipe.
     ///
     /// # Errors
-    /// When it cannot be fetched or is not admitted.
+    /// Fails if it cannot be fetched or is not admitted.
     pub fn select(
         &self,
         target: &Name,
@@ -121,13 +121,13 @@ impl Sources {
             }
             _ => (head.clone(), None),
         };
-        let (least, branch) = (&repository.minimum_revision, &repository.admitted_ref);
-        if !git.descends(&revision, &head)? {
+        let (minimum, branch) = (&repository.minimum_revision, &repository.admitted_ref);
+        if !git.is_ancestor(&revision, &head)? {
             return Err(SourceError::Refused(format!("commit {revision} is not on {branch} of {}", repository.origin)));
         }
-        if !git.descends(least, &revision)? {
+        if !git.is_ancestor(minimum, &revision)? {
             return Err(SourceError::Refused(format!(
-                "commit {revision} does not descend from the minimum revision {least}"
+                "commit {revision} does not descend from the minimum revision {minimum}"
             )));
         }
         let path = &repository.recipe_path;
@@ -147,11 +147,11 @@ impl Sources {
         Ok((Facts { revision, tree, recipe, head, release, gitlinks }, bytes))
     }
 
-    /// Writes the selected source into the new directory `into`, byte for byte as it was committed, and verifies every
-    /// file by its id. Nothing in it belongs to the user that Git runs as.
+    /// Unpacks the exact committed content into the new directory `into`, and verifies each file against its object ID.
+    /// The user that Git runs as owns none of the files.
     ///
     /// # Errors
-    /// When it cannot be fetched or written, is too large, or is not what it claims to be.
+    /// Fails if the source cannot be fetched or written, is too large, or is corrupt.
     pub fn materialize(
         &self,
         target: &Name,
@@ -164,12 +164,12 @@ impl Sources {
         if !git.has(&facts.revision)? {
             git.fetch_commit(&facts.revision)?;
         }
-        let mut room = u64::from(repository.maximum_mebibytes) << 20;
+        let mut budget = u64::from(repository.maximum_mebibytes) << 20;
         let origins: BTreeMap<&RelativePath, &Origin> =
             repository.gitlinks.iter().map(|(path, link)| (path, &link.origin)).collect();
         let mut write = |git: &Git<'_>, revision: &Revision, into: &Path| {
-            tree::write(git, revision, into, &mut room)?;
-            if repository.lfs { lfs::resolve(git, revision, into, &mut room) } else { Ok(()) }
+            tree::write(git, revision, into, &mut budget)?;
+            if repository.lfs { lfs::resolve(git, revision, into, &mut budget) } else { Ok(()) }
         };
         write(&git, &facts.revision, into)?;
         for (path, revision) in &facts.gitlinks {

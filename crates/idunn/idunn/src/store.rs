@@ -1,16 +1,22 @@
-//! What Idunn remembers: who may act, how it was made and how it went, in files that are replaced whole.
+//! Idunn's persistent records: target states, built releases, history, incidents and brakes.
 //!
-//! The daemon and operators change the same record of a target, by compare-and-swap. What is large and never changes is
-//! apart from it, in one file for each release.
+//! Files are replaced atomically. The daemon and the CLI update a target's record by compare-and-swap. Large immutable
+//! data is stored separately, in one file per release.
 
+pub mod brakes;
+pub(crate) mod exit_log;
+#[cfg(test)]
+pub(crate) mod golden;
 mod history;
 mod incidents;
 mod releases;
 #[cfg(test)]
 mod tests;
 
-pub use history::{History, Past};
-pub use incidents::{Case, Incidents};
+pub use crate::deprecated::store::*;
+
+pub use history::{History, HistoryEntry};
+pub use incidents::{IncidentRecord, Incidents};
 pub use releases::{Releases, Summary};
 
 use cultcache::{Change, ChangeError, CommitError, File, Listing, Lock, LockError, ReadError, Snapshot, Unreadable};
@@ -19,10 +25,9 @@ use idunn_runtime::Name;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Times that a change is tried while others change the same record.
-const TRIES: usize = 1000;
+const MAX_UPDATE_ATTEMPTS: usize = 1000;
 
-/// Why something is not known or not remembered.
+/// An error from reading or writing a record.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The file cannot be read.
@@ -31,25 +36,25 @@ pub enum StoreError {
     /// One record cannot be read; the others can.
     #[error(transparent)]
     Record(#[from] Unreadable),
-    /// A change was not written.
+    /// A change could not be committed.
     #[error(transparent)]
     Write(#[from] CommitError),
-    /// A change cannot be written.
+    /// A change could not be prepared.
     #[error(transparent)]
     Change(#[from] ChangeError),
     /// There is no such release.
-    #[error("nothing is recorded of release {0}")]
+    #[error("release {0} has no record")]
     NoRelease(idunn_runtime::Digest),
 }
 
-/// A file that is read only when it has changed.
+/// A record file that is reread only when it has changed.
 #[derive(Debug)]
-pub(crate) struct Kept {
+pub(crate) struct CachedFile {
     file: File,
     last: Mutex<Arc<Snapshot>>,
 }
 
-impl Kept {
+impl CachedFile {
     pub(crate) fn new(file: File) -> Self {
         Self { file, last: Mutex::default() }
     }
@@ -81,24 +86,24 @@ impl Kept {
 
 /// The states of all targets: `control.cc`.
 #[derive(Debug)]
-pub struct Control(Kept);
+pub struct Control(CachedFile);
 
 impl Control {
-    /// The file in Idunn's state directory. Nothing is opened.
+    /// Creates a handle for the file in the state directory, without opening it.
     #[must_use]
     pub fn new(state: &Path) -> Self {
-        Self(Kept::new(File::new(state.join("control.cc"), cultcache::Options::default())))
+        Self(CachedFile::new(File::new(state.join("control.cc"), cultcache::Options::default())))
     }
 
-    /// Makes this process the only daemon of these targets.
+    /// Takes the lock that allows only one daemon.
     ///
     /// # Errors
-    /// When there is another.
+    /// Fails if another daemon holds it.
     pub fn claim(&self) -> Result<Lock, LockError> {
         self.0.file.claim()
     }
 
-    /// Whether a daemon serves these targets, as far as that can be told: on a disk that is read-only, one may.
+    /// Whether a daemon holds the lock. Also true if that cannot be checked, as on a read-only disk.
     #[must_use]
     pub fn is_claimed(&self) -> bool {
         let options = cultcache::Options { lock_wait: std::time::Duration::ZERO, ..cultcache::Options::default() };
@@ -109,49 +114,48 @@ impl Control {
         }
     }
 
-    /// Sets a file aside that cannot be understood, and says so.
+    /// Moves a corrupt file aside and reports the recovery.
     ///
     /// # Errors
-    /// When it cannot be set aside.
+    /// Fails if it cannot be set aside.
     pub fn recover(&self) -> Result<Option<cultcache::Recovery>, StoreError> {
         Ok(self.0.file.recover()?)
     }
 
-    /// All records as they are now; the same ones as before if nothing changed.
+    /// Returns the current records. Returns the same `Arc` as long as the file is unchanged.
     ///
     /// # Errors
-    /// When the file cannot be read.
+    /// Fails if the file cannot be read.
     pub fn snapshot(&self) -> Result<Arc<Snapshot>, StoreError> {
         Ok(self.0.read()?)
     }
 
-    /// All targets that anything was ever asked for, and the records that cannot be read.
+    /// Returns the states of all targets, and the records that cannot be read.
     ///
     /// # Errors
-    /// When the file cannot be read.
+    /// Fails if the file cannot be read.
     pub fn targets(&self) -> Result<Listing<State>, StoreError> {
         Ok(self.0.read()?.list())
     }
 
-    /// The state of one target, if anything was ever asked for.
+    /// Returns the state of one target, if it has ever received a request.
     ///
     /// # Errors
-    /// When it cannot be read.
+    /// Fails if it cannot be read.
     pub fn target(&self, target: &Name) -> Result<Option<State>, StoreError> {
         Ok(self.0.read()?.get(target.as_str())?)
     }
 
-    /// Changes the state of a target, and decides anew as long as others change it at the same moment. The answer is false
-    /// if they always do, and nothing was done.
+    /// Updates the state of a target, retrying on conflict. Returns false if every attempt conflicted.
     ///
     /// # Errors
-    /// When the change is refused, or cannot be written.
+    /// Fails if the change is refused, or cannot be written.
     pub fn change<E: From<StoreError>>(
         &self,
         target: &Name,
         change: impl Fn(Option<State>) -> Result<State, E>,
     ) -> Result<bool, E> {
-        for _ in 0..TRIES {
+        for _ in 0..MAX_UPDATE_ATTEMPTS {
             let old = self.target(target)?;
             if self.replace(old.as_ref(), &change(old.clone())?)? {
                 return Ok(true);
@@ -160,10 +164,10 @@ impl Control {
         Ok(false)
     }
 
-    /// Puts `new` in the place of `old`. The answer is false if that is no longer there, and nothing was done.
+    /// Compare-and-swap: stores `new` if the current state is `old`, and returns whether it did.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// Fails if the file cannot be written.
     pub fn replace(&self, old: Option<&State>, new: &State) -> Result<bool, StoreError> {
         let snapshot = self.0.read()?;
         let key = new.target.as_str();

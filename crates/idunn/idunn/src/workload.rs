@@ -1,17 +1,18 @@
-//! The workload seam: starts, observes and stops the processes of services, one per instance.
+//! Workload drivers, which start, observe and stop the processes of services.
 //!
-//! Every call is idempotent by the instance's id, and none waits for a service: `stop` asks, and the caller asks again
-//! until [`Workload::observe`] shows the end. An error means that the answer is unknown, never that a process is gone.
-//! A driver keeps no state in memory that it could not find again: what runs outlives the daemon and is adopted.
+//! Every call is idempotent per instance ID, and none waits for a service: the caller repeats `stop` until
+//! [`Workload::observe`] reports the exit. An error means that the state is unknown, never that a process has exited.
+//! Processes outlive the daemon, so a driver must be able to recover all its state from the host.
 
 pub mod conformance;
 mod facts;
 pub mod process;
+pub mod supervisor;
 #[cfg(feature = "systemd")]
 pub mod systemd;
 mod users;
 
-pub use crate::cgroup::Limits;
+pub use crate::system::cgroup::Limits;
 
 use idunn_runtime::{Digest, Name};
 use os_linux::process::ProcessId;
@@ -24,27 +25,27 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 pub(crate) use users::DYNAMIC as DYNAMIC_USERS;
 
-/// Names the directory in which a service finds its credentials, as systemd's services do.
+/// The variable with the directory of a service's credentials, as in systemd.
 pub const CREDENTIALS_DIRECTORY: &str = "CREDENTIALS_DIRECTORY";
 
-/// Names the address at which a candidate has to listen.
+/// The variable with the address on which a candidate must listen.
 pub const CANDIDATE_BIND: &str = "GAMECULT_IDUNN_CANDIDATE_BIND";
 
-/// Where programs are looked for unless a launch says else, as systemd has it.
+/// The default `PATH` of services, as in systemd.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin";
 
-/// Runs instances of services. An instance's id names one process for ever: it starts at most once.
+/// Runs instances of services. Each instance ID is started at most once.
 pub trait Workload: Send + Sync {
-    /// What this host lacks of the walls around a service, one sentence each; empty when nothing.
+    /// Returns a warning for each isolation feature that this host lacks.
     ///
     /// # Errors
-    /// When no service can run here, with what to do.
+    /// Fails if the driver cannot run services on this host.
     fn check(&self) -> Result<Vec<String>, Error>;
 
-    /// Starts an instance. One that was started before, whatever became of it, is left as it is.
+    /// Starts an instance. Does nothing if it was started before, even if it has exited.
     ///
     /// # Errors
-    /// [`Error::Refused`] when it cannot start as described, however often it is tried.
+    /// Returns [`Error::Refused`] if retrying cannot help.
     fn start(&self, launch: &Launch) -> Result<(), Error>;
 
     /// Like [`Workload::start`], with options.
@@ -58,36 +59,35 @@ pub trait Workload: Send + Sync {
         self.start(launch)
     }
 
-    /// What the kernel says about an instance.
+    /// Returns the current state of an instance.
     ///
     /// # Errors
-    /// When it cannot be told now.
+    /// Fails if the state is currently unknown.
     fn observe(&self, instance: &Digest) -> Result<Observed, Error>;
 
-    /// Asks an instance to end, and ends it by force when `grace` has passed since it was asked first.
-    /// Ask again until it has ended.
+    /// Sends SIGTERM, or SIGKILL once `grace` has passed since the first call. Repeat it until the instance has exited.
     ///
     /// # Errors
-    /// When it cannot be asked now.
+    /// Fails if the signal cannot be sent.
     fn stop(&self, instance: &Digest, grace: Duration) -> Result<(), Error>;
 
-    /// Every instance that was started and not removed, whether it runs or not.
+    /// Lists the instances that were started and not removed, including exited ones.
     ///
     /// # Errors
-    /// When it cannot be told now.
+    /// Fails if the directory cannot be listed.
     fn instances(&self) -> Result<Vec<Digest>, Error>;
 
-    /// Removes what is left of an instance that has ended, its output too.
+    /// Removes the files and output of an exited instance.
     ///
     /// # Errors
-    /// [`Error::Running`] when it has not ended.
+    /// Returns [`Error::Running`] if it has not exited.
     fn remove(&self, instance: &Digest) -> Result<(), Error>;
 
-    /// The last output of an instance, at most so many bytes.
+    /// Returns the last `max_bytes` of an instance's output.
     ///
     /// # Errors
-    /// When it cannot be read now.
-    fn logs(&self, instance: &Digest, most_bytes: usize) -> Result<Vec<u8>, Error>;
+    /// Fails if the output cannot be read.
+    fn logs(&self, instance: &Digest, max_bytes: usize) -> Result<Vec<u8>, Error>;
 }
 
 /// The default soft limit on open files.
@@ -102,47 +102,47 @@ pub struct StartOptions {
     pub remountable: Option<PathBuf>,
 }
 
-/// One process to start, with all that it may do.
+/// The command, environment and sandbox of one instance.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Launch {
-    /// Names the process for ever.
+    /// The unique ID of the instance.
     pub instance: Digest,
     /// The service that it is an instance of.
     pub target: Name,
-    /// Program, by its absolute path.
+    /// The absolute path of the executable.
     pub executable: PathBuf,
-    /// What the program must hold.
+    /// The expected digest of the executable.
     pub executable_digest: Digest,
-    /// Its arguments, without its own name.
+    /// The arguments, without the program name.
     pub arguments: Vec<String>,
-    /// Its whole environment but for what the driver adds. Everybody on the host may read it.
+    /// The environment, to which the driver adds a few variables. Other users on the host may be able to read it.
     pub environment: BTreeMap<String, String>,
-    /// Secrets, by name. The service finds each in a file of that name in [`CREDENTIALS_DIRECTORY`], and if a variable can
-    /// have the name, the file's path in it. No other user can read them; they are never written with a launch.
+    /// Secrets, by name. Each becomes a private file in [`CREDENTIALS_DIRECTORY`]. If the name is a valid variable
+    /// name, that variable holds the file's path. Secrets are never serialized.
     #[serde(skip)]
     pub credentials: BTreeMap<String, Secret>,
-    /// Address to listen at, told as [`CANDIDATE_BIND`].
+    /// The address to listen on, passed as [`CANDIDATE_BIND`].
     pub listen: Option<SocketAddr>,
-    /// Directory that it starts in; it must be among the paths that it sees.
+    /// The working directory, which must be visible in the sandbox.
     pub working_directory: PathBuf,
-    /// User on the host, or a user of its own that nobody else is.
+    /// The user to run as. Defaults to a unique dynamic user.
     pub user: Option<String>,
     /// Group on the host, such as the one that owns the service's state.
     pub group: Option<String>,
-    /// Paths that it sees, also where the like is hidden from it, such as in `/run`.
+    /// Paths to expose read-only, even inside hidden directories such as `/run`.
     pub read_only: Vec<PathBuf>,
-    /// Paths that it may write.
+    /// Paths to expose writable.
     pub read_write: Vec<PathBuf>,
-    /// Devices that it may use beside `/dev/null` and its like.
+    /// Devices to expose in addition to standard ones such as `/dev/null`.
     pub devices: Vec<PathBuf>,
-    /// What it may reach.
+    /// The network access.
     pub network: Network,
-    /// What it may use up.
+    /// The resource limits.
     pub limits: Limits,
 }
 
 impl Launch {
-    /// The whole environment of the service, given where it will find its credentials.
+    /// Returns the complete environment, given the credentials directory.
     fn variables(&self, credentials: &Path) -> BTreeMap<String, String> {
         let mut variables = BTreeMap::from([("PATH".to_owned(), DEFAULT_PATH.to_owned())]);
         variables.extend(self.environment.clone());
@@ -155,9 +155,9 @@ impl Launch {
         variables
     }
 
-    /// Refuses what no driver could start, so that all refuse the same.
+    /// Validates the launch. All drivers share these checks.
     fn check(&self) -> Result<(), Error> {
-        let refuse = |what: String| Err(Error::Refused(format!("{} cannot start: {what}", self.target)));
+        let refuse = |description: String| Err(Error::Refused(format!("{} cannot start: {description}", self.target)));
         let paths = self.read_only.iter().chain(&self.read_write).chain(&self.devices);
         for path in paths.chain([&self.executable, &self.working_directory]) {
             if !path.is_absolute() {
@@ -168,10 +168,10 @@ impl Launch {
             }
         }
         if let Some(name) = self.environment.keys().find(|name| !is_variable(name)) {
-            return refuse(format!("{name:?} is no name of a variable (letters, digits and `_`)"));
+            return refuse(format!("{name:?} is not a valid variable name (letters, digits and `_`)"));
         }
         if let Some(name) = self.credentials.keys().find(|name| !is_file_name(name)) {
-            return refuse(format!("{name:?} is no name of a credential (letters, digits, `_`, `-` and `.`)"));
+            return refuse(format!("{name:?} is not a valid credential name (letters, digits, `_`, `-` and `.`)"));
         }
         if self.arguments.iter().chain(self.environment.values()).any(|text| text.contains('\0')) {
             return refuse("an argument or a variable has a NUL character".to_owned());
@@ -180,7 +180,7 @@ impl Launch {
     }
 }
 
-const MOST_NAME: usize = 128;
+const MAX_NAME_BYTES: usize = 128;
 
 fn is_variable(name: &str) -> bool {
     is_file_name(name) && !name.contains(['-', '.']) && !name.starts_with(|first: char| first.is_ascii_digit())
@@ -188,25 +188,25 @@ fn is_variable(name: &str) -> bool {
 
 fn is_file_name(name: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
-    !name.is_empty() && name.len() <= MOST_NAME && !name.starts_with('.') && name.bytes().all(plain)
+    !name.is_empty() && name.len() <= MAX_NAME_BYTES && !name.starts_with('.') && name.bytes().all(plain)
 }
 
-/// What a service may reach.
+/// The network access of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Network {
     /// The host's network.
     Host,
-    /// Itself only.
+    /// Only a private loopback interface.
     None,
 }
 
-/// Bytes that are shown to nobody.
+/// Bytes that `Debug` does not print.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(Vec<u8>);
 
 impl Secret {
-    /// Keeps some bytes.
+    /// Wraps a secret.
     #[must_use]
     pub fn new(bytes: impl Into<Vec<u8>>) -> Self {
         Self(bytes.into())
@@ -223,41 +223,41 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// What is known of an instance.
+/// The state of an instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Observed {
     /// It was never started, or is removed.
     Absent,
-    /// It runs.
+    /// It is running.
     Running(Process),
-    /// It has ended, and so has every process that it made.
+    /// It and all its descendants have exited.
     Exited(Ending),
-    /// The host was started anew since.
+    /// The host has rebooted since it started.
     LostToReboot,
 }
 
-/// A process by what the kernel says of it, which together names it for ever.
+/// The identity of a running process, as reported by the kernel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Process {
-    /// Process id and time of its start.
+    /// The PID and start time.
     pub id: ProcessId,
-    /// The boot of the host that these belong to.
+    /// The boot ID for which `id` is valid.
     pub boot_id: String,
-    /// What its program holds; of a script, its interpreter's.
+    /// The digest of the executable, or of the interpreter for a script.
     pub executable: Digest,
-    /// Its user.
+    /// The effective UID.
     pub uid: u32,
 }
 
-/// How an instance ended.
+/// The exit status of an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Ending {
-    /// With this exit code.
+    /// It exited with this code.
     Code(i32),
-    /// By this signal.
+    /// It was terminated by this signal.
     Signal(i32),
-    /// Nobody saw it, because what kept it was killed too.
+    /// The status is unknown, because the monitoring process was killed too.
     Unseen,
 }
 
@@ -265,41 +265,41 @@ impl fmt::Display for Ending {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Code(code) => write!(f, "exited with code {code}"),
-            Self::Signal(signal) => write!(f, "was ended by signal {signal}"),
+            Self::Signal(signal) => write!(f, "was terminated by signal {signal}"),
             Self::Unseen => f.write_str("was killed together with its keeper"),
         }
     }
 }
 
-/// Why a driver did not do or tell something.
+/// An error from a workload driver.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It will never work as it was asked for.
+    /// A permanent error. Retrying the same request cannot succeed.
     #[error("{0}")]
     Refused(String),
-    /// The instance runs, which forbids what was asked for.
-    #[error("instance {0} still runs; stop it first")]
+    /// The operation is not allowed while the instance is running.
+    #[error("instance {0} is still running; stop it first")]
     Running(Digest),
-    /// It is not known yet; ask again.
-    #[error("instance {0} {1}; ask again")]
+    /// The instance is in transition. The caller should retry.
+    #[error("instance {0} {1}; try again")]
     Unsettled(Digest, &'static str),
-    /// The system failed, and may not fail next time.
+    /// A system call failed. A retry may succeed.
     #[error("cannot {action}")]
     System {
-        /// What was tried, to what.
+        /// The operation that failed.
         action: String,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// Adds what was tried to an error of the system.
-trait Tried<T> {
-    fn tried(self, action: impl FnOnce() -> String) -> Result<T, Error>;
+/// Wraps an I/O error in [`Error::System`] with a description of the operation.
+trait IoContext<T> {
+    fn context(self, action: impl FnOnce() -> String) -> Result<T, Error>;
 }
 
-impl<T, E: Into<io::Error>> Tried<T> for Result<T, E> {
-    fn tried(self, action: impl FnOnce() -> String) -> Result<T, Error> {
+impl<T, E: Into<io::Error>> IoContext<T> for Result<T, E> {
+    fn context(self, action: impl FnOnce() -> String) -> Result<T, Error> {
         self.map_err(|source| Error::System { action: action(), source: source.into() })
     }
 }

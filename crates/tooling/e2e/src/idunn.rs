@@ -1,7 +1,7 @@
-//! Idunn from outside: a host of its own in a directory, with repositories, an nginx, and a client that never rests.
+//! End-to-end scenarios for Idunn, with real repositories, nginx, and a client that generates continuous load.
 //!
-//! [`story()`] tells the whole ceremony and checks what it claims. The demo shows it, and a test plays it. [`promotion`]
-//! is shorter and wants a whole Debian to itself.
+//! [`story()`] runs the full scenario in a temporary directory, for both the demo and a test. [`promotion`] is shorter
+//! and needs a dedicated Debian machine.
 
 mod client;
 mod debian;

@@ -1,10 +1,13 @@
-//! The small program that stays when Idunn itself is restarted: it keeps a service of the process driver, or holds an
-//! endpoint of the L4 driver. It also supervises and migrates unmodified programs and remounts state directories.
+//! `idunn-keeper`: the helper processes that keep running while the daemon restarts.
+//!
+//! Its subcommands monitor a service of the process driver, run an L4 proxy, supervise or migrate an unmodified
+//! program, and remount a state directory.
 
-use idunn::migration::launcher;
-use idunn::route::front::{FRONT, hold};
+use idunn::route::l4::{FRONT, hold};
+use idunn::state::access;
+use idunn::state::migration::launcher;
 use idunn::workload::process::{KEEPER, keep};
-use idunn::{state_access, supervisor};
+use idunn::workload::supervisor;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -13,10 +16,10 @@ fn main() -> ExitCode {
         Some((command, rest)) if command == KEEPER => keep(rest),
         Some((command, rest)) if command == FRONT => hold(rest),
         Some((command, rest)) if command == supervisor::SUBCOMMAND => supervisor::main(rest),
-        Some((command, rest)) if command == state_access::SUBCOMMAND => state_access::main(rest),
+        Some((command, rest)) if command == access::SUBCOMMAND => access::main(rest),
         Some((command, rest)) if command == launcher::SUBCOMMAND => launcher::main(rest),
         _ => {
-            eprintln!("idunn-keeper is started by idunn, not by hand");
+            eprintln!("idunn-keeper is an internal helper of idunn and is not meant to be run directly");
             ExitCode::from(2)
         }
     }

@@ -1,4 +1,4 @@
-//! `idunn-provision`: prepares a host for its targets, and stops their deployments and restarts.
+//! `idunn-provision`: prepares a host for its targets and manages their brakes.
 
 use clap::Parser;
 use idunn::provision::command::{Arguments, run};

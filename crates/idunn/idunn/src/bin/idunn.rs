@@ -1,4 +1,4 @@
-//! `idunn`: the daemon, and what operators ask of it.
+//! `idunn`: the daemon and the operator commands.
 
 use clap::Parser;
 use idunn::cli::{arguments::Arguments, run};

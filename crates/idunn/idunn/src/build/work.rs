@@ -1,19 +1,21 @@
-//! One build: select, admit, unpack, run the steps, seal. What was recorded on the way is found again after a crash.
+//! Runs one build: select the commit, admit its recipe, unpack, run the steps, and seal the release.
+//!
+//! The selection and the result are persisted, so that they survive a crash of the daemon.
 
-use super::{Built, Options, Order, prune_logs};
-use crate::admission::admit_commit;
-use crate::binding::Binding;
-use crate::command::{Bounds, Cancel};
-use crate::declaration::{Artifact, Recipe, SourceKind};
-use crate::disk::Room;
-use crate::document::Document;
-use crate::migration::{self, Succession, succession};
-use crate::plan::Plan;
+use super::{BuildRequest, Built, Options, prune_logs};
+use crate::build::runner::{self, StepPaths, log::Log, set_owner};
+use crate::config::admission::admit_commit;
+use crate::config::binding::Binding;
+use crate::config::document::Document;
+use crate::config::plan::Plan;
+use crate::config::recipe::{Artifact, Recipe, SourceKind};
+use crate::release::link::Carry;
 use crate::release::{self, Manifest, ManifestSchema, Releases, Sealed};
-use crate::release_link::Carry;
-use crate::replace::replace_file;
-use crate::runner::{self, Place, give, log::Log};
 use crate::source::{Facts, lfs};
+use crate::state::migration::{self, Succession, succession};
+use crate::system::command::{Bounds, Cancel};
+use crate::system::disk::WriteBudget;
+use crate::util::atomic_file::replace_file;
 use idunn_runtime::{Digest, Name};
 use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
@@ -25,8 +27,8 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The directory of a transaction: `selection` and `built` are records, `release` is what was sealed, and each runner has
-/// a tree of its own.
+/// A transaction's directory. It holds the records `selection` and `built`, the sealed `release`, and one source tree
+/// per runner.
 pub(super) struct Workspace(pub(super) PathBuf);
 
 impl Workspace {
@@ -39,7 +41,7 @@ impl Workspace {
     }
 
     fn read<T: for<'de> Deserialize<'de>>(&self, record: &str) -> Option<T> {
-        // One that does not read is made again, as if it were not there.
+        // An unreadable record counts as missing and is recreated.
         serde_json::from_slice(&fs::read(self.0.join(record)).ok()?).ok()
     }
 
@@ -51,7 +53,7 @@ impl Workspace {
 const SELECTION: &str = "selection";
 const BUILT: &str = "built";
 
-/// What was selected. A build that is taken up again builds the same commit, wherever the branch is by now.
+/// The selected commit. A resumed build uses it even if the branch has moved.
 #[derive(Serialize, Deserialize)]
 struct Selection {
     binding: Digest,
@@ -59,19 +61,24 @@ struct Selection {
     recipe: Vec<u8>,
 }
 
-/// The release of a transaction that was sealed before.
+/// Returns the persisted result of a completed build.
 pub(super) fn sealed(options: &Options, transaction: &Name) -> Option<Built> {
     Workspace::of(options, transaction).read(BUILT)
 }
 
-/// Builds a release, and says meanwhile what is being done.
-pub(super) fn build(options: &Options, order: &Order, cancel: &Cancel, report: &dyn Fn(&str)) -> Result<Built, String> {
-    let Order { transaction, binding, admitted, anew } = order;
-    let begin = || {
+/// Builds a release and passes progress messages to `report`.
+pub(super) fn build(
+    options: &Options,
+    request: &BuildRequest,
+    cancel: &Cancel,
+    report: &dyn Fn(&str),
+) -> Result<Built, String> {
+    let BuildRequest { transaction, binding, admitted, force } = request;
+    let open_log = || {
         prune_logs(&options.logs, options.retain_logs.saturating_sub(1))?;
         Log::create(&options.log(transaction))
     };
-    let mut log = begin().map_err(|error| format!("the log cannot be written: {error}"))?;
+    let mut log = open_log().map_err(|error| format!("the log cannot be written: {error}"))?;
     let workspace = Workspace::of(options, transaction);
     let admitted = admitted.as_deref();
     let build = Build {
@@ -79,7 +86,7 @@ pub(super) fn build(options: &Options, order: &Order, cancel: &Cancel, report: &
         transaction,
         binding,
         admitted,
-        anew: *anew,
+        force: *force,
         cancel,
         report,
         workspace,
@@ -87,17 +94,17 @@ pub(super) fn build(options: &Options, order: &Order, cancel: &Cancel, report: &
     };
     let result = build.run(&mut log).map_err(|error| runtime::error_chain(&*error));
     if result.is_err()
-        && let Err(error) = build.tidy()
+        && let Err(error) = build.clean_up()
     {
-        // It is removed with the workspace.
-        log.say(&format!("what it made is still there: {error}"));
+        // The files are removed later, with the workspace.
+        log.write_status(&format!("cannot remove the build's files: {error}"));
     }
     match &result {
         Ok(built) if admitted == Some(built) => {
-            log.say(&format!("nothing has changed since release {}", built.release));
+            log.write_status(&format!("nothing has changed since release {}", built.release));
         }
-        Ok(built) => log.say(&format!("sealed release {}", built.release)),
-        Err(error) => log.say(error),
+        Ok(built) => log.write_status(&format!("sealed release {}", built.release)),
+        Err(error) => log.write_status(error),
     }
     result
 }
@@ -109,7 +116,7 @@ struct Build<'a> {
     transaction: &'a Name,
     binding: &'a Document<Binding>,
     admitted: Option<&'a Built>,
-    anew: bool,
+    force: bool,
     cancel: &'a Cancel,
     report: &'a dyn Fn(&str),
     workspace: Workspace,
@@ -122,9 +129,10 @@ impl Build<'_> {
         let selection = self.select(log)?;
         let plan = admit_commit(&selection.facts.revision, &selection.recipe, self.binding)?;
         if succession(self.admitted.map(|admitted| &admitted.plan), &plan)? == Succession::Migrates {
-            migration::Place::check(self.binding.state_root().as_path())?;
+            migration::StagingDir::check(self.binding.state_root().as_path())?;
         }
-        let same = self.admitted.filter(|admitted| !self.anew && self.would_be(admitted, &plan, &selection.facts));
+        let same =
+            self.admitted.filter(|admitted| !self.force && self.is_up_to_date(admitted, &plan, &selection.facts));
         if let Some(admitted) = same {
             self.workspace.write(BUILT, admitted)?;
             return Ok(admitted.clone());
@@ -141,9 +149,9 @@ impl Build<'_> {
         self.steps(&recipe, &selection.facts, log)?;
         for artifact in recipe.artifacts.iter().filter(|artifact| artifact.source_kind == SourceKind::RunnerOutput) {
             let runner = artifact.runner.as_ref().ok_or("an artifact names no runner")?;
-            let most =
-                self.binding.runners.get(runner).ok_or("an artifact's runner is not the binding's")?.disk_mebibytes;
-            artifacts.push(release::collect(artifact, &self.tree(runner), &release, &self.room(most))?);
+            let limit =
+                self.binding.runners.get(runner).ok_or("an artifact's runner is not in the binding")?.disk_mebibytes;
+            artifacts.push(release::collect(artifact, &self.tree(runner), &release, &self.budget(limit))?);
         }
         let built = self.seal(plan, selection.facts, inputs, artifacts)?;
         for runner in runners {
@@ -152,8 +160,8 @@ impl Build<'_> {
         Ok(built)
     }
 
-    /// Removes what a build made that failed: it may be what fills the disk, on which the failure has to be recorded.
-    fn tidy(&self) -> io::Result<()> {
+    /// Removes the files of a failed build. They may fill the disk on which the failure has to be recorded.
+    fn clean_up(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.workspace.0)? {
             let entry = entry?;
             if entry.file_type()?.is_dir() {
@@ -163,9 +171,9 @@ impl Build<'_> {
         Ok(())
     }
 
-    /// Whether a release is sound and was made from this source, recipe and binding, with the carried file as it is now.
-    fn would_be(&self, release: &Built, plan: &Plan, facts: &Facts) -> bool {
-        let made_from = |built: &Built| (built.plan.id(), built.facts.revision.clone());
+    /// Whether `release` is intact and has the same commit, recipe, binding and carried file.
+    fn is_up_to_date(&self, release: &Built, plan: &Plan, facts: &Facts) -> bool {
+        let inputs_of = |built: &Built| (built.plan.id(), built.facts.revision.clone());
         let binding = &self.binding;
         let carried = |installed: &Path| {
             let carry = binding.workload.carry.as_ref().map(|carry| Carry {
@@ -174,23 +182,23 @@ impl Build<'_> {
             });
             carry.is_none_or(|carry| carry.is_in(installed))
         };
-        made_from(release) == (plan.id(), facts.revision.clone())
+        inputs_of(release) == (plan.id(), facts.revision.clone())
             && Releases::open(binding.release_root().as_path()).is_ok_and(|releases| {
                 releases.verify(&release.release).is_ok() && carried(&releases.path(&release.release))
             })
     }
 
-    fn room(&self, mebibytes: u32) -> Room {
-        Room::new(u64::from(mebibytes) << 20, self.cancel.clone())
+    fn budget(&self, mebibytes: u32) -> WriteBudget {
+        WriteBudget::new(u64::from(mebibytes) << 20, self.cancel.clone())
     }
 
     fn tree(&self, runner: &Name) -> PathBuf {
         self.workspace.0.join(format!("runner-{runner}"))
     }
 
-    fn doing(&self, log: &mut Log, what: &str) {
-        (self.report)(what);
-        log.say(what);
+    fn report_progress(&self, log: &mut Log, message: &str) {
+        (self.report)(message);
+        log.write_status(message);
     }
 
     fn bounds(&self) -> Bounds {
@@ -204,9 +212,9 @@ impl Build<'_> {
         }
         DirBuilder::new().recursive(true).mode(0o711).create(&self.workspace.0)?;
         let repository = &self.binding.repository;
-        self.doing(log, &format!("fetching {}", repository.origin));
+        self.report_progress(log, &format!("fetching {}", repository.origin));
         let (facts, recipe) = self.options.sources.select(&self.binding.target, repository, &self.bounds())?;
-        log.say(&format!("selected commit {}", facts.revision));
+        log.write_status(&format!("selected commit {}", facts.revision));
         let selection = Selection { binding, facts, recipe };
         self.workspace.write(SELECTION, &selection)?;
         Ok(selection)
@@ -233,45 +241,45 @@ impl Build<'_> {
             .into())
     }
 
-    /// The artifacts that are part of the source, taken before anything runs that could change them.
+    /// Collects the artifacts that come from the source tree, before any step can modify them.
     fn committed(&self, recipe: &Recipe, facts: &Facts, log: &mut Log) -> Result<Vec<Sealed>> {
         let committed = |artifact: &&Artifact| artifact.source_kind == SourceKind::WorktreeTree;
         let mut artifacts = recipe.artifacts.iter().filter(committed).peekable();
         if artifacts.peek().is_none() {
             return Ok(Vec::new());
         }
-        self.doing(log, "unpacking the source");
+        self.report_progress(log, "unpacking the source");
         let tree = self.workspace.0.join("source");
         self.unpack(facts, &tree)?;
-        let room = self.room(self.binding.repository.maximum_mebibytes);
+        let budget = self.budget(self.binding.repository.maximum_mebibytes);
         let collected: Result<Vec<Sealed>, _> =
-            artifacts.map(|artifact| release::collect(artifact, &tree, &self.workspace.release(), &room)).collect();
+            artifacts.map(|artifact| release::collect(artifact, &tree, &self.workspace.release(), &budget)).collect();
         release::remove(&tree)?;
         Ok(collected?)
     }
 
-    /// Gives a runner its tree, with the inputs in their places.
+    /// Unpacks the source and the external inputs for a runner.
     fn prepare(&self, recipe: &Recipe, facts: &Facts, runner: &Name, log: &mut Log) -> Result<Vec<(Name, Digest)>> {
-        self.doing(log, &format!("unpacking the source for the runner {runner}"));
+        self.report_progress(log, &format!("unpacking the source for the runner {runner}"));
         let tree = self.tree(runner);
         self.unpack(facts, &tree)?;
         let mut inputs = Vec::new();
         for input in recipe.external_inputs.iter().filter(|input| input.runner == *runner) {
-            self.doing(log, &format!("fetching input {}", input.id));
+            self.report_progress(log, &format!("fetching input {}", input.id));
             let fetched = self.options.inputs.get(input, self.binding.repository.user.ids(), &self.bounds())?;
             let root = tree.canonicalize()?;
-            let place = tree.join(input.destination.as_str());
-            let parent = place.parent().unwrap_or(&tree);
+            let destination = tree.join(input.destination.as_str());
+            let parent = destination.parent().unwrap_or(&tree);
             fs::create_dir_all(parent)?;
-            if !parent.canonicalize()?.starts_with(&root) || place.is_symlink() {
+            if !parent.canonicalize()?.starts_with(&root) || destination.is_symlink() {
                 return Err(format!("input {}: {} is a link", input.id, input.destination).into());
             }
-            fs::copy(fetched, place)?;
+            fs::copy(fetched, destination)?;
             inputs.push((input.id.clone(), input.sha256.digest()));
         }
-        let runner = self.binding.runners.get(runner).ok_or("a step names no runner of the binding")?;
+        let runner = self.binding.runners.get(runner).ok_or("a step's runner is not in the binding")?;
         fs::set_permissions(&tree, Permissions::from_mode(0o700))?;
-        give_all(&tree, runner.user.ids())?;
+        chown_recursive(&tree, runner.user.ids())?;
         Ok(inputs)
     }
 
@@ -280,19 +288,19 @@ impl Build<'_> {
         let scratch = self.workspace.0.join("scratch");
         for (index, step) in recipe.steps.iter().enumerate() {
             let phase = format!("{:?}", step.phase).to_lowercase();
-            self.doing(log, &format!("{phase} step {}", step.id));
-            let runner = self.binding.runners.get(&step.runner).ok_or("a step names no runner of the binding")?;
+            self.report_progress(log, &format!("{phase} step {}", step.id));
+            let runner = self.binding.runners.get(&step.runner).ok_or("a step's runner is not in the binding")?;
             release::remove(&scratch)?;
             fs::create_dir(&scratch)?;
             let name = format!("idunn-{}-{index}", &Digest::of(self.transaction.as_str()).hex()[..16]);
             let cache = self.binding.runner_cache(&step.runner);
             let (workspace, cache) = (&*self.tree(&step.runner), cache.as_path());
-            let place = Place { name: &name, workspace, cache, scratch: &scratch };
+            let paths = StepPaths { name: &name, workspace, cache, scratch: &scratch };
             let mut step = step.clone();
             if recipe.program.is_some() {
                 step.required_environment.extend(runner.environment.keys().chain(runner.secret_files.keys()).cloned());
             }
-            let result = runner::run(runner, &step, stamp, place, self.options.cgroups.as_ref(), log, self.cancel);
+            let result = runner::run(runner, &step, stamp, paths, self.options.cgroups.as_ref(), log, self.cancel);
             release::remove(&scratch)?;
             result.map_err(|error| format!("{phase} step {}: {}", step.id, runtime::error_chain(&error)))?;
         }
@@ -318,11 +326,11 @@ impl Build<'_> {
     }
 }
 
-fn give_all(path: &Path, owner: (u32, u32)) -> io::Result<()> {
-    give(path, owner)?;
+fn chown_recursive(path: &Path, owner: (u32, u32)) -> io::Result<()> {
+    set_owner(path, owner)?;
     if !path.is_symlink() && path.is_dir() {
         for entry in fs::read_dir(path)? {
-            give_all(&entry?.path(), owner)?;
+            chown_recursive(&entry?.path(), owner)?;
         }
     }
     Ok(())

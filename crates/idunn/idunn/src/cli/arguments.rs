@@ -2,89 +2,89 @@
 
 pub use super::init::Init;
 use super::{CommandError, Result};
-use crate::bindings::this_node;
-use crate::paths::Paths;
-use crate::service::{self, Drivers, NginxOptions};
+use crate::config::bindings::this_node;
+use crate::daemon::{self, Drivers, NginxOptions};
+use crate::system::paths::Paths;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Decides which incarnation of each service on this host runs, writes and takes traffic.
+/// Deploys services and static sites from Git to this host.
 #[derive(Debug, Parser)]
 #[command(name = "idunn", version, arg_required_else_help = true)]
 pub struct Arguments {
-    /// Directory below which `etc/idunn`, `var/lib/idunn` and `run/idunn` are
+    /// Prefix for `etc/idunn`, `var/lib/idunn` and `run/idunn`
     ///
-    /// Nothing else is: what a binding names or takes for granted, as in `/srv`, `/etc/gamecult` and `/var/lib/gamecult`,
-    /// stays where the binding says.
+    /// It does not apply to the paths in bindings or to their defaults under `/srv`, `/etc/gamecult` and
+    /// `/var/lib/gamecult`.
     #[arg(long, global = true, env = "IDUNN_ROOT", default_value = "/", value_name = "DIRECTORY")]
     pub root: PathBuf,
-    /// What this host is called in `placement.nodes` of bindings; its host name if absent
+    /// Name of this host, matched against `placement.nodes` in bindings [default: the host name]
     #[arg(long, global = true, env = "IDUNN_NODE", value_name = "NAME")]
     pub node: Option<String>,
-    /// How answers are written
+    /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t)]
     pub output: Output,
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// How answers are written.
+/// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Output {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Human,
-    /// For programs.
+    /// JSON.
     Json,
 }
 
-/// What to do.
+/// The subcommand.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Serve all targets: the daemon
+    /// Run the daemon
     Serve(Box<Serve>),
-    /// Build the selected source of a target and put it in the place of what runs
+    /// Build and deploy a target
     ///
-    /// Follows the deployment and ends with 0 when the release is admitted, 1 when it is not, and 3 when the time to wait
-    /// is over while the deployment goes on. It also ends with 3 when a release keeps crashing with the write lease.
-    /// Nothing is done if the source, the recipe, the binding, the secrets and the carried file are unchanged.
+    /// Prints the deployment's progress. Exits with 0 on success and 1 on failure. Exits with 3 if the deployment is
+    /// still running at the timeout, or if the release keeps crashing with the write lease. Does nothing if the source,
+    /// recipe, binding, secrets and carried file are unchanged.
     Up(Up),
-    /// End a service, and leave it so until the next `idunn up`
+    /// Stop a service until the next `idunn up`
     ///
-    /// Its connections are served to the end and no more come, and datagrams find nobody; then it gives up writing and
-    /// ends. Its state and releases stay; `idunn-provision remove` removes them.
+    /// Stops accepting connections and datagrams, drains open connections, revokes the write lease and stops the
+    /// process. State and releases are kept; `idunn-provision remove` deletes them.
     Down(Change),
-    /// Say what runs, what is under way, and what is waited for
+    /// Show the status of targets and their deployments
     Status {
-        /// One target, with everything that is known of it
+        /// Show the details of this target
         target: Option<String>,
-        /// Ask every process what it is, and say what is expected, present and ready, and who provides what
+        /// Probe every process, and show its readiness, capabilities and dependencies
         #[arg(long)]
         incarnations: bool,
     },
-    /// Call off a deployment that has taken nothing from what runs
+    /// Cancel a deployment that has not begun to take over from the running release
     Cancel(Order),
-    /// Give up a deployment that does not get on, and go back to what ran before
+    /// Abandon a stuck deployment and restore the previous release
     Expire(Expire),
     /// Return to the previous release; for a service, it must use the same state generation
     Rollback(Change),
-    /// Check recipes and bindings without a daemon; all bindings of this host if no file is named
+    /// Validate recipes and bindings without a daemon
     Validate {
-        /// Files, or directories with `*.toml`
+        /// Files, or directories of `*.toml` files [default: this host's bindings]
         files: Vec<PathBuf>,
     },
-    /// List what needs an operator
+    /// List open incidents
     Incidents {
-        /// Those that are closed, too
+        /// Include closed incidents
         #[arg(long)]
         all: bool,
     },
-    /// Print what the last build and the running service of a target said
+    /// Print the logs of a target's last build and of its service
     Logs(Logs),
-    /// Say what is wrong on this host, and what helps
+    /// Diagnose problems on this host and suggest fixes
     Doctor(Host),
     /// Replace the process of a service with a new one of the same release
     Restart(Change),
@@ -97,44 +97,44 @@ pub enum Command {
 /// `idunn up`
 #[derive(Debug, Args)]
 pub struct Up {
-    /// A target, or `profile:NAME` for all targets of a profile that are not there yet, providers first
+    /// A target, or `profile:NAME` for the profile's undeployed targets in dependency order
     pub selector: String,
     /// Deploy the target even if nothing has changed
     #[arg(long)]
     pub again: bool,
-    /// Order it, and do not wait
+    /// Queue the request and return immediately
     #[arg(long)]
     pub no_wait: bool,
-    /// How long to wait; the deployment itself has the deadlines of its binding
+    /// How long to wait for the result; the deployment continues afterwards
     #[arg(long, default_value_t = 1800, value_name = "SECONDS")]
     pub timeout_seconds: u64,
-    /// Who asks for it, for the record
+    /// Name to record as the requester [default: the current user]
     #[arg(long, value_name = "NAME")]
     pub requested_by: Option<String>,
 }
 
-/// `idunn rollback` and `idunn down`
+/// `idunn rollback`, `idunn restart` and `idunn down`
 #[derive(Debug, Args)]
 pub struct Change {
     /// The target
     pub target: String,
-    /// Order it, and do not wait
+    /// Queue the request and return immediately
     #[arg(long)]
     pub no_wait: bool,
-    /// How long to wait
+    /// How long to wait for the result
     #[arg(long, default_value_t = 300, value_name = "SECONDS")]
     pub timeout_seconds: u64,
-    /// Who asks for it, for the record
+    /// Name to record as the requester [default: the current user]
     #[arg(long, value_name = "NAME")]
     pub requested_by: Option<String>,
 }
 
-/// An order about a deployment.
+/// Selects the deployment for `idunn cancel` and `idunn expire`.
 #[derive(Debug, Args)]
 pub struct Order {
-    /// The deployment, as `idunn up` and `idunn status` name it, or its target
+    /// A deployment ID from `idunn up` or `idunn status`, or a target name
     pub deployment: String,
-    /// Who orders it, for the record
+    /// Name to record as the requester [default: the current user]
     #[arg(long, value_name = "NAME")]
     pub requested_by: Option<String>,
 }
@@ -142,10 +142,10 @@ pub struct Order {
 /// `idunn expire`
 #[derive(Debug, Args)]
 pub struct Expire {
-    /// What to give up.
+    /// The deployment to abandon.
     #[command(flatten)]
     pub order: Order,
-    /// Go back even if the new process may have written what the old release does not understand
+    /// Restore the old release even if the new one may have written incompatible state
     #[arg(long)]
     pub accept_writes: bool,
 }
@@ -155,33 +155,33 @@ pub struct Expire {
 pub struct Logs {
     /// The target
     pub target: String,
-    /// Go on printing what comes
+    /// Keep printing new output
     #[arg(short, long)]
     pub follow: bool,
-    /// Only what the last build said
+    /// Print only the build log
     #[arg(long, conflicts_with = "service")]
     pub build: bool,
-    /// Only what the service said
+    /// Print only the service log
     #[arg(long)]
     pub service: bool,
-    /// How much of the end of each log is printed
+    /// Maximum amount to print from the end of each log
     #[arg(long, default_value_t = 64, value_name = "KIBIBYTES")]
     pub most: usize,
 }
 
-/// What drivers have to know of this host.
+/// Host settings for the workload and route drivers.
 #[derive(Debug, Args)]
 pub struct Host {
-    /// The program that stays with services while the daemon is restarted; `idunn-keeper` beside this one if absent
+    /// Path of the `idunn-keeper` helper [default: in the directory of this executable]
     #[arg(long, env = "IDUNN_KEEPER", value_name = "FILE")]
     pub keeper: Option<PathBuf>,
-    /// The main configuration of nginx
+    /// Main configuration file of nginx
     #[arg(long, env = "IDUNN_NGINX_CONFIGURATION", default_value = "/etc/nginx/nginx.conf", value_name = "FILE")]
     pub nginx_configuration: PathBuf,
-    /// Where nginx says which process it is
+    /// PID file of nginx
     #[arg(long, env = "IDUNN_NGINX_PID_FILE", default_value = "/run/nginx.pid", value_name = "FILE")]
     pub nginx_pid_file: PathBuf,
-    /// Where nginx writes the errors of routes
+    /// File to which nginx logs route errors
     #[arg(long, env = "IDUNN_NGINX_ERROR_LOG", default_value = "/var/log/nginx/error.log", value_name = "FILE")]
     pub nginx_error_log: PathBuf,
 }
@@ -189,41 +189,41 @@ pub struct Host {
 /// `idunn serve`
 #[derive(Debug, Args)]
 pub struct Serve {
-    /// Tell health at `/healthz`, metrics at `/metrics` and incarnations at `/catalogue` there; a loopback address, since
-    /// anybody may ask
+    /// Serve `/healthz`, `/metrics` and `/catalogue` on this address. They are unauthenticated, so use a loopback
+    /// address
     #[arg(long, env = "IDUNN_LISTEN", value_name = "ADDRESS")]
     pub listen: Option<SocketAddr>,
-    /// What it finds on this host.
+    /// Host settings for the drivers.
     #[command(flatten)]
     pub host: Host,
-    /// How soon orders are noticed
+    /// Interval for polling for new requests
     #[arg(long, default_value_t = 250, value_name = "MILLISECONDS", value_parser = clap::value_parser!(u64).range(10..))]
     pub notice_millis: u64,
-    /// How often each target is looked at though nothing happened
+    /// Interval for rechecking idle targets
     #[arg(long, default_value_t = 60, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     pub look_again_seconds: u64,
-    /// How long a process may take to end before it is killed
+    /// Time between SIGTERM and SIGKILL when stopping a process
     #[arg(long, default_value_t = 30, value_name = "SECONDS")]
     pub stop_grace_seconds: u64,
-    /// Builds at the same time
+    /// Maximum number of concurrent builds
     #[arg(long, default_value_t = 1, value_name = "COUNT")]
     pub builds: usize,
-    /// Builds that may wait
+    /// Maximum number of queued builds
     #[arg(long, default_value_t = 256, value_name = "COUNT")]
     pub builds_waiting: usize,
-    /// How long a fetched input may be
+    /// Maximum size of an external input
     #[arg(long, default_value_t = 2048, value_name = "MEBIBYTES")]
     pub most_input: u64,
-    /// Logs of builds that are kept
+    /// Number of build logs to keep
     #[arg(long, default_value_t = 100, value_name = "COUNT")]
     pub retain_logs: usize,
-    /// Deployments, restarts and incidents that are remembered
+    /// Number of past deployments, restarts and incidents to keep
     #[arg(long, default_value_t = 500, value_name = "COUNT")]
     pub retain_history: usize,
-    /// What is logged: a level, or `level,part=level`
+    /// Log filter: a level, or `level,module=level`
     #[arg(long, env = "IDUNN_LOG", default_value = "info", value_name = "FILTER")]
     pub log: String,
-    /// How it is logged: `human` or `json`
+    /// Log format: `human` or `json`
     #[arg(long, env = "IDUNN_LOG_FORMAT", default_value = "human", value_name = "FORMAT")]
     pub log_format: runtime::logging::Format,
 }
@@ -239,18 +239,18 @@ impl Arguments {
 }
 
 impl Host {
-    /// The program that outlives the daemon.
+    /// Locates `idunn-keeper`.
     pub(super) fn keeper(&self) -> Result<PathBuf> {
-        let beside = || Ok(std::env::current_exe()?.with_file_name("idunn-keeper"));
-        let keeper = self.keeper.clone().map_or_else(beside, Ok::<_, CommandError>)?;
+        let default_path = || Ok(std::env::current_exe()?.with_file_name("idunn-keeper"));
+        let keeper = self.keeper.clone().map_or_else(default_path, Ok::<_, CommandError>)?;
         if keeper.is_file() {
             return Ok(keeper);
         }
         let keeper = keeper.display();
-        Err(CommandError::Other(format!("{keeper} is missing: install it beside `idunn`, or name it with `--keeper`")))
+        Err(CommandError::Other(format!("{keeper} is missing: install it next to `idunn`, or pass `--keeper`")))
     }
 
-    /// The drivers of this host, or why there are none.
+    /// Creates the drivers. Fails if `idunn-keeper` is missing.
     pub(crate) fn drivers(&self, paths: Paths) -> std::result::Result<Drivers, String> {
         let keeper = self.keeper().map_err(|error| runtime::error_chain(&error))?;
         Ok(Drivers::new(paths, keeper, self.nginx()))
@@ -267,11 +267,16 @@ impl Host {
 
 impl Serve {
     pub(super) fn start_log(&self) -> std::result::Result<(), runtime::logging::Error> {
-        runtime::logging::init(self.log_format, &self.log)
+        // Filters may use the former module names.
+        let filter = self
+            .log
+            .replace("idunn::service::act", "idunn::daemon::effects")
+            .replace("idunn::service", "idunn::daemon");
+        runtime::logging::init(self.log_format, &filter)
     }
 
-    pub(super) fn into_options(self, paths: Paths, node: Option<String>) -> Result<service::Options> {
-        Ok(service::Options {
+    pub(super) fn into_options(self, paths: Paths, node: Option<String>) -> Result<daemon::Options> {
+        Ok(daemon::Options {
             paths,
             node: node.unwrap_or_else(this_node),
             keeper: self.host.keeper()?,

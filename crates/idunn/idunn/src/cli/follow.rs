@@ -1,8 +1,8 @@
-//! Follows deployments: what they do, for how long, and what they wait for.
+//! Prints the progress of deployments until they finish.
 
-use super::{FAILED, Records, Result, UNDER_WAY, say, trouble};
-use crate::incarnation::target_of;
-use crate::service::{Now, Waiting};
+use super::{Context, FAILED, Result, UNDER_WAY, diagnostics, print};
+use crate::daemon::{LiveStatus, Waiting};
+use crate::release::incarnation::target_of;
 use idunn_promotion::{Failure, Kind, Outcome, Phase, State, Transaction};
 use idunn_runtime::Name;
 use os_linux::termination::Termination;
@@ -10,79 +10,78 @@ use std::io::IsTerminal;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Between looks.
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Following stops when a release has crashed this often with the write lease.
 const MAX_CRASHES: u32 = 2;
 
-/// What shells expect of a command that Ctrl-C ended.
+/// The conventional exit code after SIGINT.
 const INTERRUPTED: i32 = 130;
 
-/// What is waited for longer than this is worth a line.
-const WORTH_A_LINE: Duration = Duration::from_secs(1);
+/// Waits shorter than this are not printed.
+const MIN_REPORTED_WAIT: Duration = Duration::from_secs(1);
 
-/// Prints what happens until all are over or the time is, counted from `begin`. Answers whether each reached its goal, as far
-/// as it is over.
-pub(super) fn follow(records: &Records, ids: &[Name], begin: Instant, limit: Duration) -> Result<Vec<Option<bool>>> {
+/// Prints progress until all deployments finish or `limit` has passed since `started`. Returns whether each one
+/// succeeded, or `None` if it is unfinished.
+pub(super) fn follow(ctx: &Context, ids: &[Name], started: Instant, limit: Duration) -> Result<Vec<Option<bool>>> {
     let terminal = std::io::stdout().is_terminal();
     let mut lines: Vec<Line> = ids.iter().map(|id| Line::new(id.clone())).collect();
     loop {
         let mut live = String::new();
         for line in lines.iter_mut().filter(|line| line.ended.is_none()) {
-            let news = line.look(records, begin)?;
-            if !news.is_empty() {
-                say(&format!("{}{news}", if terminal { "\r\x1b[2K" } else { "" }))?;
+            let output = line.poll(ctx, started)?;
+            if !output.is_empty() {
+                print(&format!("{}{output}", if terminal { "\r\x1b[2K" } else { "" }))?;
             }
-            live = format!("{:7.1}s  {} {}", begin.elapsed().as_secs_f32(), line.id, line.text());
+            live = format!("{:7.1}s  {} {}", started.elapsed().as_secs_f32(), line.id, line.text());
         }
-        let over = begin.elapsed() >= limit;
-        if over || lines.iter().all(|line| line.ended.is_some()) {
+        let timed_out = started.elapsed() >= limit;
+        if timed_out || lines.iter().all(|line| line.ended.is_some()) {
             if lines.iter().any(|line| line.ended.is_none()) {
-                say("\nthe time to wait is over; the deployment goes on, and `idunn status` shows it\n")?;
+                print("\ntimed out waiting; the deployment continues, see `idunn status`\n")?;
             }
             return Ok(lines.iter().map(|line| line.ended).collect());
         }
         if lines.iter().all(|line| line.ended.is_some() || line.crashes >= MAX_CRASHES) {
-            say(
+            print(
                 "not waiting any longer; the service accepts no writes while the daemon keeps retrying, and `idunn status` shows it\n",
             )?;
             return Ok(lines.iter().map(|line| line.ended).collect());
         }
         if terminal {
-            // Longer lines would leave their beginnings on the screen.
+            // Truncate the line, because a wrapped line cannot be erased.
             let width = rustix::termios::tcgetwinsize(std::io::stdout()).map_or(80, |size| usize::from(size.ws_col));
-            say(&format!("\r\x1b[2K{}", live.chars().take(width.saturating_sub(1)).collect::<String>()))?;
+            print(&format!("\r\x1b[2K{}", live.chars().take(width.saturating_sub(1)).collect::<String>()))?;
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// Ctrl-C, which ends this command but nothing that it ordered.
-pub(super) struct Interruption(Arc<Mutex<Left>>);
+/// Handles Ctrl-C, which exits this command but does not cancel its deployments.
+pub(super) struct InterruptHandler(Arc<Mutex<Pending>>);
 
-/// What an interrupted command leaves.
+/// The unfinished work to report on Ctrl-C.
 #[derive(Default)]
-struct Left {
-    ordered: Vec<Name>,
-    /// Targets that it would have come to later.
+struct Pending {
+    submitted: Vec<Name>,
+    /// Targets that have not been submitted yet.
     later: Vec<Name>,
 }
 
-impl Interruption {
-    /// Call it before the first thread starts.
+impl InterruptHandler {
+    /// Installs the handler. Must be called before any thread is spawned.
     pub(super) fn catch() -> Result<Self> {
         let termination = Termination::catch()?;
-        let shared = Arc::<Mutex<Left>>::default();
-        let left = shared.clone();
+        let shared = Arc::<Mutex<Pending>>::default();
+        let pending = shared.clone();
         std::thread::spawn(move || {
             termination.wait();
-            let Left { ordered, later } = &*left.lock().unwrap_or_else(PoisonError::into_inner);
-            for id in ordered {
-                eprint!("\n{id} goes on: `idunn status` shows it, and `idunn cancel {id}` calls it off");
+            let Pending { submitted, later } = &*pending.lock().unwrap_or_else(PoisonError::into_inner);
+            for id in submitted {
+                eprint!("\n{id} continues: see `idunn status`, or cancel it with `idunn cancel {id}`");
             }
             for target in later {
-                eprint!("\n{target} was not ordered: the same command goes on with it");
+                eprint!("\n{target} was not queued: run the same command again to deploy it");
             }
             eprintln!();
             std::process::exit(INTERRUPTED);
@@ -90,14 +89,14 @@ impl Interruption {
         Ok(Self(shared))
     }
 
-    /// These were ordered, and go on without this command; the targets that come `later` do not.
-    pub(super) fn leaves(&self, ids: &[Name], later: Vec<Name>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Left { ordered: ids.to_vec(), later };
+    /// Records the submitted deployments and the targets that are still to be submitted.
+    pub(super) fn set_pending(&self, ids: &[Name], later: Vec<Name>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Pending { submitted: ids.to_vec(), later };
     }
 }
 
-/// What the caller's shell is told of deployments that were followed.
-pub(super) fn code(ended: &[Option<bool>]) -> u8 {
+/// Converts the results of [`follow`] to an exit code.
+pub(super) fn exit_code(ended: &[Option<bool>]) -> u8 {
     match ended {
         _ if ended.contains(&None) => UNDER_WAY,
         _ if ended.contains(&Some(false)) => FAILED,
@@ -105,18 +104,18 @@ pub(super) fn code(ended: &[Option<bool>]) -> u8 {
     }
 }
 
-/// One deployment as it was told last.
+/// The last reported status of one deployment.
 struct Line {
     id: Name,
     phase: &'static str,
     waiting: Vec<Waiting>,
     since: Instant,
-    told: bool,
+    reported: bool,
     /// How often this deployment, or the one that it waits for, has crashed with the write lease.
     crashes: u32,
     /// The warning about an unenforced lease. Saved early, because the daemon drops the plan of a failed first release.
     unenforced: Option<String>,
-    /// Whether it reached its goal.
+    /// Whether the deployment succeeded, once it has finished.
     ended: Option<bool>,
 }
 
@@ -127,7 +126,7 @@ impl Line {
             phase: "",
             waiting: Vec::new(),
             since: Instant::now(),
-            told: true,
+            reported: true,
             crashes: 0,
             unenforced: None,
             ended: None,
@@ -135,32 +134,32 @@ impl Line {
     }
 
     fn text(&self) -> String {
-        let on: Vec<&str> = self.waiting.iter().map(|waiting| waiting.what.as_str()).collect();
-        if on.is_empty() { self.phase.to_owned() } else { format!("{}: {}", self.phase, on.join("; ")) }
+        let reasons: Vec<&str> = self.waiting.iter().map(|waiting| waiting.what.as_str()).collect();
+        if reasons.is_empty() { self.phase.to_owned() } else { format!("{}: {}", self.phase, reasons.join("; ")) }
     }
 
-    /// Looks at what is new, and says it in whole lines.
-    fn look(&mut self, records: &Records, begin: Instant) -> Result<String> {
+    /// Reads the current status and returns the new lines to print.
+    fn poll(&mut self, ctx: &Context, started: Instant) -> Result<String> {
         let target = target_of(&self.id).unwrap_or_else(|| self.id.clone());
-        let state = records.control.target(&target)?;
-        let time = begin.elapsed().as_secs_f32();
+        let state = ctx.control.target(&target)?;
+        let time = started.elapsed().as_secs_f32();
         let transaction = state.as_ref().and_then(|state| state.transactions().find(|tx| tx.id == self.id));
         let ended = match transaction {
             Some(tx) if tx.phase == Phase::Complete => Some(tx.clone()),
             Some(_) => None,
-            None if state.as_ref().is_some_and(|state| state.queue.iter().any(|waits| waits.id == self.id)) => None,
-            None => match records.history.list()?.into_iter().find(|past| past.transaction.id == self.id) {
+            None if state.as_ref().is_some_and(|state| state.queue.iter().any(|request| request.id == self.id)) => None,
+            None => match ctx.history.list()?.into_iter().find(|past| past.transaction.id == self.id) {
                 Some(past) => Some(past.transaction),
                 None => {
                     self.ended = Some(false);
-                    return Ok(format!("{time:7.1}s  {} was called off before it began\n", self.id));
+                    return Ok(format!("{time:7.1}s  {} was cancelled before it started\n", self.id));
                 }
             },
         };
         if self.unenforced.is_none()
             && let Some(sealed) = transaction.or(ended.as_ref()).and_then(|tx| tx.sealed)
         {
-            self.unenforced = trouble::unenforced_lease(records, &target, &sealed.release);
+            self.unenforced = diagnostics::unenforced_lease(ctx, &target, &sealed.release);
         }
         if let Some(tx) = ended {
             self.ended = Some(matches!(tx.outcome, Some(Outcome::Admitted | Outcome::Unchanged)));
@@ -169,106 +168,105 @@ impl Line {
             let caveat = caveat
                 .map(|text| format!("          the state may have changed, because {text}\n"))
                 .unwrap_or_default();
-            let output = trouble::last_output(records, &target, &tx)
-                .or_else(|| rollback_commit(records, &target, &tx))
+            let output = diagnostics::last_output(ctx, &target, &tx)
+                .or_else(|| rollback_commit(ctx, &target, &tx))
                 .unwrap_or_default();
             return Ok(format!("{time:7.1}s  {} {}\n{caveat}{output}", self.id, outcome(&tx)));
         }
-        let phase = transaction.map_or("waits for its turn", |tx| doing(tx.phase));
-        let mut news = String::new();
+        let phase = transaction.map_or("is queued", |tx| describe_phase(tx.phase));
+        let mut output = String::new();
         let crashed = state.as_ref().and_then(|state| state.deployment.as_ref()).filter(|tx| tx.crashed_with_lease());
-        if let Some(advice) = state.as_ref().and_then(trouble::crash_with_lease).filter(|_| self.crashes == 0) {
-            news = format!("{time:7.1}s  {advice}\n");
+        if let Some(advice) = state.as_ref().and_then(diagnostics::crash_with_lease).filter(|_| self.crashes == 0) {
+            output = format!("{time:7.1}s  {advice}\n");
         }
         self.crashes = crashed.map_or(0, |tx| tx.attempt - 1);
-        let waiting = state.map(|state| Now::of(&records.paths.live(&target), &state).waiting).unwrap_or_default();
+        let waiting = state.map(|state| LiveStatus::of(&ctx.paths.live(&target), &state).waiting).unwrap_or_default();
 
         if phase != self.phase {
             self.phase = phase;
-            news += &format!("{time:7.1}s  {} {phase}\n", self.id);
+            output += &format!("{time:7.1}s  {} {phase}\n", self.id);
         }
         if waiting != self.waiting {
-            (self.waiting, self.since, self.told) = (waiting, Instant::now(), false);
-        } else if !self.told && self.since.elapsed() >= WORTH_A_LINE {
-            self.told = true;
+            (self.waiting, self.since, self.reported) = (waiting, Instant::now(), false);
+        } else if !self.reported && self.since.elapsed() >= MIN_REPORTED_WAIT {
+            self.reported = true;
             for Waiting { what, command } in &self.waiting {
                 let help = command.as_ref().map(|command| format!("  (try: {command})")).unwrap_or_default();
-                news += &format!("{time:7.1}s  {} {phase}: {what}{help}\n", self.id);
+                output += &format!("{time:7.1}s  {} {phase}: {what}{help}\n", self.id);
             }
         }
-        Ok(news)
+        Ok(output)
     }
 }
 
 /// Names the commit that a successful rollback restored.
-fn rollback_commit(records: &Records, target: &Name, tx: &Transaction) -> Option<String> {
+fn rollback_commit(ctx: &Context, target: &Name, tx: &Transaction) -> Option<String> {
     let sealed = tx.sealed.filter(|_| tx.kind == Kind::Rollback && tx.outcome == Some(Outcome::Admitted))?;
-    Some(format!(
-        "          rolled back to commit {}\n",
-        records.built.get(target, &sealed.release).ok()?.facts.revision
-    ))
+    Some(format!("          rolled back to commit {}\n", ctx.built.get(target, &sealed.release).ok()?.facts.revision))
 }
 
-/// What a deployment does in a phase.
-pub(super) fn doing(phase: Phase) -> &'static str {
+/// Describes a phase. The text follows the deployment's ID.
+pub(super) fn describe_phase(phase: Phase) -> &'static str {
     match phase {
-        Phase::Sealing => "builds",
-        Phase::Starting => "starts",
-        Phase::Warming => "warms up",
-        Phase::Fencing => "takes over writing",
-        Phase::Leasing => "gets the write lease",
-        Phase::AwaitingReady => "gets ready",
-        Phase::Routing => "takes over the route",
-        Phase::Committing => "proves itself once more",
-        Phase::Draining => "serves its clients to the end",
-        Phase::Ending => "ends",
-        Phase::Removing => "is removed",
-        Phase::Aborting => "is given up",
-        Phase::Complete => "is over",
+        Phase::Sealing => "is building",
+        Phase::Starting => "is starting",
+        Phase::Warming => "is warming up",
+        Phase::Fencing => "is fencing the old writer",
+        Phase::Leasing => "is acquiring the write lease",
+        Phase::AwaitingReady => "is waiting for readiness",
+        Phase::Routing => "is switching the route",
+        Phase::Committing => "is being verified",
+        Phase::Draining => "is draining connections",
+        Phase::Ending => "is stopping",
+        Phase::Removing => "is being removed",
+        Phase::Aborting => "is aborting",
+        Phase::Complete => "is complete",
     }
 }
 
-/// How a transaction ended, to follow its name.
+/// Describes the outcome of a transaction. The text follows its ID.
 pub(super) fn outcome(tx: &Transaction) -> String {
-    let what = match (tx.kind, tx.taken) {
-        (Kind::Down, _) => "`idunn status` says whether the service goes on",
-        (Kind::Remove, _) => "what was removed stays removed",
-        (_, None) => "what ran before was not changed",
+    let description = match (tx.kind, tx.taken) {
+        (Kind::Down, _) => "`idunn status` shows whether the service is still running",
+        (Kind::Remove, _) => "the removal may be partial",
+        (_, None) => "the running release was not changed",
         _ if tx.leased => "the candidate held the write lease, and its writes were not undone",
-        _ => "all is as it was before",
+        _ => "the previous state was restored",
     };
     match &tx.outcome {
-        Some(Outcome::Admitted) if tx.kind == Kind::Down => "is over: the service is down".to_owned(),
-        Some(Outcome::Admitted) if tx.kind == Kind::Remove => "is over: nothing of it runs or is remembered".to_owned(),
+        Some(Outcome::Admitted) if tx.kind == Kind::Down => "is complete: the service is down".to_owned(),
+        Some(Outcome::Admitted) if tx.kind == Kind::Remove => "is complete: the target is removed".to_owned(),
         Some(Outcome::Admitted) => "is admitted".to_owned(),
-        Some(Outcome::Unchanged) if tx.kind == Kind::Down => "changes nothing: the service was down already".to_owned(),
+        Some(Outcome::Unchanged) if tx.kind == Kind::Down => "changed nothing: the service was already down".to_owned(),
         Some(Outcome::Unchanged) => {
-            "brings nothing new: what is admitted was made from the same (`--again` deploys it all the same)".to_owned()
+            "changed nothing: the release is up to date (`--again` forces a deployment)".to_owned()
         }
         Some(Outcome::FailedBeforeFencing(failure) | Outcome::FailedAfterFencing(failure)) => {
-            format!("failed: {failure}\n          {what}{}", hint(tx, failure))
+            format!("failed: {failure}\n          {description}{}", hint(tx, failure))
         }
-        None => "is under way".to_owned(),
+        None => "is in progress".to_owned(),
     }
 }
 
-/// Where more is to be found.
+/// Suggests the log that explains a failure.
 fn hint(tx: &Transaction, failure: &Failure) -> String {
     let target = target_of(&tx.id).map(|target| target.to_string()).unwrap_or_default();
     match failure {
-        Failure::Build(_) | Failure::Migration(_) => format!("; `idunn logs {target} --build` has the whole log"),
+        Failure::Build(_) | Failure::Migration(_) => format!("; see `idunn logs {target} --build`"),
         Failure::Exited(_) | Failure::Unhealthy | Failure::Deadline(_) | Failure::Unproven(..) => {
-            format!("; `idunn logs {target}` has what it said")
+            format!("; see `idunn logs {target}`")
         }
         _ => String::new(),
     }
 }
 
-/// What a target does, for one line of the status.
+/// Summarizes a target's transactions for the status table.
 pub(super) fn summary(state: &State) -> String {
     let mut parts: Vec<String> = state
         .transactions()
-        .map(|tx| format!("{} {}", tx.id, if tx.phase == Phase::Complete { "drains" } else { doing(tx.phase) }))
+        .map(|tx| {
+            format!("{} {}", tx.id, if tx.phase == Phase::Complete { "is draining" } else { describe_phase(tx.phase) })
+        })
         .collect();
     if !state.queue.is_empty() {
         parts.push(format!("{} waiting", state.queue.len()));

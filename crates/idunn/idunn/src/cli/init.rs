@@ -3,13 +3,13 @@
 mod binding;
 mod recipe;
 
-use super::{CommandError, Records, Result, name, say};
-use crate::admission::admit;
-use crate::binding::{Binding, check_together};
-use crate::declaration::Recipe;
-use crate::document::text::{GroupName, Origin};
-use crate::document::{self, Document};
-use crate::runner::give;
+use super::{CommandError, Context, Result, name, print};
+use crate::build::runner::set_owner;
+use crate::config::admission::admit;
+use crate::config::binding::{Binding, check_together};
+use crate::config::document::text::{GroupName, Origin};
+use crate::config::document::{self, Document};
+use crate::config::recipe::Recipe;
 use idunn_runtime::Name;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write};
@@ -55,7 +55,7 @@ pub struct Init {
     command: Vec<String>,
 }
 
-pub(super) fn init(records: &Records, root: &Path, options: &Init) -> Result<u8> {
+pub(super) fn init(ctx: &Context, root: &Path, options: &Init) -> Result<u8> {
     let tree = PathBuf::from(git(&options.directory, &["rev-parse", "--show-toplevel"], "run `git init` there")?);
     let recipe_path = tree.join(RECIPE);
     let has_recipe = recipe_path.try_exists()?;
@@ -76,14 +76,14 @@ pub(super) fn init(records: &Records, root: &Path, options: &Init) -> Result<u8>
             recipe.name()
         )));
     }
-    let binding_path = records.paths.bindings().join(format!("{target}.toml"));
-    let odin_path = options.odin.then(|| records.paths.odin());
+    let binding_path = ctx.paths.bindings().join(format!("{target}.toml"));
+    let odin_path = options.odin.then(|| ctx.paths.odin());
     for path in odin_path.iter().chain([&binding_path]) {
         if path.try_exists()? {
             return Err(CommandError::Other(format!("{} exists: edit or remove it", path.display())));
         }
     }
-    let others = records.bindings.all()?.bindings;
+    let others = ctx.bindings.all()?.bindings;
     let text = binding::generate(&tree, &std::path::absolute(root)?, &recipe, &others, options)?;
     let binding: Document<Binding> = Document::read(&binding_path.display().to_string(), text.as_bytes())?;
     others.iter().try_for_each(|other| check_together(&[other, &binding]))?;
@@ -94,20 +94,20 @@ pub(super) fn init(records: &Records, root: &Path, options: &Init) -> Result<u8>
         let new: Vec<&Path> = recipe_path.ancestors().take_while(|path| !path.exists()).collect();
         written += &create(&recipe_path, recipe.text())?;
         let owner = tree.metadata()?;
-        new.into_iter().try_for_each(|path| give(path, (owner.uid(), owner.gid())))?;
+        new.into_iter().try_for_each(|path| set_owner(path, (owner.uid(), owner.gid())))?;
     }
     written += &create(&binding_path, binding.text())?;
     if let Some(path) = odin_path {
         written += &create(&path, &format!("target = {}\n", quote(target)))?;
     }
-    say(&written)?;
+    print(&written)?;
     if let Err(problems) = admit(&recipe, &binding) {
-        say(&format!("Complete the binding before you deploy:\n{problems}\n"))?;
+        print(&format!("Complete the binding before you deploy:\n{problems}\n"))?;
     }
     let local = binding.repository.origin.is_local().then(|| Path::new(binding.repository.origin.as_str()));
     let toolchains = binding.runners.values().flat_map(|runner| &runner.root).map(|root| root.as_path());
     local.into_iter().chain(toolchains).for_each(warn_if_private);
-    say(&next_steps(&recipe, &binding))?;
+    print(&next_steps(&recipe, &binding))?;
     Ok(0)
 }
 
@@ -130,7 +130,7 @@ fn next_steps(recipe: &Recipe, binding: &Binding) -> String {
 
 fn warn_if_private(path: &Path) {
     let private = |path: &&Path| path.metadata().is_ok_and(|metadata| metadata.mode() & 0o001 == 0);
-    if let Some(closed) = path.ancestors().find(private).filter(|_| crate::command::is_root()) {
+    if let Some(closed) = path.ancestors().find(private).filter(|_| crate::system::command::is_root()) {
         eprintln!(
             "warning: builds run as an unprivileged user that cannot enter {}: move {} and update the binding",
             closed.display(),

@@ -1,8 +1,8 @@
-//! `idunn logs`: what the last build and the running service of a target said.
+//! `idunn logs`: prints the logs of a target's last build and of its service.
 
 use super::arguments::Logs;
-use super::{CommandError, Records, Result, name, say};
-use crate::incarnation::target_of;
+use super::{CommandError, Context, Result, name, print};
+use crate::release::incarnation::target_of;
 use idunn_promotion::State;
 use idunn_runtime::{Digest, Name};
 use std::fs::{self, File};
@@ -10,81 +10,80 @@ use std::io::{self, IsTerminal, Read, Seek, SeekFrom};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-/// Between looks when following.
-const PAUSE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(super) fn logs(records: &Records, options: &Logs) -> Result<u8> {
+pub(super) fn logs(ctx: &Context, options: &Logs) -> Result<u8> {
     let target = name(&options.target)?;
-    if records.control.target(&target)?.is_none() {
-        // It may have been misspelt.
-        records.bindings.of(&target)?;
+    if ctx.control.target(&target)?.is_none() {
+        // Reports a misspelt name.
+        ctx.bindings.of(&target)?;
     }
-    let most = options.most << 10;
-    let (mut build, mut service) = (Build::default(), Service::default());
-    let mut words = if options.build { None } else { last_words(records, &target)? };
-    let built = if options.service { None } else { newest(records, &target)?.map(|(built, _)| built) };
-    let mut said = Vec::new();
-    // What was said first comes first.
-    if let Some((_, words)) = words.take_if(|(ended, _)| built.is_some_and(|built| *ended < built)) {
-        said.extend(words);
+    let limit = options.most << 10;
+    let (mut build, mut service) = (BuildCursor::default(), ServiceCursor::default());
+    let mut previous = if options.build { None } else { exit_log(ctx, &target)? };
+    let built = if options.service { None } else { latest_build_log(ctx, &target)?.map(|(built, _)| built) };
+    let mut output = Vec::new();
+    // Print the logs in chronological order.
+    if let Some((_, previous)) = previous.take_if(|(ended, _)| built.is_some_and(|built| *ended < built)) {
+        output.extend(previous);
     }
     loop {
         if !options.service {
-            said.extend(build.news(records, &target, most)?);
+            output.extend(build.read_new(ctx, &target, limit)?);
         }
-        said.extend(words.take().into_iter().flat_map(|(_, words)| words));
+        output.extend(previous.take().into_iter().flat_map(|(_, previous)| previous));
         if !options.build {
-            said.extend(service.news(records, &target, most)?);
+            output.extend(service.read_new(ctx, &target, limit)?);
         }
-        let text = String::from_utf8_lossy(&said);
-        say(&if io::stdout().is_terminal() { tame(&text) } else { text.into_owned() })?;
+        let text = String::from_utf8_lossy(&output);
+        print(&if io::stdout().is_terminal() { escape_controls(&text) } else { text.into_owned() })?;
         if !options.follow {
-            if said.is_empty() {
-                return Err(CommandError::Other(format!("{target} has said nothing yet")));
+            if output.is_empty() {
+                return Err(CommandError::Other(format!("{target} has no logs yet")));
             }
             return Ok(0);
         }
-        said.clear();
-        std::thread::sleep(PAUSE);
+        output.clear();
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// What others said, so that it cannot command a terminal: what would is shown as its picture.
-fn tame(text: &str) -> String {
-    let tame = |one: char| match one {
-        '\n' | '\t' => one,
-        '\0'..='\x1f' => char::from_u32(0x2400 + u32::from(one)).unwrap_or(' '),
-        _ if one.is_control() => char::REPLACEMENT_CHARACTER,
-        _ => one,
+/// Replaces control characters with visible symbols, so that a log cannot inject terminal escape sequences.
+fn escape_controls(text: &str) -> String {
+    let escape_controls = |character: char| match character {
+        '\n' | '\t' => character,
+        '\0'..='\x1f' => char::from_u32(0x2400 + u32::from(character)).unwrap_or(' '),
+        _ if character.is_control() => char::REPLACEMENT_CHARACTER,
+        _ => character,
     };
-    text.chars().map(tame).collect()
+    text.chars().map(escape_controls).collect()
 }
 
 /// The output of the most recently exited processes, and when it was saved.
-fn last_words(records: &Records, target: &Name) -> Result<Option<(SystemTime, Vec<u8>)>> {
-    let path = records.paths.last_words(target);
+fn exit_log(ctx: &Context, target: &Name) -> Result<Option<(SystemTime, Vec<u8>)>> {
+    let path = ctx.paths.exit_log(target);
     match fs::read(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        words => Ok(Some((path.metadata()?.modified()?, words?))),
+        previous => Ok(Some((path.metadata()?.modified()?, previous?))),
     }
 }
 
-/// The log of a build, as far as it was printed.
+/// The read position in a build log.
 #[derive(Default)]
-struct Build {
+struct BuildCursor {
     path: PathBuf,
     printed: u64,
 }
 
-impl Build {
-    fn news(&mut self, records: &Records, target: &Name, most: usize) -> Result<Vec<u8>> {
-        let Some((_, path)) = newest(records, target)? else { return Ok(Vec::new()) };
+impl BuildCursor {
+    fn read_new(&mut self, ctx: &Context, target: &Name, limit: usize) -> Result<Vec<u8>> {
+        let Some((_, path)) = latest_build_log(ctx, target)? else { return Ok(Vec::new()) };
         let mut log = File::open(&path)?;
         let length = log.metadata()?.len();
         let mut text = Vec::new();
         if path != self.path {
             text.extend(heading(&format!("build {}", path.file_stem().unwrap_or_default().to_string_lossy())));
-            self.printed = length.saturating_sub(most as u64);
+            self.printed = length.saturating_sub(limit as u64);
             self.path = path;
         }
         log.seek(SeekFrom::Start(self.printed.min(length)))?;
@@ -94,9 +93,9 @@ impl Build {
     }
 }
 
-/// The log of the last build, and when that was written to.
-fn newest(records: &Records, target: &Name) -> Result<Option<(SystemTime, PathBuf)>> {
-    let entries = match fs::read_dir(records.paths.build_logs()) {
+/// Returns the modification time and path of the latest build log.
+fn latest_build_log(ctx: &Context, target: &Name) -> Result<Option<(SystemTime, PathBuf)>> {
+    let entries = match fs::read_dir(ctx.paths.build_logs()) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         result => result?,
     };
@@ -111,25 +110,25 @@ fn newest(records: &Records, target: &Name) -> Result<Option<(SystemTime, PathBu
     Ok(found.into_iter().max())
 }
 
-/// The output of a service, as far as it was printed.
+/// The read position in a service's output.
 #[derive(Default)]
-struct Service {
+struct ServiceCursor {
     instance: Option<Digest>,
     last: Vec<u8>,
 }
 
-impl Service {
-    fn news(&mut self, records: &Records, target: &Name, most: usize) -> Result<Vec<u8>> {
-        let Some(state) = records.control.target(target)? else { return Ok(Vec::new()) };
-        // One that is just being started or removed has said nothing.
+impl ServiceCursor {
+    fn read_new(&mut self, ctx: &Context, target: &Name, limit: usize) -> Result<Vec<u8>> {
+        let Some(state) = ctx.control.target(target)? else { return Ok(Vec::new()) };
+        // Skip instances without a bundle, which are being started or removed.
         let found = processes(&state).find_map(|instance| {
-            let bundle = idunn_runtime::Bundle::read(&records.paths.instance(target, &instance)).ok()?;
+            let bundle = idunn_runtime::Bundle::read(&ctx.paths.instance(target, &instance)).ok()?;
             Some((instance, bundle))
         });
         let Some((instance, bundle)) = found else { return Ok(Vec::new()) };
-        let built = records.built.get(target, &bundle.expected.release)?;
-        let driver = records.drivers.workload(built.plan.binding());
-        let tail = driver.and_then(|driver| driver.logs(&instance, most));
+        let built = ctx.built.get(target, &bundle.expected.release)?;
+        let driver = ctx.drivers.workload(built.plan.binding());
+        let tail = driver.and_then(|driver| driver.logs(&instance, limit));
         let tail = tail.map_err(|error| CommandError::Other(runtime::error_chain(&error)))?;
         let mut text = Vec::new();
         if self.instance != Some(instance) && !tail.is_empty() {
@@ -142,13 +141,13 @@ impl Service {
     }
 }
 
-/// The processes whose words matter, the newest first.
+/// Returns the target's current instances, newest first.
 fn processes(state: &State) -> impl Iterator<Item = Digest> {
     let started = state.transactions().filter(|tx| tx.slot.is_some()).map(|tx| tx.instance);
     started.chain(state.admitted.map(|admitted| admitted.member.instance))
 }
 
-/// How much of `new` was at the end of `old` already.
+/// Returns the length of the longest suffix of `old` that is a prefix of `new`.
 fn overlap(old: &[u8], new: &[u8]) -> usize {
     (0..old.len()).map(|start| &old[start..]).find(|rest| new.starts_with(rest)).map_or(0, <[u8]>::len)
 }
@@ -159,17 +158,16 @@ fn heading(text: &str) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    //! What is new at the end of a log of which only the end is read, and what a terminal is shown of it.
 
-    use super::{overlap, tame};
+    use super::{escape_controls, overlap};
 
     #[test]
-    fn what_would_command_a_terminal_is_shown_instead() {
-        assert_eq!(tame("\x1b[2Jgone\r\n\tü \u{9b}2J"), "␛[2Jgone␍\n\tü \u{fffd}2J");
+    fn escapes_control_characters() {
+        assert_eq!(escape_controls("\x1b[2Jgone\r\n\tü \u{9b}2J"), "␛[2Jgone␍\n\tü \u{fffd}2J");
     }
 
     #[test]
-    fn only_what_is_new_is_printed() {
+    fn finds_the_overlap_of_two_log_tails() {
         for (old, new, expected) in [
             ("", "ab", 0),
             ("ab", "ab", 2),

@@ -1,56 +1,56 @@
-//! `idunn validate`: reads recipes and bindings offline, and says everything that is wrong with them.
+//! `idunn validate`: checks recipes and bindings offline and reports every problem.
 
 #[cfg(test)]
 mod tests;
 
-use crate::admission::admit;
-use crate::binding::{Binding, check_together};
-use crate::bindings::check_writers;
-use crate::declaration::Recipe;
-use crate::document::{self, Document, Findings, Problem, Problems, Strict, has_field};
+use crate::config::admission::admit;
+use crate::config::binding::{Binding, check_together};
+use crate::config::bindings::check_writers;
+use crate::config::document::{self, Document, Findings, Problem, Problems, Strict, has_field};
+use crate::config::recipe::Recipe;
 use idunn_runtime::Digest;
 use serde::Serialize;
 use std::fmt::Write as _;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// How the answer is written.
+/// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Format {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Human,
-    /// For programs.
+    /// JSON.
     Json,
 }
 
-/// What came of it.
+/// The result of validation.
 #[derive(Debug, Serialize)]
 pub struct Report {
-    /// Whether there is nothing wrong.
+    /// Whether no problem was found.
     pub valid: bool,
     /// How many files were read.
     pub files: usize,
-    /// What would be deployed: each recipe that a binding admits.
+    /// The recipes that a binding admits.
     pub plans: Vec<Admitted>,
-    /// Everything that is wrong.
+    /// All problems found.
     pub problems: Vec<Problem>,
 }
 
 /// A recipe that a binding admits.
 #[derive(Debug, Serialize)]
 pub struct Admitted {
-    /// The target of both.
+    /// The name of the target.
     pub target: String,
-    /// The plan they make.
+    /// The ID of the resulting plan.
     pub plan: Digest,
 }
 
-/// Reads the files, or the `*.toml` of directories, and compares recipes with the bindings of their targets and
-/// bindings with each other. Those in the directory `installed` must be safe from others, too. Nothing else is opened.
+/// Validates files, or the `*.toml` files in directories. Checks recipes against their bindings, and bindings against
+/// each other. Also checks the permissions of files in the `installed` directory. Opens no other files.
 #[must_use]
 pub fn validate(paths: &[PathBuf], installed: &Path) -> Report {
-    let mut found = Found { installed: installed.to_owned(), ..Found::default() };
+    let mut found = Validator { installed: installed.to_owned(), ..Validator::default() };
     for path in paths {
         found.path(path);
     }
@@ -58,13 +58,13 @@ pub fn validate(paths: &[PathBuf], installed: &Path) -> Report {
 }
 
 impl Report {
-    /// 0 when everything is right, 1 when something is wrong.
+    /// Returns 0 if all files are valid, and 1 otherwise.
     #[must_use]
     pub fn exit_code(&self) -> u8 {
         u8::from(!self.valid)
     }
 
-    /// What is printed.
+    /// Formats the report.
     #[must_use]
     pub fn text(&self, format: Format) -> String {
         if format == Format::Json {
@@ -81,14 +81,14 @@ impl Report {
         let _ = match self.problems.len() {
             0 => writeln!(text, "{files}, no problems"),
             1 => writeln!(text, "{files}, 1 problem"),
-            many => writeln!(text, "{files}, {many} problems"),
+            count => writeln!(text, "{files}, {count} problems"),
         };
         text
     }
 }
 
 #[derive(Default)]
-struct Found {
+struct Validator {
     installed: PathBuf,
     files: usize,
     recipes: Vec<Document<Recipe>>,
@@ -96,27 +96,29 @@ struct Found {
     problems: Vec<Problem>,
 }
 
-impl Found {
+impl Validator {
     fn path(&mut self, path: &Path) {
-        if let Err(why) = self.check_writers(path) {
-            return self.whole(path, why);
+        if let Err(reason) = self.check_writers(path) {
+            return self.add_file_problem(path, reason);
         }
         let result = if path.is_dir() { self.directory(path) } else { self.file(path) };
         match result {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => self.whole(path, "is not there".to_owned()),
-            Err(error) => self.whole(path, format!("cannot be read: {error}")),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.add_file_problem(path, "does not exist".to_owned())
+            }
+            Err(error) => self.add_file_problem(path, format!("cannot be read: {error}")),
             Ok(()) => {}
         }
     }
 
-    /// Whether a binding that counts on this host, or the directory of all, can be believed.
+    /// Checks the ownership and mode of the installed bindings and their directory.
     fn check_writers(&self, path: &Path) -> Result<(), String> {
-        let is_one = path.parent() == Some(&self.installed);
-        if !path.exists() || !is_one && path != self.installed {
+        let is_installed = path.parent() == Some(&self.installed);
+        if !path.exists() || !is_installed && path != self.installed {
             return Ok(());
         }
         check_writers(&self.installed, "directory")?;
-        if is_one { check_writers(path, "file") } else { Ok(()) }
+        if is_installed { check_writers(path, "file") } else { Ok(()) }
     }
 
     fn directory(&mut self, path: &Path) -> io::Result<()> {
@@ -125,7 +127,7 @@ impl Found {
         files.retain(|file| file.extension().is_some_and(|extension| extension == "toml"));
         files.sort();
         if files.is_empty() {
-            self.whole(path, "the directory has no `*.toml`".to_owned());
+            self.add_file_problem(path, "the directory has no `*.toml`".to_owned());
         }
         for file in files {
             self.path(&file);
@@ -137,7 +139,7 @@ impl Found {
         let bytes = document::contents(path)?;
         self.files += 1;
         let name = path.display().to_string();
-        // No recipe has these, and no binding is without them.
+        // Every binding has these fields, and no recipe does.
         if ["repository", "workload"].iter().any(|field| has_field(&bytes, field)) {
             read(&name, &bytes, &mut self.bindings, &mut self.problems);
         } else {
@@ -146,7 +148,7 @@ impl Found {
         Ok(())
     }
 
-    fn whole(&mut self, path: &Path, message: String) {
+    fn add_file_problem(&mut self, path: &Path, message: String) {
         self.problems.push(Problem::of_file(path, message));
     }
 

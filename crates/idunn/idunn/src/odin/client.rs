@@ -1,10 +1,10 @@
 //! Finds the host's managed Odin and fetches its reports.
 
 use super::report::Report;
-use crate::http::{self, Bounded};
-use crate::paths::Paths;
-use crate::stops::plain;
 use crate::store::Control;
+use crate::store::brakes::sanitize;
+use crate::system::paths::Paths;
+use crate::util::http::{self, Bounded};
 use idunn_runtime::{Bundle, Digest, Name, new_seed};
 use serde::Deserialize;
 use std::io::{self, Read, Write};
@@ -27,10 +27,12 @@ struct Config {
 /// Returns the target that `odin.toml` names, or `None` if there is no such file.
 pub(crate) fn configured(paths: &Paths) -> Result<Option<Name>, String> {
     let path = paths.odin();
-    let config = match crate::document::contents(&path) {
+    let config = match crate::config::document::contents(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => Err(error.to_string()),
-        Ok(bytes) => toml::from_str::<Config>(&String::from_utf8_lossy(&bytes)).map_err(|error| plain(error.message())),
+        Ok(bytes) => {
+            toml::from_str::<Config>(&String::from_utf8_lossy(&bytes)).map_err(|error| sanitize(error.message()))
+        }
     };
     config.map(|config| Some(config.target)).map_err(|cause| {
         format!(
@@ -97,6 +99,6 @@ fn fetch(bundle: &Path, target: &Name) -> http::Result<Report> {
     let (head, body) = response.split_once("\r\n\r\n").ok_or("it closed the connection")?;
     match head.split(' ').nth(1).unwrap_or_default() {
         "200" => Report::verify(body, &path, &activation.public_key),
-        status => Err(plain(&format!("GET /report returned {status:.3}: {:.300}", body.trim())).into()),
+        status => Err(sanitize(&format!("GET /report returned {status:.3}: {:.300}", body.trim())).into()),
     }
 }

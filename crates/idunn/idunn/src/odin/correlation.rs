@@ -1,9 +1,10 @@
-//! The three truths of each incarnation: expected, present and ready, and everything in which they disagree.
+//! Determines whether each incarnation is expected, present and ready.
 //!
-//! What was configured only ever makes something expected. Present is what proved itself, and ready what can do its work.
+//! An incarnation is *expected* once the daemon publishes it, *present* once its process proves its identity, and
+//! *ready* once it is healthy and its required dependencies are ready.
 
-use super::providers::{Lack, Offer, is_required, providers};
-use crate::stops::plain;
+use super::providers::{Offer, UnresolvedReason, is_required, providers};
+use crate::store::brakes::sanitize;
 use idunn_runtime::{
     Activation, Capability, Challenge, Dependency, DependencyKind, Digest, Disagreement, Evidence, Expected, Health,
     Lease, Limits, Name, Presence, PublicKey, Startup, TrustAnchor,
@@ -15,109 +16,110 @@ use std::fmt;
 /// One incarnation, as Idunn publishes it.
 #[derive(Clone, Debug)]
 pub struct Incarnation {
-    /// What was sealed.
+    /// The expected identity.
     pub expected: Expected,
-    /// The process of it that the workload driver saw.
+    /// The activation record, once the workload driver has observed the process.
     pub activation: Option<Activation>,
     /// The write lease of that process.
     pub lease: Option<Lease>,
-    /// Whose signature its answers must have.
+    /// The key that must sign its presence responses.
     pub anchor: Option<TrustAnchor>,
-    /// Whether the process is admitted to serve. Any other is a candidate, and provides nothing yet.
+    /// Whether the process is admitted. Otherwise it is a candidate, and provides no capabilities yet.
     pub admitted: bool,
-    /// How its providers outside of Idunn are looked at.
-    pub outside: BTreeMap<Dependency, Outside>,
+    /// The external provider of each external dependency.
+    pub outside: BTreeMap<Dependency, ExternalProvider>,
 }
 
-/// A provider outside of Idunn, as the operator bound it.
+/// A provider that Idunn does not manage, as configured in the binding.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Outside {
-    /// Where it is: `http://` or `tcp://`, an address and a port.
+pub struct ExternalProvider {
+    /// `http://` or `tcp://`, an address and a port.
     pub endpoint: String,
-    /// The path at which it tells its health.
+    /// The path of its HTTP health check.
     pub health_path: Option<String>,
 }
 
-/// What a process said when it was asked.
+/// A process's response to a presence challenge.
 #[derive(Clone, Debug)]
-pub struct Heard {
-    /// Its presence.
+pub struct PresenceResponse {
+    /// The signed response.
     pub presence: Presence,
-    /// The question.
+    /// The challenge that was sent.
     pub challenge: Challenge,
-    /// The highest sequence number that was known of this start before; 0 when none was, or when that was forgotten.
+    /// The highest sequence number seen earlier for this activation, or 0 if none is known.
     pub after_sequence: u64,
 }
 
-/// What was found out by asking; why not, where nothing was.
+/// The results of a round of probes.
 #[derive(Clone, Debug, Default)]
 pub struct Observations {
-    /// Of processes, by the digests of their activations.
-    pub heard: BTreeMap<Digest, Result<Heard, String>>,
-    /// Of providers outside of Idunn.
-    pub reached: BTreeMap<Outside, Result<(), String>>,
+    /// Presence responses, by activation digest.
+    pub heard: BTreeMap<Digest, Result<PresenceResponse, String>>,
+    /// Health check results of external providers.
+    pub reached: BTreeMap<ExternalProvider, Result<(), String>>,
 }
 
-/// What is true of one incarnation.
+/// The status of one incarnation.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Correlation {
     /// The target.
     pub target: Name,
-    /// What is expected: the digest of that record, which tells incarnations of a target apart.
+    /// The digest of the expected identity, which distinguishes the incarnations of a target.
     pub expected: Digest,
     /// Its release.
     pub release: Digest,
-    /// The commit that it was made from.
+    /// The commit that the release was built from.
     pub revision: String,
     /// Whether it is admitted to serve; otherwise it is a candidate.
     pub admitted: bool,
-    /// Its process, once that was seen.
+    /// The instance ID, once the process has been observed.
     pub instance: Option<Digest>,
-    /// Whether that process has proved what it is.
+    /// Whether the process has proved its identity.
     pub present: bool,
-    /// Whether it can do its work: it says so, nothing disagrees, and what it requires is ready.
+    /// Whether the process is healthy, has no disagreements, and all its required dependencies are ready.
     pub ready: bool,
-    /// What it says of its health.
+    /// The health that the process reports.
     pub health: Option<Health>,
-    /// What it provides.
+    /// The capabilities that it provides.
     pub capabilities: BTreeSet<Capability>,
-    /// What it needs, and who provides that.
+    /// Its dependencies and their providers.
     pub dependencies: Vec<Resolved>,
-    /// Everything that is not as it should be.
+    /// All differences between the expected and the observed state.
     pub disagreements: Vec<Disagreement>,
 }
 
-/// A dependency, and who provides it now.
+/// A dependency and its current providers.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Resolved {
-    /// How it is needed.
+    /// The kind of dependency.
     pub kind: DependencyKind,
-    /// What is needed.
+    /// The name of the capability.
     pub capability: Name,
-    /// In which form.
+    /// The schema of its interface.
     pub schema: Name,
-    /// In which version of it.
+    /// The version of the schema.
     pub compatibility: String,
-    /// How much of it.
+    /// The minimum capacity of a provider.
     pub minimum_capacity: u32,
-    /// By when.
+    /// When the provider must be ready.
     pub startup: Startup,
-    /// Everybody ready who provides it.
+    /// The providers that are ready.
     pub providers: Vec<Name>,
-    /// Why nobody does.
-    pub lacks: Option<Lack>,
+    /// The reason that there is no provider.
+    pub lacks: Option<UnresolvedReason>,
 }
 
-/// Correlates what is published with what was observed. The same arguments make the same answer.
+/// Compares the published incarnations with the probe results. This is a pure function.
 #[must_use]
-pub fn correlate(all: &[Incarnation], seen: &Observations, idunn: &PublicKey, now: u64) -> Vec<Correlation> {
-    let mut found: Vec<Correlation> = all.iter().map(|one| one.alone(seen, idunn, now)).collect();
-    // Whoever lacks something is struck out until nobody does, so two that need each other are ready together.
+pub fn correlate(all: &[Incarnation], observed: &Observations, idunn: &PublicKey, now: u64) -> Vec<Correlation> {
+    let mut found: Vec<Correlation> = all.iter().map(|item| item.own_status(observed, idunn, now)).collect();
+    // Propagate unreadiness until a fixed point, so that healthy services in a dependency cycle stay ready.
     loop {
         let offers = offers(all, &found);
-        let lacks = |one: &Incarnation| {
-            let mut required = one.expected.dependencies.iter().filter(|needed| is_required(needed));
-            required.any(|needed| resolve(needed, &one.expected.target, &one.outside, &offers, seen).is_err())
+        let lacks = |item: &Incarnation| {
+            let mut required = item.expected.dependencies.iter().filter(|dependency| is_required(dependency));
+            required
+                .any(|dependency| resolve(dependency, &item.expected.target, &item.outside, &offers, observed).is_err())
         };
         let unready: Vec<usize> = (0..all.len()).filter(|index| found[*index].ready && lacks(&all[*index])).collect();
         if unready.is_empty() {
@@ -128,70 +130,70 @@ pub fn correlate(all: &[Incarnation], seen: &Observations, idunn: &PublicKey, no
     let offers = offers(all, &found);
     let resolved: Vec<Vec<Resolved>> = all
         .iter()
-        .map(|one| Resolved::all(&one.expected.target, &one.expected.dependencies, &one.outside, &offers, seen))
+        .map(|item| Resolved::all(&item.expected.target, &item.expected.dependencies, &item.outside, &offers, observed))
         .collect();
     for (correlation, resolved) in found.iter_mut().zip(resolved) {
-        let lacking = resolved.iter().enumerate().filter(|(_, one)| one.kind != DependencyKind::Optional);
-        correlation.disagreements.extend(lacking.filter_map(|(number, one)| {
-            let why = one.lacks.as_ref()?.to_string();
-            Some(disagreement(&format!("dependency-{number:03}-provider"), one.capability.to_string(), Some(why)))
+        let lacking = resolved.iter().enumerate().filter(|(_, item)| item.kind != DependencyKind::Optional);
+        correlation.disagreements.extend(lacking.filter_map(|(number, item)| {
+            let reason = item.lacks.as_ref()?.to_string();
+            Some(disagreement(&format!("dependency-{number:03}-provider"), item.capability.to_string(), Some(reason)))
         }));
         correlation.dependencies = resolved;
     }
     found
 }
 
-/// What admitted targets provide, with whether they are ready.
+/// Returns the capabilities and readiness of the admitted incarnations.
 #[must_use]
 pub fn offers<'a>(all: &'a [Incarnation], found: &[Correlation]) -> Vec<Offer<'a>> {
-    let admitted = all.iter().zip(found).filter(|(one, _)| one.admitted);
-    let offer = |(one, found): (&'a Incarnation, &Correlation)| Offer {
-        target: &one.expected.target,
-        capabilities: &one.expected.capabilities,
-        dependencies: &one.expected.dependencies,
+    let admitted = all.iter().zip(found).filter(|(item, _)| item.admitted);
+    let offer = |(item, found): (&'a Incarnation, &Correlation)| Offer {
+        target: &item.expected.target,
+        capabilities: &item.expected.capabilities,
+        dependencies: &item.expected.dependencies,
         ready: found.ready,
     };
     admitted.map(offer).collect()
 }
 
 fn resolve<'a>(
-    needed: &'a Dependency,
-    whose: &Name,
-    outside: &BTreeMap<Dependency, Outside>,
+    dependency: &'a Dependency,
+    consumer: &Name,
+    external: &BTreeMap<Dependency, ExternalProvider>,
     offers: &[Offer<'a>],
-    seen: &Observations,
-) -> Result<Vec<&'a Name>, Lack> {
-    if needed.kind != DependencyKind::ExternalOperatorBinding {
-        return providers(needed, whose, offers);
+    observed: &Observations,
+) -> Result<Vec<&'a Name>, UnresolvedReason> {
+    if dependency.kind != DependencyKind::ExternalOperatorBinding {
+        return providers(dependency, consumer, offers);
     }
-    let provider = needed.provider.as_ref().ok_or(Lack::Nobody)?;
-    let reached = outside.get(needed).and_then(|outside| seen.reached.get(outside));
+    let provider = dependency.provider.as_ref().ok_or(UnresolvedReason::Nobody)?;
+    let reached = external.get(dependency).and_then(|external| observed.reached.get(external));
     match reached {
         Some(Ok(())) => Ok(vec![provider]),
-        Some(Err(why)) => Err(Lack::Outside { provider: provider.clone(), why: plain(why) }),
-        None => Err(Lack::Outside { provider: provider.clone(), why: "it was not asked".to_owned() }),
+        Some(Err(reason)) => Err(UnresolvedReason::Outside { provider: provider.clone(), why: sanitize(reason) }),
+        None => Err(UnresolvedReason::Outside { provider: provider.clone(), why: "it was not probed".to_owned() }),
     }
 }
 
 impl Resolved {
-    /// Finds out who provides each of these dependencies of `whose`.
+    /// Resolves each dependency of the target `consumer`.
     #[must_use]
     pub fn all(
-        whose: &Name,
+        consumer: &Name,
         dependencies: &BTreeSet<Dependency>,
-        outside: &BTreeMap<Dependency, Outside>,
+        external: &BTreeMap<Dependency, ExternalProvider>,
         offers: &[Offer<'_>],
-        seen: &Observations,
+        observed: &Observations,
     ) -> Vec<Self> {
-        let one = |needed: &Dependency| {
-            let found = resolve(needed, whose, outside, offers, seen);
+        let one = |dependency: &Dependency| {
+            let found = resolve(dependency, consumer, external, offers, observed);
             Self {
-                kind: needed.kind,
-                capability: needed.capability.clone(),
-                schema: needed.schema.clone(),
-                compatibility: needed.compatibility.clone(),
-                minimum_capacity: needed.minimum_capacity,
-                startup: needed.startup,
+                kind: dependency.kind,
+                capability: dependency.capability.clone(),
+                schema: dependency.schema.clone(),
+                compatibility: dependency.compatibility.clone(),
+                minimum_capacity: dependency.minimum_capacity,
+                startup: dependency.startup,
                 lacks: found.as_ref().err().cloned(),
                 providers: found.unwrap_or_default().into_iter().cloned().collect(),
             }
@@ -201,8 +203,8 @@ impl Resolved {
 }
 
 impl Incarnation {
-    /// What is true of it, whatever others do.
-    fn alone(&self, seen: &Observations, idunn: &PublicKey, now: u64) -> Correlation {
+    /// Returns the status without regard to dependencies.
+    fn own_status(&self, observed: &Observations, idunn: &PublicKey, now: u64) -> Correlation {
         let Expected { target, release, source_revision, capabilities, .. } = &self.expected;
         let mut found = Correlation {
             target: target.clone(),
@@ -226,24 +228,24 @@ impl Incarnation {
             found.disagreements.push(disagreement("activation-issuer", "this Idunn", Some("another".to_owned())));
         }
         let mut detail = String::new();
-        let unheard = || Err("it was not asked".to_owned());
-        match seen.heard.get(&activation.digest()).cloned().unwrap_or_else(unheard) {
-            Ok(heard) => {
-                found.health = Some(heard.presence.state);
+        let not_probed = || Err("it was not probed".to_owned());
+        match observed.heard.get(&activation.digest()).cloned().unwrap_or_else(not_probed) {
+            Ok(response) => {
+                found.health = Some(response.presence.state);
                 // The first word is the nonce.
-                detail.extend(heard.presence.detail.split_once(' ').map(|(_, text)| format!(" ({text})")));
-                found.disagreements.extend(self.against(activation, &heard, now));
+                detail.extend(response.presence.detail.split_once(' ').map(|(_, text)| format!(" ({text})")));
+                found.disagreements.extend(self.verify(activation, &response, now));
             }
-            Err(why) => {
-                found.disagreements.push(disagreement("signed-presence-missing", "a signed presence", Some(why)));
+            Err(reason) => {
+                found.disagreements.push(disagreement("signed-presence-missing", "a signed presence", Some(reason)));
             }
         }
-        found.present = found.disagreements.iter().all(is_about_work);
+        found.present = found.disagreements.iter().all(affects_only_readiness);
         if self.expected.needs_write_lease && self.lease_of(activation).is_none() {
             found.disagreements.push(disagreement("projected-write-lease", "one for this process", None));
         }
         if let Some(health) = found.health.filter(|health| *health != Health::Active) {
-            found.disagreements.push(disagreement("health", "active", Some(word(health).to_owned() + &detail)));
+            found.disagreements.push(disagreement("health", "active", Some(health_name(health).to_owned() + &detail)));
         }
         found.ready = found.disagreements.is_empty();
         found
@@ -253,8 +255,8 @@ impl Incarnation {
         self.lease.as_ref().filter(|lease| lease.activation == activation.digest())
     }
 
-    /// Everything that speaks against what its process said.
-    fn against(&self, activation: &Activation, heard: &Heard, now: u64) -> Vec<Disagreement> {
+    /// Verifies a presence response and returns the disagreements.
+    fn verify(&self, activation: &Activation, response: &PresenceResponse, now: u64) -> Vec<Disagreement> {
         let Some(anchor) = &self.anchor else {
             return vec![disagreement("trust-anchor", "one for its presence", None)];
         };
@@ -263,32 +265,32 @@ impl Incarnation {
             activation,
             anchor,
             lease: self.lease_of(activation).map(Lease::digest),
-            challenge: Some(&heard.challenge),
-            after_sequence: heard.after_sequence,
+            challenge: Some(&response.challenge),
+            after_sequence: response.after_sequence,
             now,
             limits: Limits::default(),
         };
-        let shown = |one: Disagreement| Disagreement { observed: one.observed.as_deref().map(plain), ..one };
-        evidence.against(&heard.presence).into_iter().map(shown).collect()
+        let sanitized = |item: Disagreement| Disagreement { observed: item.observed.as_deref().map(sanitize), ..item };
+        evidence.against(&response.presence).into_iter().map(sanitized).collect()
     }
 
-    /// Whether its process has proved what it is.
-    pub(super) fn is_proved_by(&self, heard: &Heard, now: u64) -> bool {
-        let against = self.activation.as_ref().map(|activation| self.against(activation, heard, now));
-        against.is_some_and(|against| against.iter().all(is_about_work))
+    /// Whether the response proves the identity of the process.
+    pub(super) fn is_proved_by(&self, response: &PresenceResponse, now: u64) -> bool {
+        let against = self.activation.as_ref().map(|activation| self.verify(activation, response, now));
+        against.is_some_and(|against| against.iter().all(affects_only_readiness))
     }
 }
 
-/// Whether a disagreement leaves no doubt about who it is, but only about what it can do.
-fn is_about_work(found: &Disagreement) -> bool {
+/// Whether a disagreement affects only readiness, not identity.
+fn affects_only_readiness(found: &Disagreement) -> bool {
     found.code == "projected-write-lease" || found.code.starts_with("expected-capability-")
 }
 
 fn disagreement(code: &str, expected: impl Into<String>, observed: Option<String>) -> Disagreement {
-    Disagreement { code: code.to_owned(), expected: Some(expected.into()), observed: observed.as_deref().map(plain) }
+    Disagreement { code: code.to_owned(), expected: Some(expected.into()), observed: observed.as_deref().map(sanitize) }
 }
 
-fn word(health: Health) -> &'static str {
+fn health_name(health: Health) -> &'static str {
     match health {
         Health::Warming => "warming",
         Health::Active => "active",
@@ -297,26 +299,28 @@ fn word(health: Health) -> &'static str {
     }
 }
 
-/// In words, for people.
 impl fmt::Display for Correlation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let role = if self.admitted { "admitted" } else { "candidate" };
-        let truth = match (self.present, self.ready) {
+        let status = match (self.present, self.ready) {
             (_, true) => "expected, present and ready",
             (true, false) => "expected and present, not ready",
             (false, false) => "expected, not present",
         };
-        writeln!(f, "{} ({role}, commit {:.10}): {truth}", self.target, self.revision)?;
+        writeln!(f, "{} ({role}, commit {:.10}): {status}", self.target, self.revision)?;
         for Capability { capability, schema, compatibility, capacity } in &self.capabilities {
-            writeln!(f, "  provides {capability} as {schema} {compatibility}, for {capacity} at a time")?;
+            writeln!(f, "  provides {capability} as {schema} {compatibility}, capacity {capacity}")?;
         }
-        for one in &self.dependencies {
-            let Resolved { capability, schema, compatibility, providers, .. } = one;
+        for item in &self.dependencies {
+            let Resolved { capability, schema, compatibility, providers, .. } = item;
             let names: Vec<&str> = providers.iter().map(Name::as_str).collect();
-            let by = one.lacks.as_ref().map_or_else(|| format!("provided by {}", names.join(", ")), Lack::to_string);
-            let kind = if one.kind == DependencyKind::Optional { "can use" } else { "needs" };
+            let by = item
+                .lacks
+                .as_ref()
+                .map_or_else(|| format!("provided by {}", names.join(", ")), UnresolvedReason::to_string);
+            let kind = if item.kind == DependencyKind::Optional { "can use" } else { "needs" };
             writeln!(f, "  {kind} {capability} as {schema} {compatibility}: {by}")?;
         }
-        self.disagreements.iter().try_for_each(|one| writeln!(f, "  disagrees in {one}"))
+        self.disagreements.iter().try_for_each(|item| writeln!(f, "  mismatch in {item}"))
     }
 }

@@ -1,26 +1,26 @@
-//! In which order targets are started, so that providers come first, and which of them nobody needs a second time.
+//! Sorts targets so that providers start first, and skips redundant providers of shared infrastructure.
 
-use super::providers::{fits, is_required};
+use super::providers::{is_required, satisfies};
 use idunn_runtime::{Capability, Dependency, DependencyKind, Name};
 use std::collections::BTreeSet;
 
-/// What a target provides and needs, by its recipe.
+/// The capabilities and dependencies in a target's recipe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     /// The target.
     pub target: Name,
-    /// What it provides.
+    /// The capabilities that it provides.
     pub capabilities: BTreeSet<Capability>,
-    /// What it needs.
+    /// The capabilities that it needs.
     pub dependencies: BTreeSet<Dependency>,
 }
 
-/// What becomes of the targets that are to be started.
+/// The start order of a set of targets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Order {
-    /// Those to start together, then those that need them, and so on.
+    /// Groups of targets that can start concurrently. Each group depends only on earlier ones.
     pub rounds: Vec<Vec<Start>>,
-    /// Those that would be a second provider of shared infrastructure, each with the one that there is.
+    /// Redundant providers of shared infrastructure, each paired with the provider that is used instead.
     pub spare: Vec<(Name, Name)>,
 }
 
@@ -29,62 +29,60 @@ pub struct Order {
 pub struct Start {
     /// The target.
     pub target: Name,
-    /// What it needs of others that are started too: each capability, and everybody who provides it.
+    /// The capabilities that it needs from other targets in this order, each with its possible providers.
     pub needs: Vec<(Name, Vec<Name>)>,
 }
 
-/// Targets that cannot be started in any order.
+/// The reason that no start order exists.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OrderError {
-    /// Nobody provides what one needs.
+    /// A dependency has no provider.
     #[error(
-        "{target} needs {capability} as {schema} {compatibility}, for {capacity} at a time, which neither an admitted target \
-         nor another one of the profile provides"
+        "{target} needs {capability} as {schema} {compatibility} with capacity {capacity}, which no admitted \
+         target and no target in the profile provides"
     )]
     Nobody {
-        /// Who needs it.
+        /// The dependent target.
         target: Name,
-        /// What.
+        /// The name of the capability.
         capability: Name,
-        /// In which form.
+        /// The schema of its interface.
         schema: Name,
-        /// In which version.
+        /// The version of the schema.
         compatibility: String,
-        /// For how many.
+        /// The minimum capacity.
         capacity: u32,
     },
-    /// Each needs the next, and the last the first.
-    #[error(
-        "none of these can be the first: {0}; one of them has to do without at its start, with the kind `optional`"
-    )]
+    /// The dependencies form a cycle.
+    #[error("dependency cycle: {0}; change one of these dependencies to the kind `optional`")]
     Cycle(String),
 }
 
-/// Orders targets, when `there` are admitted already.
+/// Computes the start order of `members`, given the `admitted` targets.
 ///
 /// # Errors
-/// When some need each other, or something that nobody provides.
-pub fn order(members: &[Member], there: &[Member]) -> Result<Order, OrderError> {
+/// Fails if the dependencies form a cycle or one has no provider.
+pub fn order(members: &[Member], admitted: &[Member]) -> Result<Order, OrderError> {
     let (mut order, mut kept) = (Order::default(), Vec::new());
     for (index, member) in members.iter().enumerate() {
         let others = || members.iter().enumerate().filter(move |(other, _)| *other != index).map(|(_, other)| other);
-        match member.instead(there.iter().chain(kept.iter().copied()), others) {
+        match member.substitute(admitted.iter().chain(kept.iter().copied()), others) {
             Some(other) => order.spare.push((member.target.clone(), other.clone())),
             None => kept.push(member),
         }
     }
-    let (mut placed, mut left): (Vec<&Member>, _) = (there.iter().collect(), kept.clone());
-    while !left.is_empty() {
-        let (round, rest): (Vec<&Member>, Vec<&Member>) = left
+    let (mut placed, mut remaining): (Vec<&Member>, _) = (admitted.iter().collect(), kept.clone());
+    while !remaining.is_empty() {
+        let (round, rest): (Vec<&Member>, Vec<&Member>) = remaining
             .iter()
             .copied()
-            .partition(|member| member.required().all(|needed| member.provider(needed, &placed).is_some()));
+            .partition(|member| member.required().all(|dependency| member.provider(dependency, &placed).is_some()));
         if round.is_empty() {
-            return Err(stuck(&left, &placed));
+            return Err(explain_deadlock(&remaining, &placed));
         }
-        order.rounds.push(round.iter().map(|member| member.start(there, &kept)).collect());
+        order.rounds.push(round.iter().map(|member| member.start(admitted, &kept)).collect());
         placed.extend(round);
-        left = rest;
+        remaining = rest;
     }
     Ok(order)
 }
@@ -95,8 +93,8 @@ impl Member {
     pub(crate) fn missing_providers(&self, admitted: &[Self], candidates: &[Self]) -> Vec<Name> {
         let (mut selected, mut pending): (Vec<&Self>, _) = (Vec::new(), vec![self]);
         while let Some(member) = pending.pop() {
-            for needed in member.required() {
-                let provides = |other: &&Self| other.target != member.target && other.provides(needed);
+            for dependency in member.required() {
+                let provides = |other: &&Self| other.target != member.target && other.provides(dependency);
                 if !admitted.iter().chain(selected.iter().copied()).any(|other| provides(&other))
                     && let [only] = candidates.iter().filter(provides).collect::<Vec<_>>()[..]
                 {
@@ -109,37 +107,37 @@ impl Member {
     }
 
     fn required(&self) -> impl Iterator<Item = &Dependency> {
-        let inside = |needed: &&Dependency| needed.kind != DependencyKind::ExternalOperatorBinding;
-        self.dependencies.iter().filter(|needed| is_required(needed)).filter(inside)
+        let is_managed = |dependency: &&Dependency| dependency.kind != DependencyKind::ExternalOperatorBinding;
+        self.dependencies.iter().filter(|dependency| is_required(dependency)).filter(is_managed)
     }
 
-    fn provides(&self, needed: &Dependency) -> bool {
-        self.capabilities.iter().any(|offered| fits(offered, needed))
+    fn provides(&self, dependency: &Dependency) -> bool {
+        self.capabilities.iter().any(|offered| satisfies(offered, dependency))
     }
 
-    /// Another one that provides what this one needs.
-    fn provider<'a>(&self, needed: &Dependency, others: &[&'a Self]) -> Option<&'a Self> {
-        others.iter().copied().find(|other| other.target != self.target && other.provides(needed))
+    /// Finds another target that provides `needed`.
+    fn provider<'a>(&self, dependency: &Dependency, others: &[&'a Self]) -> Option<&'a Self> {
+        others.iter().copied().find(|other| other.target != self.target && other.provides(dependency))
     }
 
-    fn start(&self, there: &[Self], kept: &[&Self]) -> Start {
-        let there: Vec<&Self> = there.iter().collect();
-        let new = self.required().filter(|needed| self.provider(needed, &there).is_none());
-        let providers = |needed: &Dependency| {
-            let others = kept.iter().filter(|other| other.target != self.target && other.provides(needed));
-            (needed.capability.clone(), others.map(|other| other.target.clone()).collect())
+    fn start(&self, admitted: &[Self], kept: &[&Self]) -> Start {
+        let admitted: Vec<&Self> = admitted.iter().collect();
+        let new = self.required().filter(|dependency| self.provider(dependency, &admitted).is_none());
+        let providers = |dependency: &Dependency| {
+            let others = kept.iter().filter(|other| other.target != self.target && other.provides(dependency));
+            (dependency.capability.clone(), others.map(|other| other.target.clone()).collect())
         };
         Start { target: self.target.clone(), needs: new.map(providers).collect() }
     }
 
-    /// Who provides already all that this one is there for, if that is shared infrastructure.
-    fn instead<'a, O: Iterator<Item = &'a Self>>(
+    /// If this target provides shared infrastructure, finds another that already provides all its capabilities.
+    fn substitute<'a, O: Iterator<Item = &'a Self>>(
         &self,
-        mut there: impl Iterator<Item = &'a Self>,
+        mut admitted: impl Iterator<Item = &'a Self>,
         others: impl Fn() -> O,
     ) -> Option<&'a Name> {
-        let needs = others().flat_map(|other| &other.dependencies).filter(|needed| self.provides(needed));
-        let kinds: BTreeSet<DependencyKind> = needs.map(|needed| needed.kind).collect();
+        let needs = others().flat_map(|other| &other.dependencies).filter(|dependency| self.provides(dependency));
+        let kinds: BTreeSet<DependencyKind> = needs.map(|dependency| dependency.kind).collect();
         if !kinds.contains(&DependencyKind::SharedInfrastructure) || kinds.contains(&DependencyKind::Private) {
             return None;
         }
@@ -150,43 +148,43 @@ impl Member {
             other.target != self.target
                 && self.capabilities.iter().all(|own| other.capabilities.iter().any(|theirs| same(own, theirs)))
         };
-        there.find(covers).map(|other| &other.target)
+        admitted.find(covers).map(|other| &other.target)
     }
 }
 
-/// Why none of those that are left can be next.
-fn stuck(left: &[&Member], placed: &[&Member]) -> OrderError {
+/// Explains why none of the remaining targets can start.
+fn explain_deadlock(remaining: &[&Member], placed: &[&Member]) -> OrderError {
     let lacking = |member: &'_ Member| -> Option<Dependency> {
-        member.required().find(|needed| member.provider(needed, placed).is_none()).cloned()
+        member.required().find(|dependency| member.provider(dependency, placed).is_none()).cloned()
     };
-    for member in left {
-        let unknown = member
-            .required()
-            .find(|needed| member.provider(needed, placed).or(member.provider(needed, left)).is_none());
-        if let Some(needed) = unknown {
+    for member in remaining {
+        let unknown = member.required().find(|dependency| {
+            member.provider(dependency, placed).or(member.provider(dependency, remaining)).is_none()
+        });
+        if let Some(dependency) = unknown {
             return OrderError::Nobody {
                 target: member.target.clone(),
-                capability: needed.capability.clone(),
-                schema: needed.schema.clone(),
-                compatibility: needed.compatibility.clone(),
-                capacity: needed.minimum_capacity,
+                capability: dependency.capability.clone(),
+                schema: dependency.schema.clone(),
+                compatibility: dependency.compatibility.clone(),
+                capacity: dependency.minimum_capacity,
             };
         }
     }
-    // From each to one that it waits for, until one comes again.
-    let (mut path, mut words): (Vec<&Member>, Vec<String>) = (Vec::new(), Vec::new());
-    let mut next = left.first().copied();
+    // Follow the dependencies until a target repeats.
+    let (mut path, mut edges): (Vec<&Member>, Vec<String>) = (Vec::new(), Vec::new());
+    let mut next = remaining.first().copied();
     while let Some(member) = next {
-        if let Some(begin) = path.iter().position(|known| known.target == member.target) {
-            words.drain(..begin);
+        if let Some(cycle_start) = path.iter().position(|known| known.target == member.target) {
+            edges.drain(..cycle_start);
             break;
         }
         path.push(member);
-        next = lacking(member).and_then(|needed| {
-            let provider = member.provider(&needed, left)?;
-            words.push(format!("{} needs {} of {}", member.target, needed.capability, provider.target));
+        next = lacking(member).and_then(|dependency| {
+            let provider = member.provider(&dependency, remaining)?;
+            edges.push(format!("{} needs {} from {}", member.target, dependency.capability, provider.target));
             Some(provider)
         });
     }
-    OrderError::Cycle(words.join(", "))
+    OrderError::Cycle(edges.join(", "))
 }

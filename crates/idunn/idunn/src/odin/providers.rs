@@ -1,54 +1,54 @@
-//! Who provides what somebody needs: found by type, never by name.
+//! Matches dependencies to providers by interface, never by target name.
 
 use idunn_runtime::{Capability, Dependency, DependencyKind, Name};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeSet;
 
-/// What an admitted target offers to others, and what it takes from them.
+/// The capabilities and dependencies of an admitted target.
 #[derive(Clone, Copy, Debug)]
 pub struct Offer<'a> {
     /// The target.
     pub target: &'a Name,
-    /// What it provides.
+    /// The capabilities that it provides.
     pub capabilities: &'a BTreeSet<Capability>,
-    /// What it needs itself.
+    /// The capabilities that it needs.
     pub dependencies: &'a BTreeSet<Dependency>,
     /// Whether it is ready.
     pub ready: bool,
 }
 
-/// Why a dependency has no provider.
+/// The reason that a dependency has no provider.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Lack {
-    /// No admitted target has the capability in this form and version.
+pub enum UnresolvedReason {
+    /// No admitted target provides the capability with this schema and version.
     #[error("no admitted target provides it")]
     Nobody,
-    /// Who has it can serve fewer than are needed.
-    #[error("{provider} provides it only for {capacity} at a time")]
+    /// The provider's capacity is too small.
+    #[error("{provider} provides it, but only with capacity {capacity}")]
     Capacity {
-        /// Who.
+        /// The provider.
         provider: Name,
-        /// For how many.
+        /// Its capacity.
         capacity: u32,
     },
-    /// Who has it is not ready.
+    /// The provider is not ready.
     #[error("{0} provides it, but is not ready")]
     NotReady(Name),
-    /// Who has it is there for others.
-    #[error("its providers are taken: one of them is for one target alone")]
+    /// All providers are in use, and a `private` dependency prevents sharing.
+    #[error("all its providers are in use, and a `private` dependency cannot share one")]
     Taken,
-    /// A provider outside of Idunn does not answer as it should.
-    #[error("{provider}, which the operator named, is not ready: {why}")]
+    /// An external provider failed its health check.
+    #[error("the external provider {provider} is not ready: {why}")]
     Outside {
-        /// The operator's name of it.
+        /// The provider's name in the binding.
         provider: Name,
-        /// What was found instead.
+        /// The error of the health check.
         why: String,
     },
 }
 
-impl Lack {
-    /// The command that tells more, if one does.
+impl UnresolvedReason {
+    /// Returns a command that shows more details, if there is one.
     #[must_use]
     pub fn help(&self) -> Option<String> {
         match self {
@@ -58,60 +58,66 @@ impl Lack {
     }
 }
 
-/// As people read it.
-impl Serialize for Lack {
+/// Serializes as the error message.
+impl Serialize for UnresolvedReason {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
     }
 }
 
-/// Whether it is the capability that is needed, in its form and version, and for as many.
-pub(super) fn fits(offered: &Capability, needed: &Dependency) -> bool {
-    offered.interface() == needed.interface() && offered.capacity >= needed.minimum_capacity
+/// Whether a capability has the required interface and capacity.
+pub(super) fn satisfies(offered: &Capability, dependency: &Dependency) -> bool {
+    offered.interface() == dependency.interface() && offered.capacity >= dependency.minimum_capacity
 }
 
-/// Whether a target cannot do without it.
+/// Whether a dependency is not optional.
 #[must_use]
-pub fn is_required(needed: &Dependency) -> bool {
-    needed.kind != DependencyKind::Optional
+pub fn is_required(dependency: &Dependency) -> bool {
+    dependency.kind != DependencyKind::Optional
 }
 
-/// The ready targets that provide what `whose` needs, of all that are admitted.
+/// Returns the admitted, ready targets that provide a dependency of `consumer`.
 ///
 /// # Errors
-/// When there are none, or none is left for it: a `private` dependency takes a provider of its own.
-pub fn providers<'a>(needed: &Dependency, whose: &Name, admitted: &[Offer<'a>]) -> Result<Vec<&'a Name>, Lack> {
-    let (mut found, mut lack) = (Vec::new(), Lack::Nobody);
-    for offer in admitted.iter().filter(|offer| offer.target != whose) {
-        let Some(offered) = offer.capabilities.iter().find(|offered| offered.interface() == needed.interface()) else {
+/// Fails if no provider is available. Each `private` dependency needs a dedicated one.
+pub fn providers<'a>(
+    dependency: &Dependency,
+    consumer: &Name,
+    admitted: &[Offer<'a>],
+) -> Result<Vec<&'a Name>, UnresolvedReason> {
+    let (mut found, mut reason) = (Vec::new(), UnresolvedReason::Nobody);
+    for offer in admitted.iter().filter(|offer| offer.target != consumer) {
+        let Some(offered) = offer.capabilities.iter().find(|offered| offered.interface() == dependency.interface())
+        else {
             continue;
         };
-        if offered.capacity < needed.minimum_capacity {
-            if lack == Lack::Nobody {
-                lack = Lack::Capacity { provider: offer.target.clone(), capacity: offered.capacity };
+        if offered.capacity < dependency.minimum_capacity {
+            if reason == UnresolvedReason::Nobody {
+                reason = UnresolvedReason::Capacity { provider: offer.target.clone(), capacity: offered.capacity };
             }
         } else if offer.ready {
             found.push(offer.target);
         } else {
-            lack = Lack::NotReady(offer.target.clone());
+            reason = UnresolvedReason::NotReady(offer.target.clone());
         }
     }
     if found.is_empty() {
-        return Err(lack);
+        return Err(reason);
     }
-    // Nobody is told which provider is whose, so only their number says whether one is left.
-    let others = admitted.iter().filter(|offer| offer.target != whose);
-    let (mut alone, mut together) = (0, 0);
+    // Providers are not assigned to consumers, so availability is decided by counting.
+    let others = admitted.iter().filter(|offer| offer.target != consumer);
+    let (mut dedicated, mut shared) = (0, 0);
     for other in others {
-        let outside = |other: &Dependency| other.kind == DependencyKind::ExternalOperatorBinding;
-        let same =
-            |other: &&Dependency| is_required(other) && !outside(other) && other.interface() == needed.interface();
+        let is_external = |other: &Dependency| other.kind == DependencyKind::ExternalOperatorBinding;
+        let same = |other: &&Dependency| {
+            is_required(other) && !is_external(other) && other.interface() == dependency.interface()
+        };
         match other.dependencies.iter().find(same).map(|other| other.kind) {
-            Some(DependencyKind::Private) => alone += 1,
-            Some(_) => together = 1,
+            Some(DependencyKind::Private) => dedicated += 1,
+            Some(_) => shared = 1,
             None => {}
         }
     }
-    let taken = if needed.kind == DependencyKind::Private { alone + together } else { alone };
-    if found.len() > taken { Ok(found) } else { Err(Lack::Taken) }
+    let taken = if dependency.kind == DependencyKind::Private { dedicated + shared } else { dedicated };
+    if found.len() > taken { Ok(found) } else { Err(UnresolvedReason::Taken) }
 }

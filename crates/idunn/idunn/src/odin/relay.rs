@@ -2,7 +2,7 @@
 //!
 //! Only the daemon can enter such a service's private `/tmp`. It copies frames; Odin picks the nonce and checks signatures.
 
-use crate::http::{ACCEPT_BACKOFF, Result};
+use crate::util::http::{ACCEPT_BACKOFF, Result};
 use idunn_runtime::{Digest, MOST_ANSWER_BYTES, MOST_REQUEST_BYTES, Name, read_frame, write_frame};
 use rustix::fs::{Mode, OFlags};
 use std::fs::{self, Permissions};

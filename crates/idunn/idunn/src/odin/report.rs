@@ -1,8 +1,8 @@
 //! Odin's report on one target: a line with a signature, then JSON.
 
 use super::Correlation;
-use crate::http::Result;
-use crate::stops::plain;
+use crate::store::brakes::sanitize;
+use crate::util::http::Result;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use idunn_promotion::Verdict;
 use idunn_runtime::{Digest, Disagreement, PublicKey, Role, SigningKey};
@@ -45,14 +45,14 @@ impl Report {
         let Some(entry) = self.incarnations.iter().find(|entry| entry.instance.as_ref() == Some(instance)) else {
             return Verdict::Disputed("Odin does not see the candidate in the projection".to_owned());
         };
-        let reasons: Vec<String> = entry.disagreements.iter().map(|one| plain(&one.to_string())).collect();
-        let why = format!("Odin reports {}", reasons.join("; "));
-        if !entry.present || entry.disagreements.iter().any(|one| one.code.starts_with("dependency-")) {
-            Verdict::Disputed(why)
+        let reasons: Vec<String> = entry.disagreements.iter().map(|item| sanitize(&item.to_string())).collect();
+        let reason = format!("Odin reports {}", reasons.join("; "));
+        if !entry.present || entry.disagreements.iter().any(|item| item.code.starts_with("dependency-")) {
+            Verdict::Disputed(reason)
         } else if entry.ready {
             Verdict::Ready
         } else {
-            Verdict::Present(why)
+            Verdict::Present(reason)
         }
     }
 }
@@ -67,8 +67,9 @@ mod tests {
         let body = sign(&[], "/report/app/1", &key);
         let report = Report::verify(&body, "/report/app/1", &key.public_key()).unwrap();
         assert!(matches!(report.verdict(&Digest::of("unknown")), Verdict::Disputed(_)));
-        assert!(Report::verify(&body, "/report/app/2", &key.public_key()).is_err());
-        assert!(Report::verify(&body, "/report/app/1", &other.public_key()).is_err());
-        assert!(Report::verify(&(body + " "), "/report/app/1", &key.public_key()).is_err());
+        let rejected = |result: Result<Report>| result.is_err_and(|error| error.to_string().contains("signature"));
+        assert!(rejected(Report::verify(&body, "/report/app/2", &key.public_key())));
+        assert!(rejected(Report::verify(&body, "/report/app/1", &other.public_key())));
+        assert!(rejected(Report::verify(&(body + " "), "/report/app/1", &key.public_key())));
     }
 }

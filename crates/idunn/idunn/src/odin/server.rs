@@ -1,8 +1,8 @@
 //! `idunn odin`: correlation as an unprivileged, stateless service that runs under the supervisor.
 
-use super::{Topology, Watch, Workers, catalogue, incarnations, report};
-use crate::http::{self, Response, Result};
-use crate::store::Kept;
+use super::{Prober, Topology, Workers, catalogue, incarnations, report};
+use crate::store::CachedFile;
+use crate::util::http::{self, Response, Result};
 use idunn_runtime::{Handover, Issuer};
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
@@ -13,7 +13,7 @@ pub(crate) fn run(projection: &Path) -> Result<()> {
     let handover = Handover::from_environment()
         .map_err(|error| format!("{}; set Odin up with `idunn init --odin`", runtime::error_chain(&error)))?;
     let port: u16 = std::env::var("PORT").map_err(|_| "PORT is not set: run Odin as a `[program]`")?.parse()?;
-    let file = Kept::new(cultcache::File::new(projection, cultcache::Options::default()));
+    let file = CachedFile::new(cultcache::File::new(projection, cultcache::Options::default()));
     let topology = || -> Result<Topology<'_>> {
         let published = file.read()?;
         let issuer = published.get::<Issuer>(Issuer::KEY)?.map(|issuer| issuer.public_key);
@@ -26,7 +26,7 @@ pub(crate) fn run(projection: &Path) -> Result<()> {
         Ok(Topology { incarnations: incarnations(&published), workers: Workers::Relayed(projection), idunn })
     };
     topology()?;
-    let (cached, uncached) = (Watch::default(), Watch::new(Duration::ZERO));
+    let (cached, uncached) = (Prober::default(), Prober::new(Duration::ZERO));
     http::serve(&TcpListener::bind((Ipv4Addr::LOCALHOST, port))?, |path| {
         let json = path == "/catalogue.json";
         Ok(match path.split('/').collect::<Vec<_>>()[..] {

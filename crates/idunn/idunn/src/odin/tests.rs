@@ -1,4 +1,4 @@
-//! What is told of incarnations, of who provides what, and of the order in which targets are started.
+//! Tests of correlation, dependency resolution and start order.
 
 use super::*;
 use idunn_runtime::{
@@ -10,7 +10,7 @@ use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
 const NOW: u64 = 1_767_323_045_678;
-const ASKED: &str = "odin:5f1c8a0e";
+const NONCE: &str = "odin:5f1c8a0e";
 
 fn name(name: &str) -> Name {
     name.parse().unwrap()
@@ -24,14 +24,14 @@ fn idunn() -> SigningKey {
     key(Role::Idunn, 3)
 }
 
-fn offers_of(what: &str, capacity: u32) -> Capability {
-    Capability { capability: name(what), schema: name("s"), compatibility: "1".to_owned(), capacity }
+fn capability(label: &str, capacity: u32) -> Capability {
+    Capability { capability: name(label), schema: name("s"), compatibility: "1".to_owned(), capacity }
 }
 
-fn need(kind: DependencyKind, what: &str) -> Dependency {
+fn need(kind: DependencyKind, label: &str) -> Dependency {
     Dependency {
         kind,
-        capability: name(what),
+        capability: name(label),
         schema: name("s"),
         compatibility: "1".to_owned(),
         minimum_capacity: 2,
@@ -43,7 +43,7 @@ fn need(kind: DependencyKind, what: &str) -> Dependency {
     }
 }
 
-/// An admitted service that provides and needs this, and runs as `process`.
+/// Returns an admitted incarnation whose instance ID is derived from `process`.
 fn service(target: &str, provides: &[Capability], needs: &[Dependency], process: &str) -> Incarnation {
     let runtime = name(target);
     let expected = Expected {
@@ -81,8 +81,8 @@ fn service(target: &str, provides: &[Capability], needs: &[Dependency], process:
     }
 }
 
-/// What the process of an incarnation says.
-fn says(of: &Incarnation, state: Health) -> Presence {
+/// Returns a signed presence response of an incarnation.
+fn presence_of(of: &Incarnation, state: Health) -> Presence {
     let (expected, activation) = (of.expected.clone(), of.activation.clone().unwrap());
     let presence = Presence {
         expected: expected.digest(),
@@ -99,7 +99,7 @@ fn says(of: &Incarnation, state: Health) -> Presence {
         capabilities: expected.capabilities,
         health_contract: expected.health_contract,
         state,
-        detail: ASKED.to_owned(),
+        detail: NONCE.to_owned(),
         lease: of.lease.as_ref().map(Lease::digest),
         signer: key(Role::Service, 1).id(),
         sequence: 7,
@@ -112,74 +112,74 @@ fn says(of: &Incarnation, state: Health) -> Presence {
     presence.signed(&key(Role::Service, 1), &key(Role::Activation, 2))
 }
 
-fn heard(presence: Presence, after_sequence: u64) -> Result<Heard, String> {
-    let challenge = Challenge { nonce: ASKED.to_owned(), asked_at: NOW };
-    Ok(Heard { presence, challenge, after_sequence })
+fn response(presence: Presence, after_sequence: u64) -> Result<PresenceResponse, String> {
+    let challenge = Challenge { nonce: NONCE.to_owned(), asked_at: NOW };
+    Ok(PresenceResponse { presence, challenge, after_sequence })
 }
 
-/// What is told when these processes answer so, one second later.
-fn told(all: &[Incarnation], states: &[Health]) -> Vec<Correlation> {
-    let answers = all.iter().zip(states).map(|(one, state)| (one, heard(says(one, *state), 0)));
-    told_by(all, answers, NOW + 1000)
+/// Correlates one second after the processes reported these states.
+fn correlate_states(all: &[Incarnation], states: &[Health]) -> Vec<Correlation> {
+    let answers = all.iter().zip(states).map(|(item, state)| (item, response(presence_of(item, *state), 0)));
+    correlate_responses(all, answers, NOW + 1000)
 }
 
-fn told_by<'a>(
+fn correlate_responses<'a>(
     all: &[Incarnation],
-    answers: impl Iterator<Item = (&'a Incarnation, Result<Heard, String>)>,
+    answers: impl Iterator<Item = (&'a Incarnation, Result<PresenceResponse, String>)>,
     now: u64,
 ) -> Vec<Correlation> {
-    let heard = answers.map(|(one, heard)| (one.activation.as_ref().unwrap().digest(), heard)).collect();
+    let heard = answers.map(|(item, heard)| (item.activation.as_ref().unwrap().digest(), heard)).collect();
     correlate(all, &Observations { heard, reached: BTreeMap::new() }, &idunn().public_key(), now)
 }
 
 fn codes(found: &Correlation) -> Vec<&str> {
-    found.disagreements.iter().map(|one| one.code.as_str()).collect()
+    found.disagreements.iter().map(|item| item.code.as_str()).collect()
 }
 
 #[test]
-fn configuration_supplies_only_what_is_expected() {
+fn presence_requires_an_activation_and_a_signed_response() {
     let ledger = service("ledger", &[], &[], "first");
     let unseen = Incarnation { activation: None, ..ledger.clone() };
     let forged = Incarnation {
         activation: Some(Activation { issued_at: 0, ..ledger.activation.clone().unwrap() }),
         ..ledger.clone()
     };
-    for (one, answer, present, expected) in [
+    for (item, answer, present, expected) in [
         (&unseen, None, false, &["activation-missing"][..]),
         (&ledger, None, false, &["signed-presence-missing"]),
         (&ledger, Some(Health::Warming), true, &["health"]),
         (&forged, Some(Health::Active), false, &["activation-issuer"]),
         (&ledger, Some(Health::Active), true, &[]),
     ] {
-        let answer = answer.map(|health| (one, heard(says(one, health), 0)));
-        let found = &told_by(std::slice::from_ref(one), answer.into_iter(), NOW)[0];
+        let answer = answer.map(|health| (item, response(presence_of(item, health), 0)));
+        let found = &correlate_responses(std::slice::from_ref(item), answer.into_iter(), NOW)[0];
         assert_eq!((found.present, codes(found)), (present, expected.to_vec()));
         assert_eq!(found.ready, expected.is_empty());
     }
 }
 
 #[test]
-fn replayed_or_stale_signed_health_cannot_satisfy_present_or_ready() {
+fn rejects_replayed_and_stale_responses() {
     let ledger = service("ledger", &[], &[], "first");
     let restarted = service("ledger", &[], &[], "second");
-    let old = says(&ledger, Health::Active);
-    for (one, after, now, expected) in [
+    let old = presence_of(&ledger, Health::Active);
+    for (item, after, now, expected) in [
         (&ledger, 6, NOW, &[][..]),
-        // What was known is lost with the daemon, and then any number is a higher one.
+        // A restarted daemon has no sequence history, so it accepts any number.
         (&ledger, 0, NOW, &[]),
         (&ledger, 7, NOW, &["sequence"]),
         (&ledger, 0, NOW + 30_001, &["observed-at"]),
         (&restarted, 0, NOW, &["activation", "instance-id"]),
     ] {
-        let answer = std::iter::once((one, heard(old.clone(), after)));
-        let found = &told_by(std::slice::from_ref(one), answer, now)[0];
+        let answer = std::iter::once((item, response(old.clone(), after)));
+        let found = &correlate_responses(std::slice::from_ref(item), answer, now)[0];
         assert_eq!(codes(found), expected);
         assert_eq!((found.present, found.ready), (expected.is_empty(), expected.is_empty()));
     }
 }
 
 #[test]
-fn a_sequence_rises_and_whoever_forgets_it_is_not_stuck() {
+fn sequence_must_increase_until_the_prober_restarts() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let mut ledger = service("ledger", &[], &[], "first");
@@ -190,7 +190,7 @@ fn a_sequence_rises_and_whoever_forgets_it_is_not_stuck() {
     let activation = Activation::issue(&ledger.expected, Digest::of("first"), started, NOW, &idunn());
     ledger.activation = Some(activation.clone());
     let bundle = Bundle { expected: ledger.expected.clone(), activation };
-    let begin = move || {
+    let start_service = move || {
         let (service_key, activation_key) = (key(Role::Service, 1), key(Role::Activation, 2));
         let bundle = bundle.clone();
         let handover =
@@ -199,66 +199,67 @@ fn a_sequence_rises_and_whoever_forgets_it_is_not_stuck() {
         service.report(Health::Active, "");
         service
     };
-    // It ends with the test's process.
+    // The thread runs until the test process exits.
     std::thread::spawn(move || {
-        let mut service = begin();
+        let mut service = start_service();
         for (number, connection) in listener.incoming().enumerate() {
             if number == 3 {
-                // Somebody with both keys counts anew.
-                service = begin();
+                // Another process with both keys restarts the sequence.
+                service = start_service();
             }
             let _ = service.answer_frames(&mut connection.unwrap());
         }
     });
     let all = [ledger];
-    let look = |watch: &Watch| {
-        let seen = watch.observe(&all, &[&all[0]], &BTreeSet::new(), &|_| Err("it has an address".to_owned()));
-        codes(&correlate(&all, &seen, &idunn().public_key(), unix_millis())[0]).join(" ")
+    let probe = |prober: &Prober| {
+        let observed = prober.observe(&all, &[&all[0]], &BTreeSet::new(), &|_| Err("it has an address".to_owned()));
+        codes(&correlate(&all, &observed, &idunn().public_key(), unix_millis())[0]).join(" ")
     };
-    let watch = Watch::new(Duration::ZERO);
-    assert_eq!([(); 4].map(|()| look(&watch)), ["", "", "", "sequence"]);
-    assert_eq!(look(&Watch::new(Duration::ZERO)), "");
+    let prober = Prober::new(Duration::ZERO);
+    assert_eq!([(); 4].map(|()| probe(&prober)), ["", "", "", "sequence"]);
+    assert_eq!(probe(&Prober::new(Duration::ZERO)), "");
 }
 
 #[test]
-fn who_is_slow_holds_up_nobody_else() {
+fn a_slow_probe_does_not_block_other_callers() {
     let worker = |target| {
         let mut worker = service(target, &[], &[], target);
         worker.expected.route = None;
         worker
     };
     let all = [worker("slow"), worker("quick")];
-    let (watch, (asked, is_asked), (go_on, may_go_on)) = (Watch::default(), mpsc::channel(), mpsc::channel::<()>());
-    let may_go_on = Mutex::new(may_go_on);
+    let (prober, (started_tx, started_rx), (resume_tx, resume_rx)) =
+        (Prober::default(), mpsc::channel(), mpsc::channel::<()>());
+    let resume_rx = Mutex::new(resume_rx);
     let slow = |_: &Incarnation| {
-        asked.send(()).unwrap();
-        may_go_on.lock().unwrap().recv_timeout(Duration::from_secs(60)).unwrap();
+        started_tx.send(()).unwrap();
+        resume_rx.lock().unwrap().recv_timeout(Duration::from_secs(60)).unwrap();
         Err("slow".to_owned())
     };
     std::thread::scope(|scope| {
-        let observed = scope.spawn(|| watch.observe(&all, &[&all[0]], &BTreeSet::new(), &slow));
-        is_asked.recv().unwrap();
-        let seen = watch.observe(&all, &[&all[1]], &BTreeSet::new(), &|_| Err("quick".to_owned()));
+        let observed = scope.spawn(|| prober.observe(&all, &[&all[0]], &BTreeSet::new(), &slow));
+        started_rx.recv().unwrap();
+        let seen = prober.observe(&all, &[&all[1]], &BTreeSet::new(), &|_| Err("quick".to_owned()));
         assert_eq!(seen.heard.into_values().map(Result::unwrap_err).collect::<Vec<_>>(), ["quick"]);
-        go_on.send(()).unwrap();
+        resume_tx.send(()).unwrap();
         assert_eq!(observed.join().unwrap().heard.into_values().map(Result::unwrap_err).collect::<Vec<_>>(), ["slow"]);
     });
 }
 
 #[test]
-fn a_writer_is_ready_with_exactly_the_lease_that_is_published() {
+fn a_writer_is_ready_only_with_the_published_lease() {
     let mut ledger = service("ledger", &[], &[], "first");
     ledger.expected.needs_write_lease = true;
     let started = key(Role::Activation, 2).public_key();
     let activation = Activation::issue(&ledger.expected, Digest::of("first"), started, NOW, &idunn());
     ledger.activation = Some(activation.clone());
-    let warming = says(&ledger, Health::Warming);
+    let warming = presence_of(&ledger, Health::Warming);
     let lease = |epoch| Some(Lease::issue(&ledger.expected, &activation, &warming, epoch, NOW));
     let with = |lease| Incarnation { lease, ..ledger.clone() };
     for (published, own, ready) in [(None, None, false), (lease(1), lease(1), true), (lease(2), lease(1), false)] {
-        let answer = heard(says(&with(own), Health::Active), 0);
+        let answer = response(presence_of(&with(own), Health::Active), 0);
         let all = [with(published)];
-        let found = &told_by(&all, std::iter::once((&all[0], answer)), NOW)[0];
+        let found = &correlate_responses(&all, std::iter::once((&all[0], answer)), NOW)[0];
         assert!(found.present);
         assert_eq!(found.ready, ready);
         assert_eq!(codes(found).contains(&"projected-write-lease"), !ready);
@@ -266,24 +267,25 @@ fn a_writer_is_ready_with_exactly_the_lease_that_is_published() {
 }
 
 #[test]
-fn what_a_service_says_commands_no_terminal() {
+fn catalogue_sanitizes_service_output() {
     let ledger = service("ledger", &[], &[], "first");
     let detail = format!("\x1b[2J{}", "x".repeat(10_000));
-    let presence = Presence { detail, ..says(&ledger, Health::Active) };
-    let found = told_by(std::slice::from_ref(&ledger), std::iter::once((&ledger, heard(presence, 0))), NOW);
+    let presence = Presence { detail, ..presence_of(&ledger, Health::Active) };
+    let found =
+        correlate_responses(std::slice::from_ref(&ledger), std::iter::once((&ledger, response(presence, 0))), NOW);
     let text = catalogue(&found, false);
     assert!(!text.contains('\x1b') && text.len() < 2000, "{text}");
 }
 
 #[test]
-fn each_kind_of_dependency_means_what_it_says() {
+fn resolves_each_dependency_kind() {
     use DependencyKind::{Bootstrap, Optional, Private, Required, SharedInfrastructure};
     use Health::{Active, Warming};
-    let db = |capacity| service("db", &[offers_of("sql", capacity)], &[], "db");
+    let db = |capacity| service("db", &[capability("sql", capacity)], &[], "db");
     let user = |target, kind| service(target, &[], &[need(kind, "sql")], target);
     let candidate = Incarnation { admitted: false, ..db(2) };
-    let other_version = Capability { compatibility: "2".to_owned(), ..offers_of("sql", 2) };
-    for (what, others, health, kinds, ready) in [
+    let other_version = Capability { compatibility: "2".to_owned(), ..capability("sql", 2) };
+    for (label, others, health, kinds, ready) in [
         (
             "a provider that is ready",
             vec![db(2)],
@@ -291,67 +293,67 @@ fn each_kind_of_dependency_means_what_it_says() {
             vec![Bootstrap, Required, SharedInfrastructure, Private],
             true,
         ),
-        ("nobody", vec![], Active, vec![Bootstrap, Required, SharedInfrastructure, Private], false),
-        ("nobody", vec![], Active, vec![Optional], true),
+        ("no provider", vec![], Active, vec![Bootstrap, Required, SharedInfrastructure, Private], false),
+        ("no provider", vec![], Active, vec![Optional], true),
         ("one that is not ready", vec![db(2)], Warming, vec![Required], false),
         ("one that is not admitted", vec![candidate], Active, vec![Required], false),
-        ("one for too few", vec![db(1)], Active, vec![Required], false),
+        ("one with too little capacity", vec![db(1)], Active, vec![Required], false),
         ("another version", vec![service("db", &[other_version], &[], "db")], Active, vec![Required], false),
         ("one that others share", vec![db(2), user("b", Required)], Active, vec![SharedInfrastructure], true),
         ("one that others share", vec![db(2), user("b", Required)], Active, vec![Private], false),
-        ("one that is another's alone", vec![db(2), user("b", Private)], Active, vec![Required], false),
+        ("one that is dedicated to another target", vec![db(2), user("b", Private)], Active, vec![Required], false),
     ] {
         for kind in kinds {
             let all: Vec<Incarnation> = std::iter::once(user("a", kind)).chain(others.clone()).collect();
             let states = [Active, health, Active];
-            let found = &told(&all, &states)[0];
-            assert_eq!(found.ready, ready, "{kind:?} with {what}: {found}");
+            let found = &correlate_states(&all, &states)[0];
+            assert_eq!(found.ready, ready, "{kind:?} with {label}: {found}");
             assert_eq!(codes(found), if ready { vec![] } else { vec!["dependency-000-provider"] });
         }
     }
 }
 
 #[test]
-fn readiness_follows_from_that_of_providers_and_theirs() {
+fn readiness_is_transitive() {
     use DependencyKind::Required;
     let chain = [
         service("a", &[], &[need(Required, "b")], "a"),
-        service("b", &[offers_of("b", 2)], &[need(Required, "c")], "b"),
-        service("c", &[offers_of("c", 2)], &[need(Required, "b")], "c"),
+        service("b", &[capability("b", 2)], &[need(Required, "c")], "b"),
+        service("c", &[capability("c", 2)], &[need(Required, "b")], "c"),
     ];
-    let ready = |states: &[Health]| told(&chain, states).iter().map(|one| one.ready).collect::<Vec<_>>();
-    // Two that need each other are ready together.
+    let ready = |states: &[Health]| correlate_states(&chain, states).iter().map(|item| item.ready).collect::<Vec<_>>();
+    // Healthy services in a cycle are ready.
     assert_eq!(ready(&[Health::Active; 3]), [true; 3]);
     assert_eq!(ready(&[Health::Active, Health::Active, Health::Degraded]), [false; 3]);
 }
 
 #[test]
-fn external_operator_bound_dependencies_still_require_their_observed_health() {
-    let needed = need(DependencyKind::ExternalOperatorBinding, "mail");
-    let outside = Outside { endpoint: "tcp://10.0.0.1:25".to_owned(), health_path: None };
-    let mut user = service("user", &[], std::slice::from_ref(&needed), "user");
-    let answer = [(user.activation.as_ref().unwrap().digest(), heard(says(&user, Health::Active), 0))];
+fn external_dependencies_require_a_passing_health_check() {
+    let dependency = need(DependencyKind::ExternalOperatorBinding, "mail");
+    let external = ExternalProvider { endpoint: "tcp://10.0.0.1:25".to_owned(), health_path: None };
+    let mut user = service("user", &[], std::slice::from_ref(&dependency), "user");
+    let answer = [(user.activation.as_ref().unwrap().digest(), response(presence_of(&user, Health::Active), 0))];
     let found = |user: &Incarnation, reached| {
-        let seen = Observations { heard: answer.clone().into(), reached };
-        correlate(std::slice::from_ref(user), &seen, &idunn().public_key(), NOW)[0].ready
+        let observed = Observations { heard: answer.clone().into(), reached };
+        correlate(std::slice::from_ref(user), &observed, &idunn().public_key(), NOW)[0].ready
     };
     assert!(!found(&user, BTreeMap::new()));
-    user.outside.insert(needed, outside.clone());
+    user.outside.insert(dependency, external.clone());
     assert!(!found(&user, BTreeMap::new()));
-    assert!(!found(&user, [(outside.clone(), Err("refused".to_owned()))].into()));
-    assert!(found(&user, [(outside, Ok(()))].into()));
+    assert!(!found(&user, [(external.clone(), Err("refused".to_owned()))].into()));
+    assert!(found(&user, [(external, Ok(()))].into()));
 }
 
 fn member(target: &str, provides: &[&str], needs: &[(DependencyKind, &str)]) -> Member {
     Member {
         target: name(target),
-        capabilities: provides.iter().map(|what| offers_of(what, 2)).collect(),
-        dependencies: needs.iter().map(|(kind, what)| need(*kind, what)).collect(),
+        capabilities: provides.iter().map(|label| capability(label, 2)).collect(),
+        dependencies: needs.iter().map(|(kind, label)| need(*kind, label)).collect(),
     }
 }
 
-fn rounds(members: &[Member], there: &[Member]) -> Result<String, String> {
-    let order = order(members, there).map_err(|error| error.to_string())?;
+fn rounds(members: &[Member], admitted: &[Member]) -> Result<String, String> {
+    let order = order(members, admitted).map_err(|error| error.to_string())?;
     let round = |round: &Vec<Start>| round.iter().map(|start| start.target.as_str()).collect::<Vec<_>>().join(" ");
     Ok(order.rounds.iter().map(round).collect::<Vec<_>>().join(", "))
 }
@@ -370,11 +372,11 @@ fn providers_come_first() {
     let order = order(&members[..2], &members[2..]).unwrap();
     assert_eq!(order.rounds[1][0].needs, [(name("books"), vec![name("books")])]);
     let error = rounds(&members[..3], &[]).unwrap_err();
-    assert!(error.starts_with("app needs mail as s 1, for 2 at a time, which neither"), "{error}");
+    assert!(error.starts_with("app needs mail as s 1 with capacity 2, which no"), "{error}");
 }
 
 #[test]
-fn a_cycle_is_told_by_what_each_needs() {
+fn reports_dependency_cycles() {
     use DependencyKind::Required;
     let members = [
         member("app", &[], &[(Required, "a")]),
@@ -382,17 +384,17 @@ fn a_cycle_is_told_by_what_each_needs() {
         member("two", &["b"], &[(Required, "a")]),
     ];
     let error = rounds(&members, &[]).unwrap_err();
-    assert!(error.contains("first: one needs b of two, two needs a of one;"), "{error}");
-    // With another provider there is none.
+    assert!(error.contains("cycle: one needs b from two, two needs a from one;"), "{error}");
+    // Another provider breaks the cycle.
     assert_eq!(rounds(&members, &[member("old", &["b"], &[])]).unwrap(), "one, app two");
 }
 
 #[test]
-fn a_compatible_shared_odin_is_reused_and_a_second_provider_is_not_started() {
+fn skips_redundant_shared_providers() {
     use DependencyKind::{Private, Required, SharedInfrastructure};
     let odin = |target| member(target, &["verse"], &[]);
     let order =
-        |kind, there: &[Member]| order(&[member("app", &[], &[(kind, "verse")]), odin("odin-2")], there).unwrap();
+        |kind, admitted: &[Member]| order(&[member("app", &[], &[(kind, "verse")]), odin("odin-2")], admitted).unwrap();
     let spare = [(name("odin-2"), name("odin"))];
     assert_eq!(order(SharedInfrastructure, &[odin("odin")]).spare, spare);
     assert_eq!(order(SharedInfrastructure, &[]).spare, []);

@@ -1,17 +1,17 @@
-//! `idunn-provision`: what operators and stewards do by hand, each with their own rights.
+//! The `idunn-provision` command line. It runs with the permissions of the calling operator or steward.
 
-use super::{Item, Standing, drivers, identity, items, removal};
-use crate::accounts;
-use crate::binding::{Binding, WorkloadDriver};
-use crate::bindings::{BindingError, Bindings, this_node};
+use super::{Item, ItemStatus, drivers, identity, items, removal};
 use crate::cli::arguments::Host;
-use crate::document::Document;
-use crate::document::text::{Login, Word};
-use crate::incarnation::command_for;
-use crate::paths::Paths;
-use crate::service::{Drivers, now};
-use crate::stops::{self, Scope, StopFile};
+use crate::config::binding::{Binding, WorkloadDriver};
+use crate::config::bindings::{BindingError, Bindings, this_node};
+use crate::config::document::Document;
+use crate::config::document::text::{Login, Word};
+use crate::daemon::{Drivers, now};
+use crate::release::incarnation::command_for;
 use crate::store::Control;
+use crate::store::brakes::{self, Scope, StopFile};
+use crate::system::accounts;
+use crate::system::paths::Paths;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use idunn_promotion::{Kind, Reading, Request, Stop};
 use idunn_runtime::{Name, Role, SigningKey, TrustAnchor, unix_millis};
@@ -21,15 +21,15 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// How long the daemon may take to let go of a target that is down.
-const LETTING_GO: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(50);
+/// How long to wait for the daemon to remove a target.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Prepares this host for Idunn's targets, and stops their deployments and restarts.
+/// Prepares this host for Idunn's targets, and manages the brakes that pause deployments and restarts.
 #[derive(Debug, Parser)]
 #[command(name = "idunn-provision", version, arg_required_else_help = true)]
 pub struct Arguments {
-    /// Directory below which `etc/idunn` with the bindings is; what these name stays where they say, as in `/srv`
+    /// Prefix for `etc/idunn` and `var/lib/idunn`; it does not apply to the paths in bindings
     #[arg(long, global = true, env = "IDUNN_ROOT", default_value = "/", value_name = "DIRECTORY")]
     root: PathBuf,
     #[command(subcommand)]
@@ -38,100 +38,100 @@ pub struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Show what the binding of a target takes for granted on this host, and make what is missing
+    /// Check the host resources that a target needs, and create the missing ones
     ///
-    /// Nothing that is there is changed. Ends with 0 when all is there.
+    /// Never changes existing resources. Exits with 0 if the target can be deployed.
     Target {
         /// The target
         target: Name,
-        /// Only show it
+        /// List the changes without making them
         #[arg(long)]
         dry_run: bool,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long, conflicts_with = "dry_run")]
         yes: bool,
-        /// What drivers find on this host.
+        /// Host settings for the drivers.
         #[command(flatten)]
         host: Host,
     },
-    /// Show what is left of a target that is down, and remove it
+    /// Remove the releases, keys and other files of a stopped target
     ///
-    /// Its binding and your own secrets stay, and its state unless you say otherwise.
+    /// Keeps the binding and the secrets that you supplied. Keeps the state unless you pass `--state`.
     Remove {
         /// The target
         target: Name,
-        /// Remove the state of the service, too: what it wrote is lost then
+        /// Also delete the service's state permanently
         #[arg(long)]
         state: bool,
-        /// Only show it
+        /// List the changes without making them
         #[arg(long)]
         dry_run: bool,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long, conflicts_with = "dry_run")]
         yes: bool,
     },
-    /// Make a signing key in a new file that only you can read, and print its identity
+    /// Generate a signing key in a new private file, and print its ID
     Enroll(Key),
-    /// Write the anchor by which Idunn knows a service's key into a new file
+    /// Write the trust anchor (public key) of a service to a new file
     Export {
-        /// The service's key.
+        /// The service's private key file
         #[arg(long, value_name = "FILE")]
         private_store: PathBuf,
-        /// Where the anchor goes.
+        /// The trust anchor file to create
         #[arg(long, value_name = "FILE")]
         public_anchor: PathBuf,
         /// The service
         #[arg(long, value_name = "NAME")]
         target: Name,
-        /// What it is called among all hosts; the target's name if absent
+        /// Name of the service across hosts [default: the target's name]
         #[arg(long, value_name = "NAME")]
         runtime_id: Option<Name>,
     },
-    /// Stop deployments of a target before their next step that cannot be taken back
+    /// Pause a target's deployments before their next irreversible step
     DeploymentBrakeEngage(Engage),
-    /// Let deployments of a target go on
+    /// Resume a target's deployments
     DeploymentBrakeClear(Clear),
-    /// Say who stops deployments of a target, and why; ends with 1 if somebody does
+    /// Show the deployment brakes of a target; exits with 1 if deployments are paused
     DeploymentBrakeStatus(Status),
-    /// Stop restarts of a target that ended by itself
+    /// Pause automatic restarts of a target
     LifecycleBrakeEngage(Engage),
-    /// Let a target be restarted again
+    /// Resume automatic restarts of a target
     LifecycleBrakeRelease(Clear),
-    /// Say who stops restarts of a target, and why; ends with 1 if somebody does
+    /// Show the lifecycle brake of a target; exits with 1 if restarts are paused
     LifecycleBrakeStatus(Status),
 }
 
 #[derive(Debug, Args)]
 struct Key {
-    /// Whose key it is
+    /// The role of the key
     #[arg(long, value_enum, default_value_t)]
     role: KeyRole,
-    /// Where the key goes
+    /// The private key file to create
     #[arg(long, value_name = "FILE")]
     private_store: PathBuf,
 }
 
 #[derive(Clone, Copy, Debug, Default, ValueEnum)]
 enum KeyRole {
-    /// A service's
+    /// A service's key
     #[default]
     Service,
-    /// Idunn's own
+    /// The daemon's key
     Idunn,
-    /// Odin's
+    /// Odin's key
     Odin,
 }
 
-/// Which stop is meant: your own one of a target, or a file.
+/// Selects a brake by target or by file.
 #[derive(Debug, Args)]
-struct Which {
-    /// The target, whose binding names your stop
+struct BrakeSelector {
+    /// The target whose binding names the brake
     #[arg(required_unless_present = "store", conflicts_with = "store")]
     target: Option<Name>,
-    /// The stop's file, if you cannot read the binding
+    /// The brake file, if you cannot read the binding
     #[arg(long, value_name = "FILE", requires = "runtime_id")]
     store: Option<PathBuf>,
-    /// What the target's service is called among all hosts
+    /// Name of the service across hosts
     #[arg(long, value_name = "NAME", requires = "store")]
     runtime_id: Option<Name>,
 }
@@ -139,8 +139,8 @@ struct Which {
 #[derive(Debug, Args)]
 struct Engage {
     #[command(flatten)]
-    which: Which,
-    /// Why, for whoever waits
+    brake: BrakeSelector,
+    /// Reason to show to users who are waiting
     #[arg(long)]
     reason: Word,
 }
@@ -148,8 +148,8 @@ struct Engage {
 #[derive(Debug, Args)]
 struct Clear {
     #[command(flatten)]
-    which: Which,
-    /// Why, for the record
+    brake: BrakeSelector,
+    /// Reason to record
     #[arg(long)]
     reason: Option<Word>,
 }
@@ -157,8 +157,8 @@ struct Clear {
 #[derive(Debug, Args)]
 struct Status {
     #[command(flatten)]
-    which: Which,
-    /// Whose the file must be; yours if absent
+    brake: BrakeSelector,
+    /// Expected owner of the file [default: the current user]
     #[arg(long, value_name = "LOGIN", requires = "store")]
     owner_user: Option<Login>,
 }
@@ -166,7 +166,7 @@ struct Status {
 /// Runs `idunn-provision` with these arguments.
 #[must_use]
 pub fn run(arguments: Arguments) -> ExitCode {
-    // What is made here gets the modes that it is shown with.
+    // Set the umask so that files get the modes that this command prints.
     rustix::process::umask(rustix::fs::Mode::WGRP | rustix::fs::Mode::WOTH);
     match dispatch(&arguments) {
         Ok(true) => ExitCode::SUCCESS,
@@ -180,7 +180,7 @@ pub fn run(arguments: Arguments) -> ExitCode {
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-/// Answers whether all is as the caller would have it.
+/// Runs the subcommand and returns whether to exit with 0.
 pub(super) fn dispatch(Arguments { root, command }: &Arguments) -> Result<bool> {
     let paths = Paths::below(root);
     let bindings = Bindings::new(paths.bindings(), this_node());
@@ -190,7 +190,7 @@ pub(super) fn dispatch(Arguments { root, command }: &Arguments) -> Result<bool> 
             provision(&binding, &host.drivers(paths)?, *dry_run, *yes)
         }
         Command::Remove { target, state, dry_run, yes } => {
-            let binding = bindings.of(target).map_err(|error| without_binding(&paths, target, error))?;
+            let binding = bindings.of(target).map_err(|error| explain_missing_binding(&paths, target, error))?;
             remove(&paths, &binding, *state, *dry_run, *yes)
         }
         Command::Enroll(Key { role, private_store }) => {
@@ -199,22 +199,22 @@ pub(super) fn dispatch(Arguments { root, command }: &Arguments) -> Result<bool> 
                 KeyRole::Idunn => Role::Idunn,
                 KeyRole::Odin => Role::Odin,
             };
-            say(&SigningKey::create(private_store, role)?.id().to_string())
+            print(&SigningKey::create(private_store, role)?.id().to_string())
         }
         Command::Export { private_store, public_anchor, target, runtime_id } => {
             let key = SigningKey::open(private_store, Role::Service)?;
             let runtime = runtime_id.as_ref().unwrap_or(target);
             let anchor = TrustAnchor::for_presence(target.clone(), runtime.clone(), key.public_key(), unix_millis());
             identity::write(public_anchor, &anchor)?;
-            say(&format!("{} vouches for {}", public_anchor.display(), key.id()))
+            print(&format!("wrote the trust anchor {} for key {}", public_anchor.display(), key.id()))
         }
-        Command::DeploymentBrakeEngage(Engage { which, reason }) => {
-            which.own(&bindings, Scope::Deployment)?.engage(&accounts::caller(), reason.as_str())?;
-            say("Deployments wait from their next step on that cannot be taken back.")
+        Command::DeploymentBrakeEngage(Engage { brake, reason }) => {
+            brake.resolve(&bindings, Scope::Deployment)?.engage(&accounts::caller(), reason.as_str())?;
+            print("Deployments will pause before their next irreversible step.")
         }
-        Command::LifecycleBrakeEngage(Engage { which, reason }) => {
-            which.own(&bindings, Scope::Restart)?.engage(&accounts::caller(), reason.as_str())?;
-            say("If the service ends, it stays down until this is released.")
+        Command::LifecycleBrakeEngage(Engage { brake, reason }) => {
+            brake.resolve(&bindings, Scope::Restart)?.engage(&accounts::caller(), reason.as_str())?;
+            print("If the service exits, it stays down until the brake is released.")
         }
         Command::DeploymentBrakeClear(clear) => clear.run(&bindings, Scope::Deployment),
         Command::LifecycleBrakeRelease(clear) => clear.run(&bindings, Scope::Restart),
@@ -223,9 +223,9 @@ pub(super) fn dispatch(Arguments { root, command }: &Arguments) -> Result<bool> 
     }
 }
 
-impl Which {
-    /// The stop that the caller may change.
-    fn own(&self, bindings: &Bindings, scope: Scope) -> Result<StopFile> {
+impl BrakeSelector {
+    /// Returns the brake that the caller may change.
+    fn resolve(&self, bindings: &Bindings, scope: Scope) -> Result<StopFile> {
         if let (Some(store), Some(runtime)) = (&self.store, &self.runtime_id) {
             return Ok(StopFile::new(store, scope, runtime.clone()));
         }
@@ -247,25 +247,25 @@ impl Which {
 impl Clear {
     fn run(&self, bindings: &Bindings, scope: Scope) -> Result<bool> {
         let reason = self.reason.as_ref().map(Word::as_str).unwrap_or_default();
-        if let Some(aside) = self.which.own(bindings, scope)?.clear(&accounts::caller(), reason)? {
-            say(&format!("What was there could not be judged, and is now {}.", aside.display()))?;
+        if let Some(backup) = self.brake.resolve(bindings, scope)?.clear(&accounts::caller(), reason)? {
+            print(&format!("The invalid brake file was moved to {}.", backup.display()))?;
         }
-        say("It is clear.")
+        print("The brake is cleared.")
     }
 }
 
 impl Status {
     fn run(&self, bindings: &Bindings, scope: Scope) -> Result<bool> {
-        if let Some(target) = &self.which.target {
+        if let Some(target) = &self.brake.target {
             let binding = bindings.of(target)?;
             let stops = match scope {
-                Scope::Deployment => stops::deployment(&binding),
-                Scope::Restart => vec![stops::lifecycle(&binding)],
+                Scope::Deployment => brakes::deployment(&binding),
+                Scope::Restart => vec![brakes::lifecycle(&binding)],
             };
             for stop in &stops {
-                say(&stop.to_string())?;
+                print(&stop.to_string())?;
                 if !stop.admits() {
-                    say(&format!("  try: {}", stop.clear))?;
+                    print(&format!("  try: {}", stop.clear))?;
                 }
             }
             return Ok(stops.iter().all(Stop::admits));
@@ -274,12 +274,12 @@ impl Status {
             None => rustix::process::geteuid().as_raw(),
             Some(login) => accounts::user(login.as_str())?.ok_or_else(|| format!("there is no user {login}"))?.0,
         };
-        let reading = self.which.own(bindings, scope)?.read(&[owner]);
-        say(&match &reading {
+        let reading = self.brake.resolve(bindings, scope)?.read(&[owner]);
+        print(&match &reading {
             Reading::Absent => "absent".to_owned(),
             Reading::Clear => "clear".to_owned(),
             Reading::Engaged { by, reason } => format!("engaged by {by}: {reason}"),
-            Reading::Unreadable(why) => format!("unreadable, which holds: {why}"),
+            Reading::Unreadable(cause) => format!("unreadable, which counts as engaged: {cause}"),
         })?;
         Ok(matches!(reading, Reading::Absent | Reading::Clear))
     }
@@ -288,115 +288,115 @@ impl Status {
 fn provision(binding: &Binding, drivers: &Drivers, dry_run: bool, yes: bool) -> Result<bool> {
     let (target, mut items) = (&binding.target, items(binding));
     items.extend(drivers::items(binding, drivers));
-    let found: Vec<(Item, Standing)> = items.into_iter().map(|item| (item.clone(), item.look())).collect();
-    for (item, standing) in &found {
-        match standing {
-            Standing::There => say(&format!("there    {item}")),
-            Standing::Missing => say(&format!("missing  {item}")),
-            Standing::Weak(why) => say(&format!("notice   {item}\n         {why}")),
-            Standing::Wrong(why) => say(&format!("wrong    {item}\n         {why}")),
+    let found: Vec<(Item, ItemStatus)> = items.into_iter().map(|item| (item.clone(), item.check())).collect();
+    for (item, status) in &found {
+        match status {
+            ItemStatus::Present => print(&format!("ok       {item}")),
+            ItemStatus::Missing => print(&format!("missing  {item}")),
+            ItemStatus::Warning(reason) => print(&format!("notice   {item}\n         {reason}")),
+            ItemStatus::Invalid(reason) => print(&format!("wrong    {item}\n         {reason}")),
         }?;
     }
-    let wrong = found.iter().filter(|(_, standing)| matches!(standing, Standing::Wrong(_))).count();
+    let invalid = found.iter().filter(|(_, status)| matches!(status, ItemStatus::Invalid(_))).count();
     let missing: Vec<&Item> =
-        found.iter().filter(|(_, standing)| *standing == Standing::Missing).map(|(item, _)| item).collect();
+        found.iter().filter(|(_, status)| *status == ItemStatus::Missing).map(|(item, _)| item).collect();
     if !missing.is_empty() {
-        if dry_run || !yes && !agreed("Make what is missing?")? {
-            say("Nothing was changed.")?;
+        if dry_run || !yes && !confirm("Create the missing resources?")? {
+            print("Nothing was changed.")?;
             return Ok(false);
         }
         for item in missing {
-            item.make().map_err(|why| format!("cannot make {item}: {why}"))?;
-            say(&format!("made     {item}"))?;
+            item.create().map_err(|reason| format!("cannot create {item}: {reason}"))?;
+            print(&format!("created  {item}"))?;
         }
     }
     let workload = &binding.workload;
     let is_service = workload.driver != WorkloadDriver::StaticRelease;
     let stateless = is_service && workload.state_group.is_none() && workload.state_root.is_none();
-    let only = if stateless { "; if its recipe declares state, name a `workload.state_group` first" } else { "" };
-    match wrong {
-        0 => say(&format!("{target} can be deployed: `idunn up {target}`{only}")),
-        _ => say("What is wrong is for you to mend; then run this again.").map(|_| false),
+    let hint = if stateless { "; if its recipe declares state, name a `workload.state_group` first" } else { "" };
+    match invalid {
+        0 => print(&format!("{target} can be deployed: `idunn up {target}`{hint}")),
+        _ => print("Fix the problems above, then run this command again.").map(|_| false),
     }
 }
 
-fn remove(paths: &Paths, binding: &Document<Binding>, state_too: bool, dry_run: bool, yes: bool) -> Result<bool> {
+fn remove(paths: &Paths, binding: &Document<Binding>, include_state: bool, dry_run: bool, yes: bool) -> Result<bool> {
     let target = &binding.target;
     let control = Control::new(&paths.state);
     if let Some(known) = control.target(target)? {
         known.check_removal()?;
     }
-    crate::bindings::check_against_running(binding, &control, &crate::store::Releases::new(&paths.state))?;
-    let (mut remains, state) = (removal::remains(binding, paths)?, removal::state(binding)?);
+    crate::config::bindings::check_against_running(binding, &control, &crate::store::Releases::new(&paths.state))?;
+    let (mut resources, state) = (removal::resources(binding, paths)?, removal::state(binding)?);
     for state in state {
-        match state_too {
-            true => remains.push(state),
-            false => drop(say(&format!("stays    {state}: `--state` removes it, too"))?),
+        match include_state {
+            true => resources.push(state),
+            false => drop(print(&format!("keep     {state}: pass `--state` to remove it"))?),
         }
     }
-    for earlier in removal::elsewhere(binding, paths)? {
-        say(&format!(
-            "stays    {earlier}: an earlier binding named it; it is yours to remove if nobody else needs it"
-        ))?;
+    for earlier in removal::from_earlier_bindings(binding, paths)? {
+        print(&format!("keep     {earlier}: an earlier binding named it; remove it manually if it is unused"))?;
     }
     if let Some(group) = &binding.workload.state_group {
-        say(&format!("stays    group {group}: `groupdel {group}` if nobody else needs it"))?;
+        print(&format!("keep     group {group}: run `groupdel {group}` if it is unused"))?;
     }
-    remains.iter().try_for_each(|remains| say(&format!("remove   {remains}")).map(drop))?;
-    if dry_run || !yes && !agreed("Remove this? It cannot be brought back.")? {
-        say("Nothing was changed.")?;
+    resources.iter().try_for_each(|resources| print(&format!("remove   {resources}")).map(drop))?;
+    if dry_run || !yes && !confirm("Remove these files? This cannot be undone.")? {
+        print("Nothing was changed.")?;
         return Ok(false);
     }
-    // While somebody thought about the answer, others may have brought it up again.
+    // The target may have been deployed again during the prompt.
     if let Some(now) = control.target(target)? {
         now.check_removal()?;
         if !now.is_removed() {
-            forget(&control, target)?;
+            request_removal(&control, target)?;
         }
     }
-    for remains in &remains {
-        remains.remove(binding).map_err(|why| format!("cannot remove {remains}: {why}"))?;
+    for resources in &resources {
+        resources.remove(binding).map_err(|reason| format!("cannot remove {resources}: {reason}"))?;
     }
-    say(&format!("{target} is removed. {} is yours to remove.", binding.name()))
+    print(&format!("{target} is removed. You can now delete {}.", binding.name()))
 }
 
-/// Only its binding says what belongs to a target, also to one that is still there when the binding is gone.
-fn without_binding(paths: &Paths, target: &Name, error: BindingError) -> Box<dyn Error> {
+/// Adds a hint if a deployed target has no binding, which removal needs in order to find the target's files.
+fn explain_missing_binding(paths: &Paths, target: &Name, error: BindingError) -> Box<dyn Error> {
     let known = Control::new(&paths.state).target(target).ok().flatten();
     if !matches!(error, BindingError::Unknown { .. }) || known.is_none_or(|known| known.is_removed()) {
         return error.into();
     }
     format!(
-        "{error}; bring its binding back, which says what belongs to it, run `idunn down {target}`, then this again"
+        "{error}; restore its binding, which lists its files, then run `idunn down {target}` and this command again"
     )
     .into()
 }
 
-/// Has the daemon end what it still has of a target, and waits for that.
-fn forget(control: &Control, target: &Name) -> Result<()> {
+/// Asks the daemon to remove a target, and waits for the result.
+fn request_removal(control: &Control, target: &Name) -> Result<()> {
     if !control.is_claimed() {
-        return Err("no daemon runs that could let go of it: start `idunn serve`".into());
+        return Err("removal needs a running daemon: start `idunn serve`".into());
     }
     let (id, at) = (command_for(target)?, now()?);
     let request = Request { id: id.clone(), kind: Kind::Remove, by: accounts::caller(), at };
-    let asked = control.change::<Box<dyn Error>>(target, |state| {
+    let submitted = control.change::<Box<dyn Error>>(target, |state| {
         let state = state.ok_or("its record has just been removed")?;
         Ok(state.submit(request.clone(), 1)?)
     })?;
-    let deadline = Instant::now() + LETTING_GO;
-    while asked && Instant::now() < deadline {
+    let deadline = Instant::now() + REMOVAL_TIMEOUT;
+    while submitted && Instant::now() < deadline {
         match control.target(target)?.filter(|state| !state.is_removed()) {
             None => return Ok(()),
-            Some(state) if state.knows(&id) => std::thread::sleep(PAUSE),
-            Some(_) => return Err(format!("{id} was called off, or {target} is used again: nothing is removed").into()),
+            Some(state) if state.knows(&id) => std::thread::sleep(POLL_INTERVAL),
+            Some(_) => {
+                return Err(format!("{id} was cancelled, or {target} was deployed again: nothing was removed").into());
+            }
         }
     }
-    Err(format!("{id} is not over yet: `idunn status {target}` says what it waits for; then run this again").into())
+    Err(format!("{id} has not finished: see `idunn status {target}`, then run this command again").into())
 }
 
-fn agreed(question: &str) -> Result<bool> {
+fn confirm(question: &str) -> Result<bool> {
     if !io::stdin().is_terminal() {
-        return Err("nobody is there to be asked: say `--yes` to have it done".into());
+        return Err("cannot ask for confirmation, because stdin is not a terminal: pass `--yes`".into());
     }
     print!("{question} [y/N] ");
     io::stdout().flush()?;
@@ -405,7 +405,7 @@ fn agreed(question: &str) -> Result<bool> {
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
-fn say(text: &str) -> Result<bool> {
+fn print(text: &str) -> Result<bool> {
     writeln!(io::stdout(), "{text}")?;
     Ok(true)
 }

@@ -1,8 +1,8 @@
-//! Directories that must belong to the right people before anything is in them.
+//! Checks and creates directories that need a specific owner and mode.
 
-use super::Standing;
-use crate::accounts;
-use crate::document::text::{AbsolutePath, GroupName, Login};
+use super::ItemStatus;
+use crate::config::document::text::{AbsolutePath, GroupName, Login};
+use crate::system::accounts;
 use rustix::fs::{CWD, Gid, Uid, chownat};
 use std::fmt;
 use std::fs::{self, DirBuilder, Permissions};
@@ -12,38 +12,38 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Directory {
     path: AbsolutePath,
-    /// A login, or whoever runs Idunn.
+    /// The owner. Defaults to the current user.
     user: Option<Login>,
-    /// A group, or the user's.
+    /// The group. Defaults to the user's group.
     group: Option<GroupName>,
-    /// What those who need it must be able to do.
-    least: u32,
-    /// What anybody may be able to do, and can in a new one.
-    most: u32,
-    /// Whether it is a service's state.
+    /// The permission bits that must be set.
+    required_mode: u32,
+    /// The permission bits that may be set, and the mode of a new directory.
+    allowed_mode: u32,
+    /// Whether it is a service's state directory.
     is_state: bool,
 }
 
 impl Directory {
-    /// The directory of a file that Idunn believes: only its owner may write there.
-    pub(super) fn around(file: &AbsolutePath) -> Option<Self> {
+    /// The directory of a trusted file. Only its owner may write to it.
+    pub(super) fn parent_of(file: &AbsolutePath) -> Option<Self> {
         let path = file.as_path().parent()?.to_str()?.parse().ok()?;
-        Some(Self { path, user: None, group: None, least: 0o700, most: 0o755, is_state: false })
+        Some(Self { path, user: None, group: None, required_mode: 0o700, allowed_mode: 0o755, is_state: false })
     }
 
-    /// The same, of somebody else.
+    /// Sets the owner.
     pub(super) fn of_user(self, user: &Login) -> Self {
         Self { user: Some(user.clone()), ..self }
     }
 
-    /// The state of a service: whoever is in the group writes, and what they make belongs to the group too. Without root,
-    /// services run as whoever runs Idunn, and need no group.
+    /// A state directory, which is group-writable and setgid. Without root, services run as the daemon's user and need
+    /// no group.
     pub(super) fn of_state(path: AbsolutePath, group: Option<&GroupName>) -> Self {
         let mode = if group.is_some() { 0o2770 } else { 0o700 };
-        Self { path, user: None, group: group.cloned(), least: mode, most: mode, is_state: true }
+        Self { path, user: None, group: group.cloned(), required_mode: mode, allowed_mode: mode, is_state: true }
     }
 
-    /// The ids of its owners, as far as they are said and exist.
+    /// Resolves the UID, and the GID if a group is configured and exists.
     fn owners(&self) -> io::Result<(u32, Option<u32>)> {
         let user = match &self.user {
             None => rustix::process::geteuid().as_raw(),
@@ -56,48 +56,49 @@ impl Directory {
         Ok((user, group))
     }
 
-    pub(super) fn look(&self) -> Standing {
+    pub(super) fn check(&self) -> ItemStatus {
         let path = &self.path;
         if self.is_state && self.group.is_none() && rustix::process::geteuid().is_root() {
-            let why = "every process of the service is another user: name a group for them, `workload.state_group`";
-            return Standing::Wrong(why.to_owned());
+            let reason = "each process of the service runs as a different user: set `workload.state_group`";
+            return ItemStatus::Invalid(reason.to_owned());
         }
         let found = match fs::symlink_metadata(path.as_path()) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Standing::Missing,
-            Err(error) => return Standing::Wrong(format!("it cannot be looked at: {error}")),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return ItemStatus::Missing,
+            Err(error) => return ItemStatus::Invalid(format!("cannot stat it: {error}")),
             Ok(found) => found,
         };
         let (user, group) = match self.owners() {
             Ok(owners) => owners,
-            Err(error) => return Standing::Wrong(format!("its owner is not known: {error}")),
+            Err(error) => return ItemStatus::Invalid(format!("cannot resolve its owner: {error}")),
         };
         let mode = found.mode() & 0o7777;
-        let excess = mode & !self.most;
-        Standing::Wrong(if !found.is_dir() {
-            "it is no directory".to_owned()
+        let excess = mode & !self.allowed_mode;
+        ItemStatus::Invalid(if !found.is_dir() {
+            "it is not a directory".to_owned()
         } else if found.uid() != user {
-            let (is, wanted) = (accounts::login(found.uid()), accounts::login(user));
-            format!("it belongs to {is}: `chown {wanted} {path}` if that is right")
+            let (actual, wanted) = (accounts::login(found.uid()), accounts::login(user));
+            format!("it belongs to {actual}: check the path, then run `chown {wanted} {path}`")
         } else if let Some(group) = self.group.as_ref().filter(|_| group != Some(found.gid())) {
-            format!("it is not the group's: `chgrp {group} {path}` if that is right")
+            format!("it has the wrong group: check the path, then run `chgrp {group} {path}`")
         } else if mode & 0o1000 != 0 {
-            "it is everybody's: name a place of its own in the binding".to_owned()
-        } else if mode & self.least != self.least {
+            "it is a shared directory: set a dedicated one in the binding".to_owned()
+        } else if mode & self.required_mode != self.required_mode {
             format!(
-                "its mode {mode:04o} keeps people out who need it: `chmod {:04o} {path}` if that is right",
-                self.most
+                "its mode {mode:04o} is too restrictive: check the path, then run `chmod {:04o} {path}`",
+                self.allowed_mode
             )
         } else if excess != 0 {
-            let why = format!("its mode {mode:04o} lets too many people in: `chmod {:04o} {path}`", mode & self.most);
-            // Whoever may write there could put anything in the place of what is believed.
-            return if excess & 0o022 == 0 { Standing::Weak(why) } else { Standing::Wrong(why) };
+            let reason =
+                format!("its mode {mode:04o} is too permissive: run `chmod {:04o} {path}`", mode & self.allowed_mode);
+            // Extra write access is an error, because it lets other users replace trusted files.
+            return if excess & 0o022 == 0 { ItemStatus::Warning(reason) } else { ItemStatus::Invalid(reason) };
         } else {
-            return Standing::There;
+            return ItemStatus::Present;
         })
     }
 
-    /// Makes it, with every directory above that is missing. Until it has its owners, nobody else can enter.
-    pub(super) fn make(&self) -> io::Result<()> {
+    /// Creates the directory and its parents. It stays private until its owner is set.
+    pub(super) fn create(&self) -> io::Result<()> {
         let path = self.path.as_path();
         if let Some(parent) = path.parent() {
             DirBuilder::new().recursive(true).mode(0o755).create(parent)?;
@@ -113,7 +114,7 @@ impl Directory {
                 rustix::fs::AtFlags::SYMLINK_NOFOLLOW,
             )?;
         }
-        fs::set_permissions(path, Permissions::from_mode(self.most))
+        fs::set_permissions(path, Permissions::from_mode(self.allowed_mode))
     }
 }
 
@@ -121,11 +122,11 @@ impl fmt::Display for Directory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "directory {}", self.path)?;
         if let Some(user) = &self.user {
-            write!(f, " of {user}")?;
+            write!(f, ", owner {user}")?;
         }
         if let Some(group) = &self.group {
-            write!(f, " of the group {group}")?;
+            write!(f, ", group {group}")?;
         }
-        write!(f, ", mode {:04o}", self.most)
+        write!(f, ", mode {:04o}", self.allowed_mode)
     }
 }

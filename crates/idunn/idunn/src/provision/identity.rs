@@ -1,8 +1,8 @@
-//! Who a service is: the key it signs with, and the anchor by which Idunn knows that key.
+//! Checks and creates a service's signing key and trust anchor.
 
-use super::Standing;
-use crate::binding::{Binding, PRESENCE_IDENTITY};
-use crate::document::text::AbsolutePath;
+use super::ItemStatus;
+use crate::config::binding::{Binding, PRESENCE_IDENTITY};
+use crate::config::document::text::AbsolutePath;
 use cultcache::{File, Options};
 use idunn_runtime::{KeyFileError, Name, PublicKey, Role, SigningKey, TrustAnchor, unix_millis};
 use std::error::Error;
@@ -15,16 +15,16 @@ pub(super) struct Identity {
     pub(super) anchor: AbsolutePath,
     target: Name,
     runtime: Name,
-    /// What the binding expects the key to be, if it says.
+    /// The key ID that the binding requires, if any.
     expected: Option<String>,
 }
 
 impl Identity {
     pub(super) fn of(binding: &Binding) -> Self {
         let secrets = &binding.workload.secret_files;
-        let set = secrets.iter().find(|(name, _)| name.as_str() == PRESENCE_IDENTITY);
+        let configured = secrets.iter().find(|(name, _)| name.as_str() == PRESENCE_IDENTITY);
         Self {
-            key: set.map_or_else(|| binding.presence_identity(), |(_, path)| path.clone()),
+            key: configured.map_or_else(|| binding.presence_identity(), |(_, path)| path.clone()),
             anchor: binding.trust_anchor(),
             target: binding.target.clone(),
             runtime: binding.runtime_id().clone(),
@@ -32,37 +32,41 @@ impl Identity {
         }
     }
 
-    pub(super) fn look(&self) -> Standing {
+    pub(super) fn check(&self) -> ItemStatus {
         let Self { key, anchor, .. } = self;
         let missing = |path: &AbsolutePath| std::fs::symlink_metadata(path.as_path()).is_err();
         if missing(key) {
             return match (missing(anchor), &self.expected) {
-                (false, _) => Standing::Wrong(format!(
-                    "{anchor} vouches for a key that is not there: bring {key} back, or remove the anchor to begin anew"
+                (false, _) => ItemStatus::Invalid(format!(
+                    "{anchor} exists, but its key is missing: restore {key}, or remove the anchor to generate a new key"
                 )),
-                (true, Some(id)) => Standing::Wrong(format!("the binding expects the identity {id}: bring {key}")),
-                (true, None) => Standing::Missing,
+                (true, Some(id)) => {
+                    ItemStatus::Invalid(format!("the binding expects the identity {id}: install that key as {key}"))
+                }
+                (true, None) => ItemStatus::Missing,
             };
         }
         let key = match SigningKey::open(key.as_path(), Role::Service) {
             Ok(key) => key,
-            Err(error @ KeyFileError::Exposed { .. }) => return Standing::Weak(runtime::error_chain(&error)),
-            Err(error) => return Standing::Wrong(runtime::error_chain(&error)),
+            Err(error @ KeyFileError::Exposed { .. }) => return ItemStatus::Warning(runtime::error_chain(&error)),
+            Err(error) => return ItemStatus::Invalid(runtime::error_chain(&error)),
         };
         if let Some(id) = self.expected.as_ref().filter(|id| **id != key.id().to_string()) {
-            return Standing::Wrong(format!("the key has the identity {}, and the binding expects {id}", key.id()));
+            return ItemStatus::Invalid(format!("the key has the identity {}, and the binding expects {id}", key.id()));
         }
         if missing(anchor) {
-            return Standing::Missing;
+            return ItemStatus::Missing;
         }
         match read(anchor.as_path()) {
-            Ok(found) if found == self.anchor_for(key.public_key(), found.bound_at) => Standing::There,
-            Ok(_) => Standing::Wrong(format!("{anchor} vouches for another key or service: remove it if it is old")),
-            Err(error) => Standing::Wrong(runtime::error_chain(&*error)),
+            Ok(found) if found == self.anchor_for(key.public_key(), found.bound_at) => ItemStatus::Present,
+            Ok(_) => {
+                ItemStatus::Invalid(format!("{anchor} is for another key or service: remove it if it is outdated"))
+            }
+            Err(error) => ItemStatus::Invalid(runtime::error_chain(&*error)),
         }
     }
 
-    pub(super) fn make(&self) -> Result<(), Box<dyn Error>> {
+    pub(super) fn create(&self) -> Result<(), Box<dyn Error>> {
         let key = match self.key.as_path().exists() {
             true => SigningKey::open(self.key.as_path(), Role::Service)?,
             false => SigningKey::create(self.key.as_path(), Role::Service)?,
@@ -90,14 +94,14 @@ fn read(path: &Path) -> Result<TrustAnchor, Box<dyn Error>> {
     }
 }
 
-/// Writes an anchor into a new file, which everybody may read.
+/// Writes a trust anchor to a new, world-readable file.
 pub(super) fn write(path: &Path, anchor: &TrustAnchor) -> Result<(), Box<dyn Error>> {
     let file = File::new(path, Options { mode: 0o644, ..Options::default() });
-    let nothing = file.read()?;
-    if nothing.owner().is_some() {
-        return Err(format!("{} exists, and an anchor is not written over", path.display()).into());
+    let snapshot = file.read()?;
+    if snapshot.owner().is_some() {
+        return Err(format!("{} already exists; refusing to overwrite a trust anchor", path.display()).into());
     }
-    let mut change = nothing.change();
+    let mut change = snapshot.change();
     change.put(&anchor.id, anchor)?;
     file.commit(change)?;
     Ok(())

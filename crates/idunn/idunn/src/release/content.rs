@@ -1,7 +1,7 @@
-//! Files and trees: copied plainly, digested, and removed whoever may write them.
+//! Copies, hashes, syncs and removes the files of a release.
 
 use super::Manifest;
-use crate::disk::{Modest, Room};
+use crate::system::disk::{LimitedWriter, WriteBudget};
 use idunn_runtime::Digest;
 use ring::digest::{Context, SHA256};
 use std::ffi::OsString;
@@ -13,24 +13,22 @@ use std::path::{Component, Path};
 
 /// The name of the manifest in a release.
 pub const MANIFEST: &str = ".idunn-release.json";
-/// How deep a tree may be.
-const DEPTH: usize = 64;
-/// The longest manifest that is read.
-const MANIFEST_BYTES: u64 = 16 << 20;
+const MAX_DEPTH: usize = 64;
+const MAX_MANIFEST_BYTES: u64 = 16 << 20;
 
-/// Copies a file or a tree to a new place and gives its digest. Copies belong to whoever runs this, and nobody else can
-/// write them. Links stay as they are, and must stay within the tree.
-pub(super) fn copy(source: &Path, destination: &Path, executable: bool, room: &Room) -> io::Result<Digest> {
+/// Copies a file or directory and returns its digest. The copy belongs to the current user and is not writable by
+/// others. Symlinks are preserved and must stay within the tree.
+pub(super) fn copy(source: &Path, destination: &Path, executable: bool, budget: &WriteBudget) -> io::Result<Digest> {
     let metadata = fs::symlink_metadata(source)?;
     if metadata.is_file() {
-        return copy_file(source, destination, executable, room);
+        return copy_file(source, destination, executable, budget);
     }
     let mut list = Vec::new();
-    copy_tree(source, destination, "", &mut list, room)?;
+    copy_tree(source, destination, "", &mut list, budget)?;
     Ok(digest_of(list))
 }
 
-/// The digest that [`copy`] would give, of what is there already.
+/// Computes the same digest as [`copy`] without copying.
 pub(crate) fn digest(path: &Path) -> io::Result<Digest> {
     if fs::symlink_metadata(path)?.is_file() {
         return copy_content(path, &mut io::sink());
@@ -40,74 +38,76 @@ pub(crate) fn digest(path: &Path) -> io::Result<Digest> {
     Ok(digest_of(list))
 }
 
-/// A line for each file: what it is, what it holds, where it is. Names with line ends would make lines of their own.
+/// The path and the `TYPE DIGEST` text of each file. Each becomes one hashed line, so names must not contain newlines.
 type List = Vec<(String, String)>;
 
 fn digest_of(mut list: List) -> Digest {
     list.sort();
-    let lines: String = list.into_iter().map(|(path, facts)| format!("{facts} {path}\n")).collect();
+    let lines: String = list.into_iter().map(|(path, description)| format!("{description} {path}\n")).collect();
     Digest::of(lines)
 }
 
-fn copy_tree(source: &Path, destination: &Path, below: &str, list: &mut List, room: &Room) -> io::Result<()> {
+fn copy_tree(source: &Path, destination: &Path, prefix: &str, list: &mut List, budget: &WriteBudget) -> io::Result<()> {
     fs::create_dir(destination)?;
-    for_each(source, below, |name, path| {
+    for_each(source, prefix, |name, path| {
         let (from, to) = (source.join(name), destination.join(name));
         let metadata = fs::symlink_metadata(&from)?;
         if metadata.is_dir() {
-            return copy_tree(&from, &to, &path, list, room);
+            return copy_tree(&from, &to, &path, list, budget);
         }
         if metadata.is_symlink() {
-            let target = inner_link(&from, &path)?;
+            let target = read_internal_link(&from, &path)?;
             symlink(&target, &to)?;
             list.push((path, format!("link {}", Digest::of(target.as_os_str().as_bytes()))));
             return Ok(());
         }
         let executable = is_executable(&metadata);
-        let digest = copy_file(&from, &to, executable, room)?;
+        let digest = copy_file(&from, &to, executable, budget)?;
         list.push((path, format!("{} {digest}", kind(executable))));
         Ok(())
     })?;
     fs::set_permissions(destination, Permissions::from_mode(0o755))
 }
 
-fn list_tree(root: &Path, below: &str, list: &mut List) -> io::Result<()> {
-    for_each(root, below, |name, path| {
+fn list_tree(root: &Path, prefix: &str, list: &mut List) -> io::Result<()> {
+    for_each(root, prefix, |name, path| {
         let from = root.join(name);
         let metadata = fs::symlink_metadata(&from)?;
         if metadata.is_dir() {
             return list_tree(&from, &path, list);
         }
-        let facts = if metadata.is_symlink() {
-            format!("link {}", Digest::of(inner_link(&from, &path)?.as_os_str().as_bytes()))
+        let description = if metadata.is_symlink() {
+            format!("link {}", Digest::of(read_internal_link(&from, &path)?.as_os_str().as_bytes()))
         } else {
             format!("{} {}", kind(is_executable(&metadata)), copy_content(&from, &mut io::sink())?)
         };
-        list.push((path, facts));
+        list.push((path, description));
         Ok(())
     })
 }
 
 fn for_each(
     directory: &Path,
-    below: &str,
-    mut each: impl FnMut(&OsString, String) -> io::Result<()>,
+    prefix: &str,
+    mut visit: impl FnMut(&OsString, String) -> io::Result<()>,
 ) -> io::Result<()> {
-    if below.matches('/').count() >= DEPTH {
-        return Err(io::Error::other(format!("{below} is too deep")));
+    if prefix.matches('/').count() >= MAX_DEPTH {
+        return Err(io::Error::other(format!("{prefix} is too deep")));
     }
     for entry in fs::read_dir(directory)? {
         let name = entry?.file_name();
         let text = name.to_str().filter(|text| !text.contains('\n'));
-        let text = text.ok_or_else(|| io::Error::other(format!("{below}: the name {name:?} is not plain text")))?;
-        let path = if below.is_empty() { text.to_owned() } else { format!("{below}/{text}") };
-        each(&name, path)?;
+        let text = text.ok_or_else(|| {
+            io::Error::other(format!("{prefix}: the name {name:?} is not UTF-8 or contains a newline"))
+        })?;
+        let path = if prefix.is_empty() { text.to_owned() } else { format!("{prefix}/{text}") };
+        visit(&name, path)?;
     }
     Ok(())
 }
 
-/// Where a link leads, if that is within the tree that it is in.
-fn inner_link(link: &Path, path: &str) -> io::Result<std::path::PathBuf> {
+/// Reads a symlink and checks that it stays within the tree.
+fn read_internal_link(link: &Path, path: &str) -> io::Result<std::path::PathBuf> {
     let target = fs::read_link(link)?;
     let mut depth = path.matches('/').count();
     for part in target.components() {
@@ -117,26 +117,26 @@ fn inner_link(link: &Path, path: &str) -> io::Result<std::path::PathBuf> {
             Component::ParentDir => depth.checked_sub(1),
             Component::RootDir | Component::Prefix(_) => None,
         }
-        .ok_or_else(|| io::Error::other(format!("the link {path} leads out of its tree")))?;
+        .ok_or_else(|| io::Error::other(format!("the symlink {path} points outside its tree")))?;
     }
     Ok(target)
 }
 
-fn copy_file(source: &Path, destination: &Path, executable: bool, room: &Room) -> io::Result<Digest> {
+fn copy_file(source: &Path, destination: &Path, executable: bool, budget: &WriteBudget) -> io::Result<Digest> {
     let mode = if executable { 0o555 } else { 0o444 };
     let file = File::options().write(true).create_new(true).mode(0o600).open(destination)?;
-    let mut file = Modest { file, room };
+    let mut file = LimitedWriter { file, budget };
     let digest = copy_content(source, &mut file)?;
     file.file.set_permissions(Permissions::from_mode(mode))?;
     Ok(digest)
 }
 
 fn copy_content(source: &Path, to: &mut impl Write) -> io::Result<Digest> {
-    // A pipe would wait for its writer for ever.
+    // Without `NONBLOCK`, opening a FIFO would block forever.
     let flags = rustix::fs::OFlags::NONBLOCK | rustix::fs::OFlags::NOFOLLOW;
     let mut file = File::options().read(true).custom_flags(flags.bits().cast_signed()).open(source)?;
     if !file.metadata()?.is_file() {
-        return Err(io::Error::other(format!("{} is no file", source.display())));
+        return Err(io::Error::other(format!("{} is not a regular file", source.display())));
     }
     let mut context = Context::new(&SHA256);
     let mut buffer = vec![0; 128 * 1024];
@@ -159,21 +159,21 @@ fn kind(executable: bool) -> &'static str {
     if executable { "program" } else { "file" }
 }
 
-/// The manifest of a release whose every artifact is what was sealed.
+/// Returns the manifest if it matches the release ID and every artifact matches the manifest.
 pub(super) fn verify(directory: &Path, release: &Digest) -> Option<Manifest> {
     let mut text = Vec::new();
-    File::open(directory.join(MANIFEST)).ok()?.take(MANIFEST_BYTES).read_to_end(&mut text).ok()?;
+    File::open(directory.join(MANIFEST)).ok()?.take(MAX_MANIFEST_BYTES).read_to_end(&mut text).ok()?;
     if Digest::of(&text) != *release {
         return None;
     }
     let manifest: Manifest = serde_json::from_slice(&text).ok()?;
-    let sound = |artifact: &super::Sealed| {
+    let intact = |artifact: &super::Sealed| {
         digest(&directory.join(artifact.destination.as_str())).is_ok_and(|digest| digest == artifact.digest)
     };
-    manifest.artifacts.iter().all(sound).then_some(manifest)
+    manifest.artifacts.iter().all(intact).then_some(manifest)
 }
 
-/// Brings a file or a tree to the disk. The whole file system would take as long as whatever else is written there.
+/// Fsyncs a file or tree. `syncfs` would also wait for unrelated writes.
 pub(super) fn sync(path: &Path) -> io::Result<()> {
     let metadata = fs::symlink_metadata(path)?;
     if metadata.is_dir() {
@@ -181,37 +181,37 @@ pub(super) fn sync(path: &Path) -> io::Result<()> {
             sync(&entry?.path())?;
         }
     }
-    // A link is part of its directory.
+    // Syncing a directory also persists its symlinks.
     if metadata.is_dir() || metadata.is_file() { File::open(path)?.sync_all() } else { Ok(()) }
 }
 
-/// Removes a file or a tree, also one that is read-only. What is not there is a success.
+/// Removes a file or tree if it exists, even if it is read-only.
 ///
 /// # Errors
-/// When something cannot be removed.
+/// Fails if a file cannot be removed.
 pub fn remove(path: &Path) -> io::Result<()> {
-    let gone = |result: io::Result<()>| match result {
+    let ignore_missing = |result: io::Result<()>| match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,
     };
     match fs::symlink_metadata(path) {
         Ok(metadata) if metadata.is_dir() => {
-            if !crate::command::is_root() {
-                open_up(path)?;
+            if !crate::system::command::is_root() {
+                make_writable(path)?;
             }
-            gone(os_linux::tree::remove(path))
+            ignore_missing(os_linux::tree::remove(path))
         }
-        Ok(_) => gone(fs::remove_file(path)),
-        Err(error) => gone(Err(error)),
+        Ok(_) => ignore_missing(fs::remove_file(path)),
+        Err(error) => ignore_missing(Err(error)),
     }
 }
 
-fn open_up(directory: &Path) -> io::Result<()> {
+fn make_writable(directory: &Path) -> io::Result<()> {
     fs::set_permissions(directory, Permissions::from_mode(0o700))?;
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
-            open_up(&entry.path())?;
+            make_writable(&entry.path())?;
         }
     }
     Ok(())

@@ -1,17 +1,17 @@
-//! That a release is there whole or not at all, and is what was sealed.
+//! Tests of sealing, installing and verifying releases.
 
 use super::{Manifest, ManifestSchema, ReleaseError, Releases, collect, seal};
-use crate::command::Cancel;
-use crate::declaration::Artifact;
-use crate::disk::Room;
+use crate::config::recipe::Artifact;
+use crate::system::command::Cancel;
+use crate::system::disk::WriteBudget;
 use idunn_runtime::Digest;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
-fn artifact(source: &str, destination: &str, more: &str) -> Artifact {
+fn artifact(source: &str, destination: &str, extra: &str) -> Artifact {
     toml::from_str(&format!(
-        "id = {destination:?}\nsource_kind = \"worktree-tree\"\nsource = {source:?}\ndestination = {destination:?}\n{more}"
+        "id = {destination:?}\nsource_kind = \"worktree-tree\"\nsource = {source:?}\ndestination = {destination:?}\n{extra}"
     ))
     .unwrap()
 }
@@ -28,24 +28,25 @@ fn manifest(transaction: &str, artifacts: Vec<super::Sealed>) -> Manifest {
     }
 }
 
-fn make(directory: &Path, transaction: &str) -> Digest {
+fn build_release(directory: &Path, transaction: &str) -> Digest {
     let (tree, release) = (directory.join("tree"), directory.join(transaction));
     fs::create_dir_all(tree.join("www/deep")).unwrap();
     fs::write(tree.join("www/deep/index.html"), "hello").unwrap();
     let _ = symlink("deep/index.html", tree.join("www/start"));
     fs::write(tree.join("program"), "#!/bin/sh\n").unwrap();
     fs::create_dir(&release).unwrap();
-    let www = collect(&artifact("www", "www", ""), &tree, &release, &Room::any()).unwrap();
-    let program = collect(&artifact("program", "run", "executable = true"), &tree, &release, &Room::any()).unwrap();
+    let www = collect(&artifact("www", "www", ""), &tree, &release, &WriteBudget::unlimited()).unwrap();
+    let program =
+        collect(&artifact("program", "run", "executable = true"), &tree, &release, &WriteBudget::unlimited()).unwrap();
     assert_eq!(program.digest, Digest::of("#!/bin/sh\n"));
     seal(&release, &manifest(transaction, vec![www, program])).unwrap()
 }
 
 #[test]
-fn a_release_is_installed_once_and_found_by_what_it_holds() {
+fn install_and_prune_are_idempotent() {
     let directory = test_support::tempdir();
     let releases = Releases::open(&directory.path().join("releases")).unwrap();
-    let (one, two) = (make(directory.path(), "tx-1"), make(directory.path(), "tx-2"));
+    let (one, two) = (build_release(directory.path(), "tx-1"), build_release(directory.path(), "tx-2"));
     assert_ne!(one, two);
     releases.install(&one, &directory.path().join("tx-1")).unwrap();
     releases.install(&one, Path::new("/nonexistent")).unwrap();
@@ -65,10 +66,10 @@ fn a_release_is_installed_once_and_found_by_what_it_holds() {
 }
 
 #[test]
-fn a_release_that_was_changed_is_not_taken_for_itself() {
+fn verify_detects_modified_files() {
     let directory = test_support::tempdir();
     let releases = Releases::open(&directory.path().join("releases")).unwrap();
-    let id = make(directory.path(), "tx-1");
+    let id = build_release(directory.path(), "tx-1");
     releases.install(&id, &directory.path().join("tx-1")).unwrap();
     let program = releases.path(&id).join("run");
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
@@ -78,25 +79,25 @@ fn a_release_that_was_changed_is_not_taken_for_itself() {
 }
 
 #[test]
-fn what_an_interrupted_installation_left_is_replaced_or_swept() {
+fn interrupted_installations_are_cleaned_up() {
     let directory = test_support::tempdir();
     let releases = Releases::open(&directory.path().join("releases")).unwrap();
-    let id = make(directory.path(), "tx-1");
-    let half = directory.path().join("releases").join(format!(".{}", id.hex()));
-    fs::create_dir(&half).unwrap();
-    fs::write(half.join("run"), "half").unwrap();
+    let id = build_release(directory.path(), "tx-1");
+    let partial = directory.path().join("releases").join(format!(".{}", id.hex()));
+    fs::create_dir(&partial).unwrap();
+    fs::write(partial.join("run"), "half").unwrap();
     assert_eq!(releases.list().unwrap(), []);
     releases.sweep().unwrap();
-    assert!(!half.exists());
-    fs::create_dir(&half).unwrap();
+    assert!(!partial.exists());
+    fs::create_dir(&partial).unwrap();
     releases.install(&id, &directory.path().join("tx-1")).unwrap();
     releases.verify(&id).unwrap();
-    assert!(!half.exists());
+    assert!(!partial.exists());
     super::remove(directory.path()).unwrap();
 }
 
 #[test]
-fn artifacts_are_files_of_their_own_tree() {
+fn rejects_invalid_artifacts() {
     let directory = test_support::tempdir();
     let (tree, release) = (directory.path().join("tree"), directory.path().join("release"));
     fs::create_dir_all(tree.join("links")).unwrap();
@@ -104,24 +105,24 @@ fn artifacts_are_files_of_their_own_tree() {
     symlink("/etc", tree.join("etc")).unwrap();
     symlink("../../outside", tree.join("links/up")).unwrap();
     fs::write(tree.join("file"), "x").unwrap();
-    let made = std::process::Command::new("mkfifo").arg(tree.join("pipe")).status().unwrap();
-    assert!(made.success());
-    let small = Room::new(0, Cancel::default());
+    let created = std::process::Command::new("mkfifo").arg(tree.join("pipe")).status().unwrap();
+    assert!(created.success());
+    let small = WriteBudget::new(0, Cancel::default());
     let error = collect(&artifact("file", "small", ""), &tree, &release, &small).unwrap_err().to_string();
-    assert!(error.contains("larger than it may be"), "{error}");
-    let wrong = format!("expected_sha256 = {:?}", "0".repeat(64));
-    for (source, more, expected) in [
-        ("etc/hostname", "", "is a link that leads out of the source"),
-        ("links", "", "leads out of its tree"),
+    assert!(error.contains("exceeds the size limit"), "{error}");
+    let invalid = format!("expected_sha256 = {:?}", "0".repeat(64));
+    for (source, extra, expected) in [
+        ("etc/hostname", "", "is a symlink that points outside the source"),
+        ("links", "", "points outside its tree"),
         ("missing", "", "No such file"),
         ("pipe", "", "Not a directory"),
-        ("file", wrong.as_str(), "and the recipe expects"),
+        ("file", invalid.as_str(), "and the recipe expects"),
     ] {
         let error = collect(
-            &artifact(source, &format!("to-{}", source.replace('/', "-")), more),
+            &artifact(source, &format!("to-{}", source.replace('/', "-")), extra),
             &tree,
             &release,
-            &Room::any(),
+            &WriteBudget::unlimited(),
         );
         let error = error.unwrap_err().to_string();
         assert!(error.contains(expected), "{source}: {error}");

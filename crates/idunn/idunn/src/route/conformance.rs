@@ -1,7 +1,7 @@
-//! What every route driver must do, as a reusable suite.
+//! The conformance suite for route drivers.
 //!
-//! A driver's tests implement [`Harness`] and call [`run`], which panics at the first broken promise, naming it. The
-//! instances are threads that speak HTTP/1.0, so that all drivers for connections can lead to them, or answer datagrams.
+//! A driver's tests implement [`Harness`] and call [`run`]. The backends are threads that answer datagrams or HTTP/1.0,
+//! which both TCP and HTTP proxies can forward.
 
 use super::{Changed, Error, Membership, Route};
 use idunn_runtime::{Digest, Name};
@@ -12,94 +12,97 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(10);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const SWITCHES: usize = 100;
 
-/// How the suite gets at a driver.
+/// Provides the driver under test.
 pub trait Harness: Sync {
-    /// The driver as a daemon finds it that was just started: always of the same proxy.
+    /// Opens a new driver for the same proxy, as a restarted daemon would.
     fn open(&self) -> Box<dyn Route>;
 
-    /// Whether its routes take datagrams, not connections.
+    /// Whether the driver forwards UDP instead of TCP.
     fn takes_datagrams(&self) -> bool {
         false
     }
 }
 
-/// A promise in words, and what checks it.
-type Promise = (&'static str, fn(&Stage<'_>));
+/// A description and a test function.
+type TestCase = (&'static str, fn(&Fixture<'_>));
 
-/// Checks every promise.
+/// Runs every test case.
 ///
 /// # Panics
-/// At the first promise that is broken.
+/// Panics at the first failure.
 pub fn run(harness: &dyn Harness) {
-    let promises: [Promise; 5] = [
-        ("a route is set once, known after a restart, and withdrawn", life),
-        ("a preflight changes nothing and finds an endpoint that is taken", preflight),
-        ("no request fails while the route is switched again and again", switches),
-        ("a client stays with the instance that it began with", drain),
-        ("routes do not touch each other", neighbours),
+    let records: [TestCase; 5] = [
+        ("a route can be set, survives a restart, and can be withdrawn", lifecycle),
+        ("preflight changes nothing and detects an address in use", preflight),
+        ("no request fails during repeated switches", switches),
+        ("existing clients stay on their instance", drain),
+        ("routes are independent", independent_routes),
     ];
-    for (promise, check) in promises {
-        eprintln!("route: {promise}");
-        let wire = if harness.takes_datagrams() { Wire::Datagrams } else { Wire::Http };
-        let instances = [Instance::start(wire, "old"), Instance::start(wire, "new")];
-        check(&Stage { driver: harness.open(), harness, wire, instances, stable: free_address() });
+    for (description, check) in records {
+        eprintln!("route: {description}");
+        let protocol = if harness.takes_datagrams() { Protocol::Datagrams } else { Protocol::Http };
+        let instances = [Instance::start(protocol, "old"), Instance::start(protocol, "new")];
+        check(&Fixture { driver: harness.open(), harness, protocol, instances, stable: free_address() });
     }
-    let left = must("the list", harness.open().routes());
-    assert!(left.is_empty(), "routes are left: {left:?}");
+    let remaining = expect_ok("list", harness.open().routes());
+    assert!(remaining.is_empty(), "routes are left: {remaining:?}");
 }
 
-struct Stage<'a> {
+struct Fixture<'a> {
     driver: Box<dyn Route>,
     harness: &'a dyn Harness,
-    wire: Wire,
+    protocol: Protocol,
     instances: [Instance; 2],
     stable: SocketAddr,
 }
 
-impl Stage<'_> {
+impl Fixture<'_> {
     fn membership(&self, route: &str, index: usize) -> Membership {
         let Instance { name, address, .. } = &self.instances[index];
-        let route = route.parse().expect("a name");
+        let route = route.parse().expect("the name is valid");
         Membership { route, stable: self.stable, instance: Digest::of(name), backend: *address }
     }
 }
 
-fn must<T, E: std::fmt::Debug>(what: &str, result: Result<T, E>) -> T {
-    result.unwrap_or_else(|error| panic!("{what} failed: {error:?}"))
+fn expect_ok<T, E: std::fmt::Debug>(operation: &str, result: Result<T, E>) -> T {
+    result.unwrap_or_else(|error| panic!("{operation} failed: {error:?}"))
 }
 
-/// An address at which nobody listens: out of the ports that the kernel gives to nobody by itself, and seldom twice.
+/// Returns an unused loopback address below the ephemeral port range. Successive calls rarely repeat a port.
 ///
 /// # Panics
-/// When there is none.
+/// Panics if no port is free.
 #[must_use]
 pub fn free_address() -> SocketAddr {
-    static ASKED: AtomicU32 = AtomicU32::new(0);
+    static COUNTER: AtomicU32 = AtomicU32::new(0);
     (0..10_000)
         .map(|_| {
-            let number = ASKED.fetch_add(1, Ordering::Relaxed).wrapping_add(std::process::id().wrapping_mul(37));
-            SocketAddr::from((Ipv4Addr::LOCALHOST, 20_000 + u16::try_from(number % 12_000).expect("it is small")))
+            let number = COUNTER.fetch_add(1, Ordering::Relaxed).wrapping_add(std::process::id().wrapping_mul(37));
+            SocketAddr::from((
+                Ipv4Addr::LOCALHOST,
+                20_000 + u16::try_from(number % 12_000).expect("the offset fits in a u16"),
+            ))
         })
         .find(|address| TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok())
         .expect("some port is free")
 }
 
-/// What is observed, once it is known.
+/// Observes a route, retrying while the proxy is in transition.
 fn observed(driver: &dyn Route, route: &Name) -> Option<Membership> {
     let start = Instant::now();
     loop {
         match driver.observe(route) {
-            Err(Error::Unsettled(..)) if start.elapsed() < PATIENCE => std::thread::sleep(PAUSE),
-            result => return must("an observation", result),
+            Err(Error::Unsettled(..)) if start.elapsed() < TIMEOUT => std::thread::sleep(POLL_INTERVAL),
+            result => return expect_ok("an observation", result),
         }
     }
 }
 
-/// A server that answers with its name; `/slow` only when it is told to.
+/// A backend that responds with its name. `/slow` blocks until `release` is set.
 struct Instance {
     name: &'static str,
     address: SocketAddr,
@@ -114,16 +117,16 @@ struct Shared {
 }
 
 impl Instance {
-    fn start(wire: Wire, name: &'static str) -> Self {
-        if wire == Wire::Datagrams {
+    fn start(protocol: Protocol, name: &'static str) -> Self {
+        if protocol == Protocol::Datagrams {
             return Self::answer_datagrams(name);
         }
-        let listener = must("a port", TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
-        let (address, shared) = (must("its address", listener.local_addr()), Arc::new(Shared::default()));
-        let of_thread = Arc::clone(&shared);
+        let listener = expect_ok("bind", TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
+        let (address, shared) = (expect_ok("local_addr", listener.local_addr()), Arc::new(Shared::default()));
+        let thread_shared = Arc::clone(&shared);
         std::thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
-                let shared = Arc::clone(&of_thread);
+                let shared = Arc::clone(&thread_shared);
                 if shared.stop.load(Ordering::SeqCst) {
                     return;
                 }
@@ -134,13 +137,13 @@ impl Instance {
     }
 
     fn answer_datagrams(name: &'static str) -> Self {
-        let socket = must("a port", UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)));
-        let (address, shared) = (must("its address", socket.local_addr()), Arc::new(Shared::default()));
-        let of_thread = Arc::clone(&shared);
+        let socket = expect_ok("bind", UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)));
+        let (address, shared) = (expect_ok("local_addr", socket.local_addr()), Arc::new(Shared::default()));
+        let thread_shared = Arc::clone(&shared);
         std::thread::spawn(move || {
             let mut datagram = [0; 16];
             while let Ok((_, client)) = socket.recv_from(&mut datagram) {
-                if of_thread.stop.load(Ordering::SeqCst) {
+                if thread_shared.stop.load(Ordering::SeqCst) {
                     return;
                 }
                 let _ = socket.send_to(name.as_bytes(), client);
@@ -154,7 +157,7 @@ impl Drop for Instance {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::SeqCst);
         self.shared.release.store(true, Ordering::SeqCst);
-        // Wakes its thread, whichever it is.
+        // Wake the server thread, which may use TCP or UDP.
         let _ = TcpStream::connect(self.address);
         let _ = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|socket| socket.send_to(b"end", self.address));
     }
@@ -173,30 +176,29 @@ fn serve(mut stream: TcpStream, name: &str, shared: &Shared) -> io::Result<()> {
     if request.starts_with(b"GET /slow ") {
         shared.slow.fetch_add(1, Ordering::SeqCst);
         while !shared.release.load(Ordering::SeqCst) {
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
     stream.write_all(name.as_bytes())
 }
 
-/// What instances and their clients speak.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Wire {
+enum Protocol {
     Http,
     Datagrams,
 }
 
-impl Wire {
-    /// One request of a new client.
-    fn ask(self, stable: SocketAddr) -> io::Result<String> {
+impl Protocol {
+    /// Sends one request as a new client.
+    fn send_request(self, stable: SocketAddr) -> io::Result<String> {
         match self {
-            Self::Http => ask(stable, "/"),
-            Self::Datagrams => ask_again(&client(stable)?),
+            Self::Http => send_request(stable, "/"),
+            Self::Datagrams => exchange_datagram(&client(stable)?),
         }
     }
 
-    /// Takes an endpoint as somebody else on the host might.
-    fn take(self, stable: SocketAddr) -> io::Result<Box<dyn Any>> {
+    /// Binds the endpoint, as an unrelated process might.
+    fn occupy(self, stable: SocketAddr) -> io::Result<Box<dyn Any>> {
         Ok(match self {
             Self::Http => Box::new(TcpListener::bind(stable)?),
             Self::Datagrams => Box::new(UdpSocket::bind(stable)?),
@@ -204,29 +206,30 @@ impl Wire {
     }
 }
 
-/// A client that nobody was before: by its address, since ports come again.
+/// Creates a UDP client with a unique source IP address, because source ports get reused.
 fn client(stable: SocketAddr) -> io::Result<UdpSocket> {
-    static MADE: AtomicU32 = AtomicU32::new(0);
-    let own =
-        Ipv4Addr::from_bits(Ipv4Addr::new(127, 1, 0, 0).to_bits() + MADE.fetch_add(1, Ordering::Relaxed) % (1 << 23));
+    static COUNTER: AtomicU32 = AtomicU32::new(0);
+    let own = Ipv4Addr::from_bits(
+        Ipv4Addr::new(127, 1, 0, 0).to_bits() + COUNTER.fetch_add(1, Ordering::Relaxed) % (1 << 23),
+    );
     let client = UdpSocket::bind((own, 0))?;
     client.connect(stable)?;
-    client.set_read_timeout(Some(PATIENCE))?;
+    client.set_read_timeout(Some(TIMEOUT))?;
     Ok(client)
 }
 
-/// A datagram of a client that may have sent others, and the answer.
-fn ask_again(client: &UdpSocket) -> io::Result<String> {
+/// Sends a datagram and returns the reply.
+fn exchange_datagram(client: &UdpSocket) -> io::Result<String> {
     let mut answer = [0; 16];
     client.send(b"?")?;
     let count = client.recv(&mut answer)?;
     Ok(String::from_utf8_lossy(&answer[..count]).into_owned())
 }
 
-/// One request on a connection of its own.
-fn ask(stable: SocketAddr, path: &str) -> io::Result<String> {
+/// Sends an HTTP request on a new connection.
+fn send_request(stable: SocketAddr, path: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect(stable)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     write!(stream, "GET {path} HTTP/1.0\r\nHost: conformance\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
@@ -236,124 +239,129 @@ fn ask(stable: SocketAddr, path: &str) -> io::Result<String> {
     }
 }
 
-fn life(stage: &Stage<'_>) {
-    let (driver, first, second) = (&*stage.driver, stage.membership("life", 0), stage.membership("life", 1));
-    let ask = |stable| stage.wire.ask(stable);
-    let route = &first.route;
-    assert_eq!(observed(driver, route), None);
-    assert_eq!(must("a withdrawal of nothing", driver.withdraw(route)), Changed::No);
-    assert_eq!(must("a first instance", driver.set(&first)), Changed::Yes);
-    assert_eq!(must("the same again", driver.set(&first)), Changed::No);
-    assert_eq!(must("a request", ask(stage.stable)), "old");
-    assert_eq!(must("a switch", driver.set(&second)), Changed::Yes);
-    assert_eq!(must("a request", ask(stage.stable)), "new");
-
-    let driver = &*stage.harness.open();
-    assert_eq!(observed(driver, route).as_ref(), Some(&second), "the route is forgotten after a restart");
-    assert_eq!(must("the same after a restart", driver.set(&second)), Changed::No);
-    assert_eq!(must("the list", driver.routes()), std::slice::from_ref(route));
-
-    let moved = Membership { stable: free_address(), ..second.clone() };
-    assert_eq!(must("another endpoint", driver.set(&moved)), Changed::Yes);
-    assert_eq!(must("a request", ask(moved.stable)), "new");
-    assert!(ask(stage.stable).is_err(), "the endpoint that was left still answers");
-
-    assert_eq!(must("a withdrawal", driver.withdraw(route)), Changed::Yes);
-    assert_eq!(observed(driver, route), None);
-    assert!(ask(moved.stable).is_err(), "a withdrawn endpoint still answers");
-    assert_eq!(must("a second withdrawal", driver.withdraw(route)), Changed::No);
+#[track_caller]
+fn assert_refused(response: io::Result<String>) {
+    assert_eq!(response.map_err(|error| error.kind()), Err(io::ErrorKind::ConnectionRefused));
 }
 
-fn preflight(stage: &Stage<'_>) {
-    let (driver, membership) = (&*stage.driver, stage.membership("preflight", 0));
-    must("a preflight", driver.preflight(&membership));
-    assert_eq!(observed(driver, &membership.route), None);
-    assert!(must("the list", driver.routes()).is_empty(), "a preflight left something");
+fn lifecycle(fixture: &Fixture<'_>) {
+    let (driver, first, second) = (&*fixture.driver, fixture.membership("life", 0), fixture.membership("life", 1));
+    let send_request = |stable| fixture.protocol.send_request(stable);
+    let route = &first.route;
+    assert_eq!(observed(driver, route), None);
+    assert_eq!(expect_ok("a withdrawal of nothing", driver.withdraw(route)), Changed::No);
+    assert_eq!(expect_ok("set", driver.set(&first)), Changed::Yes);
+    assert_eq!(expect_ok("the same again", driver.set(&first)), Changed::No);
+    assert_eq!(expect_ok("request", send_request(fixture.stable)), "old");
+    assert_eq!(expect_ok("switch", driver.set(&second)), Changed::Yes);
+    assert_eq!(expect_ok("request", send_request(fixture.stable)), "new");
 
-    let taken = must("a port", stage.wire.take(stage.stable));
+    let driver = &*fixture.harness.open();
+    assert_eq!(observed(driver, route).as_ref(), Some(&second), "the route is forgotten after a restart");
+    assert_eq!(expect_ok("the same after a restart", driver.set(&second)), Changed::No);
+    assert_eq!(expect_ok("list", driver.routes()), std::slice::from_ref(route));
+
+    let moved = Membership { stable: free_address(), ..second.clone() };
+    assert_eq!(expect_ok("another endpoint", driver.set(&moved)), Changed::Yes);
+    assert_eq!(expect_ok("request", send_request(moved.stable)), "new");
+    assert_refused(send_request(fixture.stable));
+
+    assert_eq!(expect_ok("withdraw", driver.withdraw(route)), Changed::Yes);
+    assert_eq!(observed(driver, route), None);
+    assert_refused(send_request(moved.stable));
+    assert_eq!(expect_ok("a second withdrawal", driver.withdraw(route)), Changed::No);
+}
+
+fn preflight(fixture: &Fixture<'_>) {
+    let (driver, membership) = (&*fixture.driver, fixture.membership("preflight", 0));
+    expect_ok("a preflight", driver.preflight(&membership));
+    assert_eq!(observed(driver, &membership.route), None);
+    assert!(expect_ok("list", driver.routes()).is_empty(), "a preflight left something");
+
+    let taken = expect_ok("bind", fixture.protocol.occupy(fixture.stable));
     let refused = driver.preflight(&membership);
-    let address = stage.stable.to_string();
+    let address = fixture.stable.to_string();
     assert!(matches!(&refused, Err(Error::Refused(text)) if text.contains(&address)), "{refused:?}");
     drop(taken);
 
-    must("an instance", driver.set(&membership));
-    let next = stage.membership("preflight", 1);
-    must("a preflight of a switch", driver.preflight(&next));
+    expect_ok("set", driver.set(&membership));
+    let next = fixture.membership("preflight", 1);
+    expect_ok("a preflight of a switch", driver.preflight(&next));
     assert_eq!(observed(driver, &membership.route), Some(membership), "a preflight changed the route");
-    must("a withdrawal", driver.withdraw(&next.route));
+    expect_ok("withdraw", driver.withdraw(&next.route));
 }
 
-fn switches(stage: &Stage<'_>) {
-    let (driver, stable) = (&*stage.driver, stage.stable);
-    must("a first instance", driver.set(&stage.membership("switches", 0)));
+fn switches(fixture: &Fixture<'_>) {
+    let (driver, stable) = (&*fixture.driver, fixture.stable);
+    expect_ok("set", driver.set(&fixture.membership("switches", 0)));
     let stop = AtomicBool::new(false);
-    let asked = std::thread::scope(|scope| {
+    let requests = std::thread::scope(|scope| {
         let clients: Vec<_> = (0..2)
             .map(|_| {
                 scope.spawn(|| {
-                    let mut asked = 0;
+                    let mut requests = 0;
                     while !stop.load(Ordering::SeqCst) {
-                        must(&format!("request {asked}"), stage.wire.ask(stable));
-                        asked += 1;
+                        expect_ok(&format!("request {requests}"), fixture.protocol.send_request(stable));
+                        requests += 1;
                     }
-                    asked
+                    requests
                 })
             })
             .collect();
-        // The clients must end also when a switch fails.
+        // Stop the clients even if a switch panics.
         let switched = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             for switch in 1..=SWITCHES {
-                let membership = stage.membership("switches", switch % 2);
-                assert_eq!(must("a switch", driver.set(&membership)), Changed::Yes);
-                let answer = must("a request", stage.wire.ask(stable));
-                assert_eq!(answer, stage.instances[switch % 2].name, "it is not adopted");
+                let membership = fixture.membership("switches", switch % 2);
+                assert_eq!(expect_ok("switch", driver.set(&membership)), Changed::Yes);
+                let answer = expect_ok("request", fixture.protocol.send_request(stable));
+                assert_eq!(answer, fixture.instances[switch % 2].name, "the switch was not applied");
             }
         }));
         stop.store(true, Ordering::SeqCst);
-        let asked: usize = clients.into_iter().map(|client| must("a client", client.join())).sum();
+        let requests: usize = clients.into_iter().map(|client| expect_ok("a client", client.join())).sum();
         if let Err(panic) = switched {
             std::panic::resume_unwind(panic);
         }
-        asked
+        requests
     });
-    eprintln!("route: {asked} requests during {SWITCHES} switches, none failed");
-    assert!(asked > SWITCHES, "too few requests to show anything: {asked}");
-    must("a withdrawal", driver.withdraw(&stage.membership("switches", 0).route));
+    eprintln!("route: {requests} requests during {SWITCHES} switches, none failed");
+    assert!(requests > SWITCHES, "too few requests to show anything: {requests}");
+    expect_ok("withdraw", driver.withdraw(&fixture.membership("switches", 0).route));
 }
 
-fn drain(stage: &Stage<'_>) {
-    let (driver, stable) = (&*stage.driver, stage.stable);
-    must("an instance", driver.set(&stage.membership("drain", 0)));
-    if stage.wire == Wire::Datagrams {
-        let client = must("a client", client(stable));
-        assert_eq!(must("a request", ask_again(&client)), "old");
-        must("a switch", driver.set(&stage.membership("drain", 1)));
-        assert_eq!(must("a request of the same client", ask_again(&client)), "old");
-        assert_eq!(must("a request of another client", stage.wire.ask(stable)), "new");
-        must("a withdrawal", driver.withdraw(&stage.membership("drain", 0).route));
+fn drain(fixture: &Fixture<'_>) {
+    let (driver, stable) = (&*fixture.driver, fixture.stable);
+    expect_ok("set", driver.set(&fixture.membership("drain", 0)));
+    if fixture.protocol == Protocol::Datagrams {
+        let client = expect_ok("a client", client(stable));
+        assert_eq!(expect_ok("request", exchange_datagram(&client)), "old");
+        expect_ok("switch", driver.set(&fixture.membership("drain", 1)));
+        assert_eq!(expect_ok("a request of the same client", exchange_datagram(&client)), "old");
+        assert_eq!(expect_ok("a request of another client", fixture.protocol.send_request(stable)), "new");
+        expect_ok("withdraw", driver.withdraw(&fixture.membership("drain", 0).route));
         return;
     }
-    let slow = std::thread::spawn(move || ask(stable, "/slow"));
-    let (old, start) = (&stage.instances[0].shared, Instant::now());
+    let slow = std::thread::spawn(move || send_request(stable, "/slow"));
+    let (old, start) = (&fixture.instances[0].shared, Instant::now());
     while old.slow.load(Ordering::SeqCst) == 0 {
-        assert!(start.elapsed() < PATIENCE, "the slow request never came");
-        std::thread::sleep(PAUSE);
+        assert!(start.elapsed() < TIMEOUT, "the slow request never came");
+        std::thread::sleep(POLL_INTERVAL);
     }
-    must("a switch", driver.set(&stage.membership("drain", 1)));
-    assert_eq!(must("a request", ask(stable, "/")), "new");
+    expect_ok("switch", driver.set(&fixture.membership("drain", 1)));
+    assert_eq!(expect_ok("request", send_request(stable, "/")), "new");
     old.release.store(true, Ordering::SeqCst);
-    assert_eq!(must("the slow request", must("its thread", slow.join())), "old");
-    must("a withdrawal", driver.withdraw(&stage.membership("drain", 0).route));
+    assert_eq!(expect_ok("the slow request", expect_ok("its thread", slow.join())), "old");
+    expect_ok("withdraw", driver.withdraw(&fixture.membership("drain", 0).route));
 }
 
-fn neighbours(stage: &Stage<'_>) {
-    let (driver, first) = (&*stage.driver, stage.membership("first", 0));
-    let second = Membership { stable: free_address(), ..stage.membership("second", 1) };
-    must("one route", driver.set(&first));
-    must("another route", driver.set(&second));
-    assert_eq!(must("the list", driver.routes()), [first.route.clone(), second.route.clone()]);
-    must("a withdrawal", driver.withdraw(&first.route));
-    assert_eq!(must("a request", stage.wire.ask(second.stable)), "new");
+fn independent_routes(fixture: &Fixture<'_>) {
+    let (driver, first) = (&*fixture.driver, fixture.membership("first", 0));
+    let second = Membership { stable: free_address(), ..fixture.membership("second", 1) };
+    expect_ok("one route", driver.set(&first));
+    expect_ok("another route", driver.set(&second));
+    assert_eq!(expect_ok("list", driver.routes()), [first.route.clone(), second.route.clone()]);
+    expect_ok("withdraw", driver.withdraw(&first.route));
+    assert_eq!(expect_ok("request", fixture.protocol.send_request(second.stable)), "new");
     assert_eq!(observed(driver, &second.route).as_ref(), Some(&second));
-    must("a withdrawal", driver.withdraw(&second.route));
+    expect_ok("withdraw", driver.withdraw(&second.route));
 }

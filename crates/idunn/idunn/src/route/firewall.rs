@@ -1,12 +1,12 @@
-//! The firewall's part of a route: an element of a named set of nftables lets clients in while the route leads somewhere.
+//! Opens the firewall for active routes by adding their endpoints to an nftables set.
 //!
-//! The operator's rules name the set and say what its elements mean. Idunn adds and removes only those whose comments name
-//! one of its routes, and what there is, is asked of the kernel.
+//! The operator's rules define the set and its meaning. Idunn changes only the elements whose comment names one of its
+//! routes, and reads the current elements from the kernel.
 
-use super::{Changed, Error, Tried};
-use crate::binding::Binding;
-use crate::command::{Bounds, Cancel, Running};
-use crate::document::text::{Endpoint, FirewallSet};
+use super::{Changed, Error, IoContext};
+use crate::config::binding::Binding;
+use crate::config::document::text::{Endpoint, FirewallSet};
+use crate::system::command::{Bounds, Cancel, Running};
 use idunn_runtime::Name;
 use os_linux::child::ChildLimits;
 use std::collections::BTreeMap;
@@ -17,23 +17,22 @@ use std::time::{Duration, Instant};
 
 const PROGRAM: &str = "nft";
 
-/// How long nftables may take.
-const LIMIT: Duration = Duration::from_secs(10);
+const NFT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long what was read of a set counts for those who only look: every target does, and often while it is deployed.
-const FRESH: Duration = Duration::from_secs(5);
+/// How long a set's elements are cached. Every target reads them, frequently during a deployment.
+const CACHE_TTL: Duration = Duration::from_secs(5);
 
-/// The elements of a set that name a route, each with that; `None` when there is no such set.
+/// The (route, element) pairs of a set, or `None` if the set does not exist.
 type Elements = Option<Vec<(String, String)>>;
 
-/// The firewall of this host, and what was read of its sets a moment ago.
+/// The host's firewall, with a cache of recently read sets.
 #[derive(Debug, Default)]
 pub struct Firewall(Mutex<BTreeMap<FirewallSet, (Instant, Elements)>>);
 
-/// Whether clients of a binding's route could be let in. Changes nothing.
+/// Checks that the binding's firewall set exists.
 ///
 /// # Errors
-/// When the set is not there that it names, with what it takes.
+/// Fails if it does not. The message shows the rules to add.
 pub fn check(binding: &Binding) -> Result<(), Error> {
     match binding.route.as_ref().and_then(|route| route.firewall_set.as_ref()) {
         Some(set) if read(set)?.is_none() => Err(Error::Refused(missing(set))),
@@ -42,50 +41,50 @@ pub fn check(binding: &Binding) -> Result<(), Error> {
 }
 
 impl Firewall {
-    /// Lets clients reach this endpoint of a route, and no other; or none, for which there need not be a set.
+    /// Makes `endpoint` the route's only element in the set. `None` removes its elements, and tolerates a missing set.
     ///
     /// # Errors
-    /// When the set is not there, or cannot be changed now.
+    /// Fails if the set is missing or cannot be changed.
     pub fn admit(&self, set: &FirewallSet, route: &Name, endpoint: Option<&Endpoint>) -> Result<Changed, Error> {
-        // Until this is done, nobody reads what is old then.
-        let mut known = self.known();
-        known.remove(set);
+        // Hold the lock during the change, so that no reader caches stale elements.
+        let mut cache = self.cache();
+        cache.remove(set);
         let wanted: Vec<String> = endpoint.map(element).into_iter().collect();
-        let there = match read(set)? {
+        let current = match read(set)? {
             None if endpoint.is_some() => return Err(Error::Refused(missing(set))),
-            there => of(&there, route),
+            current => elements_of(&current, route),
         };
-        if there == wanted {
+        if current == wanted {
             return Ok(Changed::No);
         }
-        let remove = there.iter().map(|old| format!("delete element {set} {{ {old} }}"));
+        let remove = current.iter().map(|old| format!("delete element {set} {{ {old} }}"));
         let add = wanted.iter().map(|new| format!("add element {set} {{ {new} comment \"{route} {new}\" }}"));
-        // All or nothing.
+        // One invocation of `nft` is one atomic transaction.
         let script: Vec<String> = remove.chain(add).collect();
-        run(&[&script.join("; ")]).tried(|| format!("change the set `{set}` of the firewall"))?;
+        run(&[&script.join("; ")]).context(|| format!("change the set `{set}` of the firewall"))?;
         Ok(Changed::Yes)
     }
 
-    /// Whether clients reach exactly this endpoint of a route, as it was a moment ago.
+    /// Whether `endpoint` is the route's only element in the set. The result may be cached.
     ///
     /// # Errors
-    /// When that cannot be told.
+    /// Fails if the set cannot be read.
     pub fn admits(&self, set: &FirewallSet, route: &Name, endpoint: &Endpoint) -> Result<bool, Error> {
-        let mut known = self.known();
-        known.retain(|_, (at, _)| at.elapsed() < FRESH);
-        if !known.contains_key(set) {
-            known.insert(set.clone(), (Instant::now(), read(set)?));
+        let mut cache = self.cache();
+        cache.retain(|_, (at, _)| at.elapsed() < CACHE_TTL);
+        if !cache.contains_key(set) {
+            cache.insert(set.clone(), (Instant::now(), read(set)?));
         }
-        Ok(known.get(set).is_some_and(|(_, elements)| of(elements, route) == [element(endpoint)]))
+        Ok(cache.get(set).is_some_and(|(_, elements)| elements_of(elements, route) == [element(endpoint)]))
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<FirewallSet, (Instant, Elements)>> {
+    fn cache(&self) -> MutexGuard<'_, BTreeMap<FirewallSet, (Instant, Elements)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn of(elements: &Elements, route: &Name) -> Vec<String> {
-    let elements = elements.iter().flatten().filter(|(of, _)| of == route.as_str());
+fn elements_of(elements: &Elements, route: &Name) -> Vec<String> {
+    let elements = elements.iter().flatten().filter(|(owner, _)| owner == route.as_str());
     elements.map(|(_, element)| element.clone()).collect()
 }
 
@@ -95,10 +94,10 @@ fn read(set: &FirewallSet) -> Result<Elements, Error> {
             return Err(Error::Refused(format!("{PROGRAM} is missing: `apt-get install nftables`")));
         }
         Err(error) if error.to_string().contains("No such file") => return Ok(None),
-        listed => listed.tried(|| format!("read the set `{set}` of the firewall"))?,
+        listed => listed.context(|| format!("read the set `{set}` of the firewall"))?,
     };
     let listed: serde_json::Value =
-        serde_json::from_str(&listed).tried(|| format!("understand what `{PROGRAM}` says of `{set}`"))?;
+        serde_json::from_str(&listed).context(|| format!("parse the output of `{PROGRAM}` for `{set}`"))?;
     let sets =
         listed["nftables"].as_array().into_iter().flatten().filter_map(|object| object["set"]["elem"].as_array());
     let comments = sets.flatten().filter_map(|element| element["elem"]["comment"].as_str()?.split_once(' '));
@@ -123,12 +122,12 @@ fn element(endpoint: &Endpoint) -> String {
 fn run(arguments: &[&str]) -> io::Result<String> {
     let mut command = Command::new(PROGRAM);
     command.args(arguments).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").stdin(Stdio::null());
-    let bounds = Bounds::new(LIMIT, Cancel::default());
+    let bounds = Bounds::new(NFT_TIMEOUT, Cancel::default());
     let mut running = Running::start(&mut command, ChildLimits::default(), &bounds)?;
-    let mut said = String::new();
-    running.read_to_string(&mut said)?;
+    let mut output = String::new();
+    running.read_to_string(&mut output)?;
     match running.finish()? {
-        (status, _) if status.success() => Ok(said),
-        (_, complaint) => Err(io::Error::other(complaint)),
+        (status, _) if status.success() => Ok(output),
+        (_, stderr) => Err(io::Error::other(stderr)),
     }
 }

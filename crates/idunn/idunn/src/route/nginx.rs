@@ -1,16 +1,16 @@
-//! The nginx driver: one fragment of configuration for each route, in a directory that nginx's own configuration includes.
+//! The nginx route driver. It writes one configuration fragment per route to a directory that nginx includes.
 //!
-//! Each fragment makes nginx hold a file open whose name and content tell the membership. So what the workers really use
-//! is read from the kernel, not from the configuration. nginx is tested with a fragment before that is written, and
-//! reloaded only when something is different; old workers finish the connections that they have.
+//! Each fragment makes nginx hold open a marker file that describes the route's backend. The driver finds these files
+//! in `/proc` to learn which configuration the workers really use. It tests each fragment before installing it, and
+//! reloads nginx only after a change. Old workers finish their open connections.
 
 mod fragment;
 mod workers;
 
-use super::{Changed, Error, Membership, Route, Tried, VirtualHost};
-use crate::command::{Bounds, Cancel, hold};
-use crate::helper;
-use crate::replace::replace_file;
+use super::{Changed, Error, IoContext, Membership, Route, VirtualHost};
+use crate::system::command::{Bounds, Cancel, lock_file};
+use crate::system::helper;
+use crate::util::atomic_file::replace_file;
 use fragment::Fragment;
 pub use fragment::Kind;
 use idunn_runtime::Name;
@@ -24,35 +24,34 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use workers::Workers;
 
-/// Between looks at the workers while they change over.
-const PAUSE: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How nginx says that its stream module is not there.
-const NO_STREAMS: &str = "unknown directive \"stream\"";
+/// The error that nginx prints if its stream module is missing.
+const NO_STREAM_MODULE: &str = "unknown directive \"stream\"";
 
-/// How nginx is set up on this host.
+/// The host's nginx setup.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// What nginx does with connections.
+    /// Whether to proxy TCP or HTTP.
     pub kind: Kind,
-    /// The program.
+    /// The nginx executable.
     pub program: PathBuf,
     /// Its main configuration, which includes `<fragments>/*.conf` in its `stream` or `http` block.
     pub configuration: PathBuf,
-    /// Where it says which process it is.
+    /// Its PID file.
     pub pid_file: PathBuf,
-    /// Directory of the fragments, for this driver alone.
+    /// A dedicated directory for the fragments.
     pub fragments: PathBuf,
-    /// Directory for what this driver keeps beside them, for it alone.
+    /// A dedicated directory for marker files and staged configuration.
     pub state: PathBuf,
-    /// Where nginx writes the errors of routes.
+    /// The file to which nginx logs route errors.
     pub error_log: PathBuf,
-    /// Longest that a test of the configuration, or the change-over of the workers, may take.
+    /// The timeout for a configuration test and for a reload.
     pub timeout: Duration,
 }
 
 impl Options {
-    /// As Debian's nginx is set up, with the fragments in `/etc/nginx/idunn/stream` or `/etc/nginx/idunn/http`.
+    /// Returns Debian's defaults, with the fragments in `/etc/nginx/idunn/stream` or `/etc/nginx/idunn/http`.
     #[must_use]
     pub fn debian(kind: Kind, state: impl Into<PathBuf>) -> Self {
         Self {
@@ -68,7 +67,7 @@ impl Options {
     }
 }
 
-/// Routes that a running nginx serves.
+/// The route driver for nginx.
 #[derive(Debug)]
 pub struct Nginx {
     options: Options,
@@ -76,26 +75,26 @@ pub struct Nginx {
 }
 
 impl Nginx {
-    /// A driver for the fragments in the options' directory, which is made when there is none.
+    /// Opens the driver, creating its directories if necessary.
     ///
     /// # Errors
-    /// When the directories cannot be used.
+    /// Fails if the directories cannot be used.
     pub fn open(options: Options) -> Result<Self, Error> {
-        // Workers, who are nobody, open their files there again when logs are rotated.
+        // Unprivileged workers reopen their marker files when logs are rotated.
         for (path, mode) in [(&options.fragments, 0o755), (&options.state, 0o711)] {
-            let made = fs::DirBuilder::new().recursive(true).mode(mode).create(path);
-            made.tried(|| format!("use the directory {}", path.display()))?;
+            let created = fs::DirBuilder::new().recursive(true).mode(mode).create(path);
+            created.context(|| format!("use the directory {}", path.display()))?;
         }
         let workers = Workers::new(options.pid_file.clone(), options.state.clone());
         Ok(Self { options, workers })
     }
 
-    /// Held while fragments change or are tried, so that each reload is for one change, also when an operator's program
-    /// looks whether a route could be served. Nobody else can open the directory, and so keep it.
-    fn changing(&self) -> Result<File, Error> {
+    /// Serializes changes and tests across processes, so that each reload applies one change. Other users cannot open
+    /// the directory, so they cannot hold the lock.
+    fn lock(&self) -> Result<File, Error> {
         let state = &self.options.state;
         let bounds = Bounds::new(2 * self.options.timeout, Cancel::default());
-        File::open(state).and_then(|file| hold(file, &bounds)).tried(|| format!("lock {}", state.display()))
+        File::open(state).and_then(|file| lock_file(file, &bounds)).context(|| format!("lock {}", state.display()))
     }
 
     fn path(&self, route: &Name) -> PathBuf {
@@ -110,15 +109,16 @@ impl Nginx {
         let path = self.path(route);
         match fs::read_to_string(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            result => result.map(Some).tried(|| format!("read {}", path.display())),
+            result => result.map(Some).context(|| format!("read {}", path.display())),
         }
     }
 
-    /// Has nginx read its whole configuration as it would be with this fragment, or without one. Nobody else sees it.
+    /// Runs `nginx -t` with the route's fragment replaced or removed. A private mount namespace hides the change from
+    /// the running nginx.
     fn test(&self, route: &Name, fragment: Option<&Fragment>) -> Result<(), Error> {
         let options = &self.options;
         let staged = options.state.join("staged");
-        let failed = || format!("try the configuration of nginx in {}", staged.display());
+        let failed = || format!("test the nginx configuration in {}", staged.display());
         let stage = || -> io::Result<()> {
             match fs::remove_dir_all(&staged) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -134,82 +134,86 @@ impl Nginx {
                 None => remove(&path),
             }
         };
-        stage().tried(failed)?;
-        // nginx makes this file if it reads the fragment, also when it only tests. One that is in use stays.
+        stage().context(failed)?;
+        // `nginx -t` recreates the marker, which proves that it read the fragment. Skip this check if the marker is in
+        // use.
         let marker =
-            fragment.filter(|fragment| !self.workers.hold(&fragment.membership)).map(|fragment| &fragment.marker);
-        marker.map_or(Ok(()), |marker| remove(marker)).tried(failed)?;
-        let (output, its_output) = io::pipe().tried(failed)?;
+            fragment.filter(|fragment| !self.workers.may_use(&fragment.membership)).map(|fragment| &fragment.marker);
+        marker.map_or(Ok(()), |marker| remove(marker)).context(failed)?;
+        let (output, child_stderr) = io::pipe().context(failed)?;
         let mut command = Command::new(&options.program);
         command.args(["-t", "-q", "-c"]).arg(&options.configuration).stdin(Stdio::null()).stdout(Stdio::null());
-        command.stderr(its_output);
-        show_instead(&mut command, &staged, &options.fragments).tried(failed)?;
+        command.stderr(child_stderr);
+        show_instead(&mut command, &staged, &options.fragments).context(failed)?;
         let program = options.program.display();
         let mut child = match command.spawn() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(Error::Refused(format!("{program} is missing: `apt-get install nginx`")));
             }
-            child => child.tried(|| format!("run {program} with a mount namespace of its own"))?,
+            child => child.context(|| format!("run {program} with a mount namespace of its own"))?,
         };
         drop(command);
-        let said = helper::read_message(output, options.timeout);
-        if said.is_err() {
+        let stderr = helper::read_message(output, options.timeout);
+        if stderr.is_err() {
             let _ = child.kill();
         }
-        let status = child.wait().tried(failed)?;
-        let said = said.tried(failed)?;
+        let status = child.wait().context(failed)?;
+        let stderr = stderr.context(failed)?;
         let read = marker.is_none_or(|marker| marker.exists());
-        marker.map_or(Ok(()), |marker| remove(marker)).tried(failed)?;
-        fs::remove_dir_all(&staged).tried(failed)?;
+        marker.map_or(Ok(()), |marker| remove(marker)).context(failed)?;
+        fs::remove_dir_all(&staged).context(failed)?;
         if !status.success() {
-            let said = String::from_utf8_lossy(&said);
+            let stderr = String::from_utf8_lossy(&stderr);
             let module =
-                if said.contains(NO_STREAMS) { "; `apt-get install libnginx-mod-stream` brings it" } else { "" };
-            let said = said.trim();
-            return Err(Error::Refused(format!("nginx refuses the configuration with route {route}: {said}{module}")));
+                if stderr.contains(NO_STREAM_MODULE) { "; run `apt-get install libnginx-mod-stream`" } else { "" };
+            let stderr = stderr.trim();
+            return Err(Error::Refused(format!(
+                "nginx refuses the configuration with route {route}: {stderr}{module}"
+            )));
         }
         if read { Ok(()) } else { Err(Error::Refused(self.missing_include())) }
     }
 
-    /// The line that makes nginx read the fragments, and where it goes.
+    /// Builds the message that explains which `include` line to add.
     fn missing_include(&self) -> String {
         let Options { kind, configuration, fragments, .. } = &self.options;
         let (block, include) = (kind.block(), format!("include {}/*.conf;", fragments.display()));
         let text = fs::read_to_string(configuration).unwrap_or_default();
         let begins =
             |line: &str| line.trim().strip_prefix(block).is_some_and(|rest| rest.trim_start().starts_with('{'));
-        let what = match text.lines().any(begins) {
+        let message = match text.lines().any(begins) {
             true => format!("add the line `{include}` to its block `{block}`"),
             false => format!("add the line `{block} {{ {include} }}` at its end"),
         };
-        format!("{} does not include the routes: {what}", configuration.display())
+        format!("{} does not include the routes: {message}", configuration.display())
     }
 
-    /// Reloads nginx and waits until its workers lead the route where they should.
+    /// Reloads nginx and waits until its workers have applied the change.
     fn reload(&self, route: &Name, wanted: Option<&Membership>) -> Result<(), Error> {
         self.workers.reload()?;
         let deadline = Instant::now() + self.options.timeout;
-        let mut seen = 0;
-        // Twice, because a worker says that it stops a moment before it stops to take connections.
-        while seen < 2 {
-            std::thread::sleep(PAUSE);
+        let mut matches = 0;
+        // Require two observations, because an old worker changes its title shortly before it stops accepting
+        // connections.
+        while matches < 2 {
+            std::thread::sleep(POLL_INTERVAL);
             match self.observe(route) {
-                Ok(now) if now.as_ref() == wanted => seen += 1,
+                Ok(now) if now.as_ref() == wanted => matches += 1,
                 Err(error @ Error::System { .. }) => return Err(error),
-                _ => seen = 0,
+                _ => matches = 0,
             }
             if Instant::now() > deadline {
                 let log = self.options.error_log.display();
-                let what = format!("is not adopted by nginx after {:?}; see {log}", self.options.timeout);
-                return Err(Error::Unsettled(route.clone(), what));
+                let message = format!("was not applied by nginx within {:?}; see {log}", self.options.timeout);
+                return Err(Error::Unsettled(route.clone(), message));
             }
         }
         Ok(())
     }
 
-    /// Removes the files of memberships that no worker will need again.
-    fn tidy(&self, route: &Name, keep: Option<&Path>) -> Result<(), Error> {
-        let tidy = || -> io::Result<()> {
+    /// Removes the route's marker files, except `keep`.
+    fn remove_markers(&self, route: &Name, keep: Option<&Path>) -> Result<(), Error> {
+        let remove_markers = || -> io::Result<()> {
             for entry in fs::read_dir(&self.options.state)? {
                 let path = entry?.path();
                 if fragment::is_marker(&path, route) && Some(path.as_path()) != keep {
@@ -218,7 +222,7 @@ impl Nginx {
             }
             Ok(())
         };
-        tidy().tried(|| format!("tidy {}", self.options.state.display()))
+        remove_markers().context(|| format!("clean up {}", self.options.state.display()))
     }
 }
 
@@ -229,11 +233,11 @@ impl Route for Nginx {
 
     fn preflight_with(&self, membership: &Membership, host: Option<&VirtualHost>) -> Result<(), Error> {
         membership.check()?;
-        let _changing = self.changing()?;
+        let _lock = self.lock()?;
         let Membership { route, stable, .. } = membership;
         if self.observe(route)?.is_none_or(|current| current.stable != *stable) {
-            // nginx's own test overlooks this.
-            TcpListener::bind(stable).map_err(|error| membership.taken(&error))?;
+            // `nginx -t` does not detect an address in use.
+            TcpListener::bind(stable).map_err(|error| membership.bind_error(&error))?;
         }
         for address in host.iter().flat_map(|host| &host.addresses) {
             if let Err(error) = TcpListener::bind(address)
@@ -243,7 +247,7 @@ impl Route for Nginx {
             }
         }
         self.test(route, Some(&self.fragment(membership, host)))?;
-        // Nobody gives up anything for a route that leads nowhere.
+        // Fail now if nginx is down, before the old instance is fenced.
         self.workers.running().map(drop)
     }
 
@@ -253,7 +257,7 @@ impl Route for Nginx {
 
     fn set_with(&self, membership: &Membership, host: Option<&VirtualHost>) -> Result<Changed, Error> {
         membership.check()?;
-        let _changing = self.changing()?;
+        let _lock = self.lock()?;
         let (route, fragment) = (&membership.route, self.fragment(membership, host));
         let same = self.written(route)?.as_ref() == Some(&fragment.text);
         if same && self.observe(route)?.as_ref() == Some(membership) {
@@ -264,28 +268,28 @@ impl Route for Nginx {
         let path = self.path(route);
         let write = || -> io::Result<()> {
             replace_file(&fragment.marker, 0o644, fragment.marker_text.as_bytes())?;
-            // Until it is whole it has a name that nginx does not include.
+            // The temporary file's name does not match nginx's `include` pattern.
             replace_file(&path, 0o644, fragment.text.as_bytes())
         };
-        write().tried(|| format!("write {}", path.display()))?;
+        write().context(|| format!("write {}", path.display()))?;
         self.reload(route, Some(membership))?;
-        self.tidy(route, Some(&fragment.marker))?;
+        self.remove_markers(route, Some(&fragment.marker))?;
         Ok(Changed::Yes)
     }
 
     fn withdraw(&self, route: &Name) -> Result<Changed, Error> {
-        let _changing = self.changing()?;
+        let _lock = self.lock()?;
         let written = self.written(route)?.is_some();
         let served = !matches!(self.observe(route), Ok(None));
         if served {
             self.test(route, None)?;
         }
         let path = self.path(route);
-        remove(&path).tried(|| format!("remove {}", path.display()))?;
+        remove(&path).context(|| format!("remove {}", path.display()))?;
         if served {
             self.reload(route, None)?;
         }
-        self.tidy(route, None)?;
+        self.remove_markers(route, None)?;
         Ok(if written || served { Changed::Yes } else { Changed::No })
     }
 
@@ -302,7 +306,7 @@ impl Route for Nginx {
             }
             Ok(routes)
         };
-        let mut routes = list().tried(|| format!("list {}", self.options.fragments.display()))?;
+        let mut routes = list().context(|| format!("list {}", self.options.fragments.display()))?;
         routes.extend(self.workers.routes()?);
         routes.sort();
         routes.dedup();

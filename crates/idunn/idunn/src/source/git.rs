@@ -1,14 +1,14 @@
-//! Git as an unprivileged user, with nobody's configuration, no hooks and no questions.
+//! Runs Git as an unprivileged user, without host configuration, hooks or prompts.
 
 use super::SourceError;
 use super::signature::Signers;
 use super::ssh::Ssh;
-use crate::binding::Repository;
-use crate::bindings::check_trusted;
-use crate::command::{Bounds, Running, lock, run_as};
-use crate::document::MAX_BYTES;
-use crate::document::text::{Branch, Origin, RelativePath, Revision, TagPattern};
-use crate::runner::give;
+use crate::build::runner::set_owner;
+use crate::config::binding::Repository;
+use crate::config::bindings::check_trusted;
+use crate::config::document::MAX_BYTES;
+use crate::config::document::text::{Branch, Origin, RelativePath, Revision, TagPattern};
+use crate::system::command::{Bounds, Running, lock, run_as};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use os_linux::child::ChildLimits;
@@ -21,9 +21,9 @@ use std::process::{Command, Stdio};
 
 const HEAD: &str = "refs/idunn/head";
 const TAGS: &str = "refs/idunn/tags/";
-/// The longest answer that is kept in memory, but for trees.
-const ANSWER_BYTES: u64 = 1 << 20;
-/// As `git config --global`; what serves a local repository is not told by the command line.
+/// The limit on buffered output. Trees are streamed.
+const MAX_OUTPUT_BYTES: u64 = 1 << 20;
+/// Git's global configuration. `-c` options would not reach the `upload-pack` process of a local repository.
 const CONFIG: &str = "\
 [core]
 \thooksPath = /dev/null
@@ -45,7 +45,7 @@ const CONFIG: &str = "\
 \tfollowRedirects = initial
 ";
 
-/// Makes the directory of all mirrors, and the configuration that they share.
+/// Creates the mirror directory and the shared Git configuration.
 pub(super) fn prepare(root: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o711).create(root)?;
     // The daemon and its clients may do this at the same time.
@@ -59,7 +59,7 @@ fn config(root: &Path) -> PathBuf {
     root.join("gitconfig")
 }
 
-/// One mirror, which nobody else uses meanwhile.
+/// An exclusively locked mirror.
 pub(super) struct Git<'a> {
     mirror: PathBuf,
     config: PathBuf,
@@ -83,21 +83,21 @@ impl<'a> Git<'a> {
         let ssh = origin.is_ssh().then(|| Ssh::prepare(&mirror, repository)).transpose()?;
         let git = Self { mirror: mirror.clone(), ssh, config: config(root), repository, origin, bounds, _lock: lock };
         make_mirror(&mirror, repository.user.ids()).map_err(failed())?;
-        // Whoever left locks has ended: this process holds the mirror, and Git ends with its parent.
+        // Any lock files are stale: this process holds the mirror's lock, and Git exits with its parent.
         let mut find = Command::new("find");
         find.args([&*mirror.to_string_lossy(), "-name", "*.lock", "-delete"]);
         git.finish(&mut find, "clean")?;
-        // Also finishes what was interrupted, and changes nothing otherwise.
+        // `git init` is idempotent, and completes an interrupted initialization.
         let format = if repository.minimum_revision.as_str().len() == 64 { "sha256" } else { "sha1" };
         git.run(["init", "--quiet", "--bare", "--template=", "--object-format", format])?;
         Ok(git)
     }
 
-    /// Fetches a branch, and what is tagged as a release when that matters.
+    /// Fetches a branch and, optionally, the release tags.
     pub(super) fn fetch_admitted(&self, branch: &Branch, tags: Option<&TagPattern>) -> Result<(), SourceError> {
-        let mut wanted = vec![format!("+{branch}:{HEAD}")];
-        wanted.extend(tags.map(|tags| format!("+refs/tags/{tags}:{TAGS}{tags}")));
-        self.fetch(&wanted)
+        let mut refspecs = vec![format!("+{branch}:{HEAD}")];
+        refspecs.extend(tags.map(|tags| format!("+refs/tags/{tags}:{TAGS}{tags}")));
+        self.fetch(&refspecs)
     }
 
     pub(super) fn fetch_commit(&self, revision: &Revision) -> Result<(), SourceError> {
@@ -109,7 +109,7 @@ impl<'a> Git<'a> {
         if self.origin.is_local() {
             return Ok(());
         }
-        if !self.says(["lfs", "version"])? {
+        if !self.succeeds(["lfs", "version"])? {
             return Err(SourceError::Refused("`repository.lfs` needs Git LFS: `apt-get install git-lfs`".to_owned()));
         }
 
@@ -127,9 +127,9 @@ impl<'a> Git<'a> {
         self.start(Command::new("cat").arg(path), "lfs")
     }
 
-    fn fetch(&self, wanted: &[String]) -> Result<(), SourceError> {
-        let plain = ["fetch", "--quiet", "--no-tags", "--no-write-fetch-head", "--prune", "--", self.origin.as_str()];
-        self.run(plain.into_iter().chain(wanted.iter().map(String::as_str))).map(drop)
+    fn fetch(&self, refspecs: &[String]) -> Result<(), SourceError> {
+        let options = ["fetch", "--quiet", "--no-tags", "--no-write-fetch-head", "--prune", "--", self.origin.as_str()];
+        self.run(options.into_iter().chain(refspecs.iter().map(String::as_str))).map(drop)
     }
 
     pub(super) fn head(&self) -> Result<Revision, SourceError> {
@@ -146,14 +146,14 @@ impl<'a> Git<'a> {
     }
 
     pub(super) fn has(&self, commit: &Revision) -> Result<bool, SourceError> {
-        self.says(["cat-file", "-e", &format!("{commit}^{{commit}}")])
+        self.succeeds(["cat-file", "-e", &format!("{commit}^{{commit}}")])
     }
 
-    /// Whether `old` is `new`, or one of its ancestors. One that is not there is none.
-    pub(super) fn descends(&self, old: &Revision, new: &Revision) -> Result<bool, SourceError> {
+    /// Whether `old` is `new` or one of its ancestors. False if either is missing.
+    pub(super) fn is_ancestor(&self, old: &Revision, new: &Revision) -> Result<bool, SourceError> {
         Ok(self.has(old)?
             && self.has(new)?
-            && self.says(["merge-base", "--is-ancestor", old.as_str(), new.as_str()])?)
+            && self.succeeds(["merge-base", "--is-ancestor", old.as_str(), new.as_str()])?)
     }
 
     pub(super) fn blob_at(&self, commit: &Revision, path: &RelativePath) -> Result<Revision, SourceError> {
@@ -164,7 +164,7 @@ impl<'a> Git<'a> {
         found.and_then(|id| id.parse().ok()).ok_or_else(missing)
     }
 
-    /// A small file; of a larger one, enough to see that it is too large.
+    /// Reads a blob, up to one byte more than the size limit of a recipe.
     pub(super) fn blob(&self, id: &Revision) -> Result<Vec<u8>, SourceError> {
         let mut command = self.git(["cat-file", "blob", id.as_str()]);
         let running = self.start(&mut command, "cat-file")?;
@@ -187,26 +187,26 @@ impl<'a> Git<'a> {
         Ok(found)
     }
 
-    /// Every file, link and submodule of a commit.
+    /// Visits every file, symlink and submodule of a commit.
     pub(super) fn entries(
         &self,
         commit: &Revision,
-        mut each: impl FnMut(Entry) -> Result<(), SourceError>,
+        mut visit: impl FnMut(Entry) -> Result<(), SourceError>,
     ) -> Result<(), SourceError> {
         let mut command = self.git(["ls-tree", "-r", "-z", "--full-tree", commit.as_str()]);
         let mut running = BufReader::new(self.start(&mut command, "ls-tree")?);
         loop {
             let mut line = Vec::new();
-            let read = running.by_ref().take(ANSWER_BYTES).read_until(0, &mut line);
+            let read = running.by_ref().take(MAX_OUTPUT_BYTES).read_until(0, &mut line);
             if read.map_err(SourceError::io("cannot list the source"))? == 0 {
                 break;
             }
-            let strange = || {
+            let unsafe_name = || {
                 let line = String::from_utf8_lossy(&line);
                 let name = line.trim_end_matches('\0').split_once('\t').map_or("", |(_, name)| name);
                 SourceError::Refused(format!("commit {commit} has a file whose name is not safe: {name:?}"))
             };
-            each(Entry::parse(&line).ok_or_else(strange)?)?;
+            visit(Entry::parse(&line).ok_or_else(unsafe_name)?)?;
         }
         self.succeeded(running.into_inner(), "ls-tree")
     }
@@ -217,18 +217,18 @@ impl<'a> Git<'a> {
         let name = newest.trim();
         let tag = name.strip_prefix(TAGS).filter(|tag| !tag.is_empty());
         let tag = tag.ok_or_else(|| SourceError::Refused(format!("{} has no release tags", self.origin)))?;
-        let refused = |why: &str| SourceError::Refused(format!("release {tag} of {} {why}", self.origin));
+        let refused = |reason: &str| SourceError::Refused(format!("release {tag} of {} {reason}", self.origin));
         let text =
             self.run(["cat-file", "tag", name]).map_err(|_| refused("is not signed by the release authority"))?;
         check_trusted(signers).map_err(SourceError::Refused)?;
         let keys =
             fs::read_to_string(signers).map_err(SourceError::io(format!("cannot read {}", signers.display())))?;
-        let keys =
-            Signers::parse(&keys).map_err(|wrong| SourceError::Refused(format!("{}: {wrong}", signers.display())))?;
+        let keys = Signers::parse(&keys)
+            .map_err(|invalid| SourceError::Refused(format!("{}: {invalid}", signers.display())))?;
         if !keys.signed(&text) {
             return Err(refused("is not signed by the release authority"));
         }
-        // An old tag's signature says nothing for a new name.
+        // Reject a signed tag object that was pushed under another name.
         let header = text.split("\n\n").next().unwrap_or_default();
         if !header.lines().any(|line| line.strip_prefix("tag ") == Some(tag)) {
             return Err(refused("was signed under another name"));
@@ -242,7 +242,7 @@ impl<'a> Git<'a> {
         command
     }
 
-    /// Reads objects that `ids` lists, one a line.
+    /// Streams the objects whose IDs are listed in `ids`, one per line.
     pub(super) fn batch(&self, ids: File) -> Result<Running, SourceError> {
         let mut command = self.git(["cat-file", "--batch"]);
         command.stdin(ids);
@@ -263,7 +263,7 @@ impl<'a> Git<'a> {
         };
         command
             .env_clear()
-            .envs(crate::command::proxy_variables())
+            .envs(crate::system::command::proxy_variables())
             .env("PATH", "/usr/local/bin:/usr/bin:/bin")
             .env("HOME", "/nonexistent")
             .env("LC_ALL", "C")
@@ -286,7 +286,8 @@ impl<'a> Git<'a> {
         Running::start(command, limits, &self.bounds).map_err(SourceError::io(format!("cannot run git {verb}")))
     }
 
-    /// Hands the credentials over in the environment, which only this user and root can read, and for their server only.
+    /// Passes the credentials in the environment, which only this user and root can read. They apply only to the
+    /// origin's server.
     fn authenticate(&self, command: &mut Command) -> Result<(), SourceError> {
         let Some(file) = &self.repository.credentials_file else { return Ok(()) };
         let credentials = fs::read_to_string(file.as_path()).map_err(SourceError::io(format!("cannot read {file}")))?;
@@ -307,14 +308,14 @@ impl<'a> Git<'a> {
     fn finish(&self, command: &mut Command, verb: &str) -> Result<String, SourceError> {
         let mut running = self.start(command, verb)?;
         let mut text = Vec::new();
-        let read = running.by_ref().take(ANSWER_BYTES).read_to_end(&mut text);
-        read.map_err(SourceError::io(format!("git {verb} did not end for {}", self.origin)))?;
+        let read = running.by_ref().take(MAX_OUTPUT_BYTES).read_to_end(&mut text);
+        read.map_err(SourceError::io(format!("git {verb} did not finish for {}", self.origin)))?;
         self.succeeded(running, verb)?;
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
 
     pub(super) fn succeeded(&self, running: Running, verb: &str) -> Result<(), SourceError> {
-        let (status, complaint) = running.finish().map_err(SourceError::io(format!("git {verb} did not end")))?;
+        let (status, complaint) = running.finish().map_err(SourceError::io(format!("git {verb} did not finish")))?;
         if status.success() {
             return Ok(());
         }
@@ -322,8 +323,8 @@ impl<'a> Git<'a> {
         Err(SourceError::Git { verb: verb.to_owned(), origin: self.origin.to_string(), complaint })
     }
 
-    /// For commands that answer by how they end.
-    fn says<'b>(&self, arguments: impl IntoIterator<Item = &'b str>) -> Result<bool, SourceError> {
+    /// Runs a command whose exit status is its result.
+    fn succeeds<'b>(&self, arguments: impl IntoIterator<Item = &'b str>) -> Result<bool, SourceError> {
         match self.run(arguments) {
             Ok(_) => Ok(true),
             Err(SourceError::Git { .. }) => Ok(false),
@@ -341,9 +342,9 @@ pub(super) struct Entry {
 
 impl Entry {
     fn parse(line: &[u8]) -> Option<Self> {
-        let (facts, path) = std::str::from_utf8(line.strip_suffix(&[0])?).ok()?.split_once('\t')?;
-        let mut facts = facts.split(' ');
-        let (mode, id) = (facts.next()?.to_owned(), facts.nth(1)?.parse().ok()?);
+        let (fields, path) = std::str::from_utf8(line.strip_suffix(&[0])?).ok()?.split_once('\t')?;
+        let mut fields = fields.split(' ');
+        let (mode, id) = (fields.next()?.to_owned(), fields.nth(1)?.parse().ok()?);
         let path: RelativePath = path.parse().ok()?;
         let safe = path.as_str() != "." && !path.as_str().split('/').any(|part| part.eq_ignore_ascii_case(".git"));
         safe.then_some(Self { mode, id, path })
@@ -355,5 +356,5 @@ fn make_mirror(mirror: &Path, owner: (u32, u32)) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         _ => {}
     }
-    give(mirror, owner)
+    set_owner(mirror, owner)
 }

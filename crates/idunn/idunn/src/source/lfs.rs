@@ -2,7 +2,7 @@
 
 use super::SourceError;
 use super::git::Git;
-use crate::document::text::{Revision, Sha256};
+use crate::config::document::text::{Revision, Sha256};
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -42,15 +42,15 @@ pub(crate) fn pointers(tree: &Path) -> io::Result<Vec<Pointer>> {
     Ok(found)
 }
 
-/// Replaces the pointers in the unpacked `tree` of a commit, and subtracts their sizes from `room`.
-pub(super) fn resolve(git: &Git<'_>, commit: &Revision, tree: &Path, room: &mut u64) -> Result<(), SourceError> {
+/// Replaces the pointers in the unpacked `tree` of a commit, and subtracts their sizes from `budget`.
+pub(super) fn resolve(git: &Git<'_>, commit: &Revision, tree: &Path, budget: &mut u64) -> Result<(), SourceError> {
     let pointers = pointers(tree).map_err(SourceError::io("cannot list the Git LFS files"))?;
     if pointers.is_empty() {
         return Ok(());
     }
-    *room = pointers
+    *budget = pointers
         .iter()
-        .try_fold(*room, |room, pointer| room.checked_sub(pointer.size))
+        .try_fold(*budget, |budget, pointer| budget.checked_sub(pointer.size))
         .ok_or_else(|| SourceError::Refused("the Git LFS files exceed `repository.maximum_mebibytes`".to_owned()))?;
     git.fetch_lfs(commit)?;
     for Pointer { path, oid, size } in pointers {

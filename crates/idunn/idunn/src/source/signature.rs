@@ -1,4 +1,4 @@
-//! SSH signatures of tags, as `git tag --sign` makes them with Ed25519 keys.
+//! Verifies Ed25519 SSH signatures on tags, as created by `git tag --sign`.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -10,23 +10,22 @@ const END: &str = "\n-----END SSH SIGNATURE-----";
 const MAGIC: &[u8] = b"SSHSIG";
 const KEY_TYPE: &str = "ssh-ed25519";
 
-/// Whom to believe: a file in the form of SSH's allowed signers.
+/// The trusted keys from an SSH allowed-signers file.
 pub(super) struct Signers(Vec<Vec<u8>>);
 
 impl Signers {
-    /// Reads the file; the error says what is wrong with it.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
         let keys = lines.map(|(index, line)| {
             let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-            // Options narrow what a key may sign. Not knowing them, we would believe too much.
+            // Reject lines with options. They restrict a key, so ignoring them would trust it too much.
             let key = fields.get(2).filter(|_| fields[1] == KEY_TYPE).and_then(|key| BASE64_STANDARD.decode(key).ok());
             key.ok_or_else(|| format!("line {} is not `<name> {KEY_TYPE} <key>`", index + 1))
         });
         Ok(Self(keys.collect::<Result<_, _>>()?))
     }
 
-    /// Whether one of them signed this tag object.
+    /// Whether a trusted key signed this tag object.
     pub(super) fn signed(&self, tag: &str) -> bool {
         self.verify(tag).is_some()
     }
@@ -51,18 +50,18 @@ impl Signers {
             signed.extend(u32::try_from(field.len()).ok()?.to_be_bytes());
             signed.extend(field);
         }
-        UnparsedPublicKey::new(&ED25519, typed(key)?).verify(&signed, typed(signature)?).ok()
+        UnparsedPublicKey::new(&ED25519, ed25519_payload(key)?).verify(&signed, ed25519_payload(signature)?).ok()
     }
 }
 
-/// What follows the name of its type, which must be ours.
-fn typed(blob: &[u8]) -> Option<&[u8]> {
+/// Returns the payload of a key or signature blob, if its type is Ed25519.
+fn ed25519_payload(blob: &[u8]) -> Option<&[u8]> {
     let mut fields = Fields(blob);
     fields.next().filter(|name| *name == KEY_TYPE.as_bytes())?;
     fields.next().filter(|_| fields.0.is_empty())
 }
 
-/// Byte strings, each after its length.
+/// Iterates over length-prefixed byte strings.
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Iterator for Fields<'a> {

@@ -1,11 +1,11 @@
 //! SSH for Git: one key, strict host key checking, and no configuration files.
 
 use super::SourceError;
-use crate::accounts;
-use crate::binding::Repository;
-use crate::command::is_root;
-use crate::replace::replace_file;
-use crate::runner::give;
+use crate::build::runner::set_owner;
+use crate::config::binding::Repository;
+use crate::system::accounts;
+use crate::system::command::is_root;
+use crate::util::atomic_file::replace_file;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -36,7 +36,7 @@ impl Ssh {
                 .as_ref()
                 .map(|path| fs::read(path.as_path()).map_err(SourceError::io(format!("cannot read {path}"))));
             replace_file(copy, 0o600, &read.transpose()?.unwrap_or_default())
-                .and_then(|()| give(copy, (uid, gid)))
+                .and_then(|()| set_owner(copy, (uid, gid)))
                 .map_err(SourceError::io(format!("cannot write {}", copy.display())))?;
         }
         Ok(ssh)

@@ -1,4 +1,4 @@
-//! How transactions ended: the last of them, newest last.
+//! A bounded log of finished transactions.
 
 use super::StoreError;
 use cultcache::{CommitError, File, Record};
@@ -7,18 +7,18 @@ use idunn_runtime::Name;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-/// A transaction that is over.
+/// A finished transaction.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Past {
+pub struct HistoryEntry {
     /// Its target.
     pub target: Name,
-    /// When it left the target's state.
+    /// When it was removed from the target's state.
     pub ended: Time,
-    /// What it was then.
+    /// Its final value.
     pub transaction: Transaction,
 }
 
-impl Record for Past {
+impl Record for HistoryEntry {
     const TYPE: &'static str = "idunn.past_transaction";
     const SCHEMA: &'static str = "idunn.past_transaction.v1";
 }
@@ -27,42 +27,42 @@ impl Record for Past {
 #[derive(Debug)]
 pub struct History {
     file: File,
-    most: usize,
+    capacity: usize,
 }
 
 impl History {
-    /// The file in Idunn's state directory, which keeps `most` transactions. Nothing is opened.
+    /// Creates a handle that retains `capacity` transactions, without opening the file.
     #[must_use]
-    pub fn new(state: &Path, most: usize) -> Self {
-        Self { file: File::new(state.join("history.cc"), cultcache::Options::default()), most }
+    pub fn new(state: &Path, capacity: usize) -> Self {
+        Self { file: File::new(state.join("history.cc"), cultcache::Options::default()), capacity }
     }
 
-    /// Those that are remembered, the oldest first. What cannot be read is left out.
+    /// Lists the entries, oldest first. Skips unreadable ones.
     ///
     /// # Errors
-    /// When the file cannot be read.
-    pub fn list(&self) -> Result<Vec<Past>, StoreError> {
-        Ok(self.file.read()?.list::<Past>().records.into_values().collect())
+    /// Fails if the file cannot be read.
+    pub fn list(&self) -> Result<Vec<HistoryEntry>, StoreError> {
+        Ok(self.file.read()?.list::<HistoryEntry>().records.into_values().collect())
     }
 
-    /// Remembers one more, and forgets the oldest when there are too many. Doing so twice is doing so once.
+    /// Adds an entry and evicts the oldest ones beyond the capacity. Idempotent.
     ///
     /// # Errors
-    /// When it cannot be written.
-    pub fn add(&self, past: &Past) -> Result<(), StoreError> {
-        // The key begins with what never changes of a transaction that is over, in the order of time.
-        let key = format!("{:020}.{}.{}", past.transaction.since.unix_millis, past.target, past.transaction.id);
+    /// Fails if the file cannot be written.
+    pub fn add(&self, entry: &HistoryEntry) -> Result<(), StoreError> {
+        // The key sorts by time, and uses only fields that are fixed once a transaction has finished.
+        let key = format!("{:020}.{}.{}", entry.transaction.since.unix_millis, entry.target, entry.transaction.id);
         loop {
             let snapshot = self.file.read()?;
             let mut change = snapshot.change();
-            let known = snapshot.list::<Past>().records;
-            if known.contains_key(&key) {
+            let existing = snapshot.list::<HistoryEntry>().records;
+            if existing.contains_key(&key) {
                 return Ok(());
             }
-            for oldest in known.keys().take((known.len() + 1).saturating_sub(self.most)) {
-                change.remove::<Past>(oldest)?;
+            for oldest in existing.keys().take((existing.len() + 1).saturating_sub(self.capacity)) {
+                change.remove::<HistoryEntry>(oldest)?;
             }
-            change.put(&key, past)?;
+            change.put(&key, entry)?;
             match self.file.commit(change) {
                 Err(CommitError::Conflict(_)) => {}
                 result => return Ok(result.map(drop)?),

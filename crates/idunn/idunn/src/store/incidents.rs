@@ -1,4 +1,4 @@
-//! Incidents, open and closed, and whether whoever has to know of them was told.
+//! A log of open and closed incidents and their notification status.
 
 use super::StoreError;
 use cultcache::{CommitError, File, Record};
@@ -7,25 +7,25 @@ use idunn_runtime::Name;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-/// An incident as it is remembered.
+/// A stored incident.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Case {
-    /// Whose it is.
+pub struct IncidentRecord {
+    /// The affected target.
     pub target: Name,
-    /// What is wrong, and since when.
+    /// The condition and its start time.
     pub incident: Incident,
-    /// When it was over, in milliseconds since 1970.
+    /// When it was closed, as Unix time in milliseconds.
     pub closed_at: Option<u64>,
-    /// Whether somebody was told of it as it is now.
+    /// Whether a notification was sent for the current status.
     pub told: bool,
 }
 
-impl Record for Case {
+impl Record for IncidentRecord {
     const TYPE: &'static str = "idunn.incident";
     const SCHEMA: &'static str = "idunn.incident.v1";
 }
 
-impl Case {
+impl IncidentRecord {
     fn key(&self) -> String {
         let condition = match &self.incident.condition {
             Condition::ContinuityExhausted => "continuity-exhausted",
@@ -35,21 +35,20 @@ impl Case {
         format!("{:020}.{}.{condition}", self.incident.opened.unix_millis, self.target)
     }
 
-    /// What is wrong, in a sentence.
+    /// Describes the incident for an operator.
     #[must_use]
     pub fn text(&self) -> String {
         let target = &self.target;
         match &self.incident.condition {
             Condition::ContinuityExhausted => {
-                format!("{target} ends again and again and is restarted each time; `idunn logs {target}` may tell why")
+                format!("{target} is in a crash loop; see `idunn logs {target}`")
             }
             Condition::OperatorRequired(transaction) => {
-                format!("{transaction} does not get on by itself; `idunn status {target}` says what it waits for")
+                format!("{transaction} is stuck and needs an operator; see `idunn status {target}`")
             }
-            Condition::Unresponsive => format!(
-                "{target} ran, but did not answer or said that it had failed, and was restarted; `idunn logs {target}` may \
-                 tell why"
-            ),
+            Condition::Unresponsive => {
+                format!("{target} was unresponsive or unhealthy, and was restarted; see `idunn logs {target}`")
+            }
         }
     }
 }
@@ -58,73 +57,74 @@ impl Case {
 #[derive(Debug)]
 pub struct Incidents {
     file: File,
-    most: usize,
+    capacity: usize,
 }
 
 impl Incidents {
-    /// The file in Idunn's state directory, which keeps `most` closed incidents. Nothing is opened.
+    /// Creates a handle that retains `capacity` closed incidents, without opening the file.
     #[must_use]
-    pub fn new(state: &Path, most: usize) -> Self {
-        Self { file: File::new(state.join("incidents.cc"), cultcache::Options::default()), most }
+    pub fn new(state: &Path, capacity: usize) -> Self {
+        Self { file: File::new(state.join("incidents.cc"), cultcache::Options::default()), capacity }
     }
 
-    /// Those that are remembered, the oldest first.
+    /// Lists the incidents, oldest first.
     ///
     /// # Errors
-    /// When the file cannot be read.
-    pub fn list(&self) -> Result<Vec<Case>, StoreError> {
-        Ok(self.file.read()?.list::<Case>().records.into_values().collect())
+    /// Fails if the file cannot be read.
+    pub fn list(&self) -> Result<Vec<IncidentRecord>, StoreError> {
+        Ok(self.file.read()?.list::<IncidentRecord>().records.into_values().collect())
     }
 
-    /// Takes over what the states say: new incidents are opened, those that are gone are closed.
+    /// Synchronizes the log with the targets' states: adds new incidents and closes resolved ones.
     ///
     /// # Errors
-    /// When the file cannot be read or written.
+    /// Fails if the file cannot be read or written.
     pub fn update<'a>(&self, states: impl Iterator<Item = &'a State> + Clone, now: u64) -> Result<(), StoreError> {
-        let known = self.list()?;
-        let same =
-            |case: &Case, target: &Name, incident: &Incident| case.target == *target && case.incident == *incident;
+        let existing = self.list()?;
+        let same = |record: &IncidentRecord, target: &Name, incident: &Incident| {
+            record.target == *target && record.incident == *incident
+        };
         let mut changed = Vec::new();
         for state in states.clone() {
             for incident in &state.incidents {
-                if !known.iter().any(|case| same(case, &state.target, incident)) {
+                if !existing.iter().any(|record| same(record, &state.target, incident)) {
                     let (target, incident) = (state.target.clone(), incident.clone());
-                    changed.push(Case { target, incident, closed_at: None, told: false });
+                    changed.push(IncidentRecord { target, incident, closed_at: None, told: false });
                 }
             }
         }
-        for case in known.iter().filter(|case| case.closed_at.is_none()) {
-            // Of a target whose state cannot be read, nothing is known.
-            let Some(state) = states.clone().find(|state| state.target == case.target) else { continue };
-            if !state.incidents.contains(&case.incident) {
-                changed.push(Case { closed_at: Some(now), told: false, ..case.clone() });
+        for record in existing.iter().filter(|record| record.closed_at.is_none()) {
+            // Leave the incident open if its target's state is unreadable.
+            let Some(state) = states.clone().find(|state| state.target == record.target) else { continue };
+            if !state.incidents.contains(&record.incident) {
+                changed.push(IncidentRecord { closed_at: Some(now), told: false, ..record.clone() });
             }
         }
         self.put(&changed)
     }
 
-    /// Remembers that somebody was told of a case as it is.
+    /// Records that a notification was sent for the incident's current status.
     ///
     /// # Errors
-    /// When it cannot be written.
-    pub fn told(&self, case: &Case) -> Result<(), StoreError> {
-        self.put(&[Case { told: true, ..case.clone() }])
+    /// Fails if the file cannot be written.
+    pub fn mark_notified(&self, record: &IncidentRecord) -> Result<(), StoreError> {
+        self.put(&[IncidentRecord { told: true, ..record.clone() }])
     }
 
-    fn put(&self, cases: &[Case]) -> Result<(), StoreError> {
-        if cases.is_empty() {
+    fn put(&self, updates: &[IncidentRecord]) -> Result<(), StoreError> {
+        if updates.is_empty() {
             return Ok(());
         }
         loop {
             let snapshot = self.file.read()?;
-            let known = snapshot.list::<Case>().records;
+            let existing = snapshot.list::<IncidentRecord>().records;
             let mut change = snapshot.change();
-            let closed = known.iter().filter(|(_, case)| case.closed_at.is_some() && case.told);
-            for (oldest, _) in closed.take((known.len() + cases.len()).saturating_sub(self.most)) {
-                change.remove::<Case>(oldest)?;
+            let closed = existing.iter().filter(|(_, record)| record.closed_at.is_some() && record.told);
+            for (oldest, _) in closed.take((existing.len() + updates.len()).saturating_sub(self.capacity)) {
+                change.remove::<IncidentRecord>(oldest)?;
             }
-            for case in cases {
-                change.put(&case.key(), case)?;
+            for record in updates {
+                change.put(&record.key(), record)?;
             }
             match self.file.commit(change) {
                 Err(CommitError::Conflict(_)) => {}

@@ -1,8 +1,8 @@
-//! What was built: one file for each release, with its plan and everything that it was made from.
+//! Build records: one file per release, with its plan and provenance.
 
 use super::StoreError;
 use crate::build::Built;
-use crate::document::text::Revision;
+use crate::config::document::text::Revision;
 use cultcache::{File, Options, Record};
 use idunn_runtime::{Digest, Name};
 use serde::{Deserialize, Serialize};
@@ -13,8 +13,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Releases that are kept in memory; when there are more, they are read again.
-const MOST_KNOWN: usize = 256;
+/// The cache is cleared when it reaches this size.
+const CACHE_CAPACITY: usize = 256;
 
 const KEY: &str = "release";
 
@@ -23,10 +23,10 @@ impl Record for Built {
     const SCHEMA: &'static str = "idunn.built_release.v1";
 }
 
-/// What people want to know of a release, without its plan.
+/// The fields of a release that `idunn status` shows, readable without parsing the plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
-    /// The commit that it was made from.
+    /// The source commit.
     pub revision: Revision,
 }
 
@@ -35,29 +35,29 @@ impl Record for Summary {
     const SCHEMA: &'static str = "idunn.release_summary.v1";
 }
 
-/// The releases that were built and may still be needed.
+/// The records of built releases that may still be needed.
 #[derive(Debug)]
 pub struct Releases {
     root: PathBuf,
-    known: Mutex<HashMap<Digest, Arc<Built>>>,
+    cache: Mutex<HashMap<Digest, Arc<Built>>>,
 }
 
 impl Releases {
-    /// Those in Idunn's state directory. Nothing is opened.
+    /// Creates a handle for the records in the state directory, without opening them.
     #[must_use]
     pub fn new(state: &Path) -> Self {
-        Self { root: state.join("releases"), known: Mutex::default() }
+        Self { root: state.join("releases"), cache: Mutex::default() }
     }
 
-    /// Remembers a release. What is remembered never changes.
+    /// Stores the record of a release. Records are immutable.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// Fails if the file cannot be written.
     pub fn put(&self, built: &Built) -> Result<(), StoreError> {
         let target = built.plan.target();
         let directory = self.root.join(target.as_str());
-        let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory);
-        made.map_err(|source| cultcache::CommitError::Write { path: directory, source })?;
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory);
+        created.map_err(|source| cultcache::CommitError::Write { path: directory, source })?;
         let file = self.file(target, &built.release);
         let snapshot = file.read()?;
         let mut change = snapshot.change();
@@ -67,29 +67,29 @@ impl Releases {
         Ok(())
     }
 
-    /// What a release of a target was made from.
+    /// Returns the record of a release.
     ///
     /// # Errors
-    /// When that is not known or cannot be read.
+    /// Fails if the record is missing or unreadable.
     pub fn get(&self, target: &Name, release: &Digest) -> Result<Arc<Built>, StoreError> {
-        let known = || self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(built) = known().get(release) {
+        let cache = || self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(built) = cache().get(release) {
             return Ok(built.clone());
         }
         let built: Option<Built> = self.file(target, release).read()?.get(KEY)?;
         let built = Arc::new(built.ok_or(StoreError::NoRelease(*release))?);
-        let mut known = known();
-        if known.len() >= MOST_KNOWN {
-            known.clear();
+        let mut cache = cache();
+        if cache.len() >= CACHE_CAPACITY {
+            cache.clear();
         }
-        known.insert(*release, built.clone());
+        cache.insert(*release, built.clone());
         Ok(built)
     }
 
-    /// Every release of a target that is remembered.
+    /// Lists the recorded releases of a target.
     ///
     /// # Errors
-    /// When they cannot be listed.
+    /// Fails if the directory cannot be listed.
     pub fn list(&self, target: &Name) -> io::Result<Vec<Digest>> {
         let entries = match fs::read_dir(self.root.join(target.as_str())) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -105,7 +105,7 @@ impl Releases {
         Ok(found)
     }
 
-    /// The little that people want to know of a release.
+    /// Returns the summary of a release.
     ///
     /// # Errors
     /// As [`Releases::get`].
@@ -114,10 +114,10 @@ impl Releases {
         summary.ok_or(StoreError::NoRelease(*release))
     }
 
-    /// Forgets all releases of a target but these.
+    /// Removes a target's records, except those in `needed`.
     ///
     /// # Errors
-    /// When something cannot be removed.
+    /// Fails if a file cannot be removed.
     pub fn keep(&self, target: &Name, needed: &[Digest]) -> io::Result<()> {
         let entries = match fs::read_dir(self.root.join(target.as_str())) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -126,7 +126,7 @@ impl Releases {
         for entry in entries {
             let entry = entry?;
             let name = entry.file_name();
-            // Beside each file are its lock and the generation before.
+            // Match by prefix, to include each record's lock file and previous version.
             if !needed.iter().any(|release| name.as_encoded_bytes().starts_with(release.hex().as_bytes())) {
                 fs::remove_file(entry.path())?;
             }

@@ -1,7 +1,7 @@
-//! The records that outlive a daemon, and so its version.
+//! Checks that the encoding of stored records stays compatible across versions.
 
-use super::{Case, Past, Summary};
-use crate::golden;
+use super::{HistoryEntry, IncidentRecord, Summary};
+use crate::store::golden;
 use idunn_promotion::{
     Condition, Deadlines, Failure, Generation, Incident, Kind, Lease, Membership, Outcome, Phase, Product, Request,
     Restarts, Rollout, Sealed, Site, State, Terms, Time, Transaction,
@@ -52,7 +52,7 @@ fn transaction(kind: Kind, phase: Phase, outcome: Option<Outcome>) -> Transactio
 }
 
 #[test]
-fn states_have_the_committed_form() {
+fn states_match_the_golden_file() {
     let new = State::new(name("ledger"), time(1));
     let kinds = [Kind::Deploy, Kind::Redeploy, Kind::Rollback, Kind::Restart, Kind::Down, Kind::Remove];
     let request = |kind| Request { id: name("ledger-2"), kind, by: "operator".to_owned(), at: time(4) };
@@ -76,7 +76,7 @@ fn states_have_the_committed_form() {
 }
 
 #[test]
-fn ended_transactions_have_the_committed_form() {
+fn history_matches_the_golden_file() {
     let failures = [
         Failure::Cancelled("operator".to_owned()),
         Failure::Build("why".to_owned()),
@@ -101,7 +101,7 @@ fn ended_transactions_have_the_committed_form() {
     ];
     let outcomes = failures.into_iter().map(Outcome::FailedAfterFencing);
     let outcomes = outcomes.chain([Outcome::Unchanged, Outcome::FailedBeforeFencing(Failure::Unhealthy)]);
-    let past = |outcome| Past {
+    let past = |outcome| HistoryEntry {
         target: name("ledger"),
         ended: time(9),
         transaction: transaction(Kind::Deploy, Phase::Complete, Some(outcome)),
@@ -110,8 +110,8 @@ fn ended_transactions_have_the_committed_form() {
 }
 
 #[test]
-fn incidents_and_summaries_have_the_committed_form() {
+fn incidents_and_summaries_match_the_golden_files() {
     let incident = Incident { condition: Condition::Unresponsive, opened: time(1) };
-    golden::check(&[Case { target: name("ledger"), incident, closed_at: Some(2), told: true }]);
+    golden::check(&[IncidentRecord { target: name("ledger"), incident, closed_at: Some(2), told: true }]);
     golden::check(&[Summary { revision: "1".repeat(40).parse().unwrap() }]);
 }

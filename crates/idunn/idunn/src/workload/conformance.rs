@@ -1,7 +1,7 @@
-//! What every workload driver must do, as a reusable suite.
+//! The conformance suite for workload drivers.
 //!
-//! A driver's tests implement [`Harness`] and call [`run`], which panics at the first broken promise, naming it. The
-//! services are shell scripts. It needs a host on which the driver can run services.
+//! A driver's tests implement [`Harness`] and call [`run`]. The services are shell scripts, so the driver must be able
+//! to run services on the test host.
 
 use super::{Ending, Error, Launch, Limits, Network, Observed, Process, Secret, Workload};
 use idunn_runtime::Digest;
@@ -15,32 +15,32 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 const SHELL: &str = "/bin/sh";
-const PATIENCE: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(10);
-const LONG: Duration = Duration::from_secs(3600);
-const SECRET: &str = "a-secret-that-nobody-else-may-see";
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const LONG_GRACE: Duration = Duration::from_secs(3600);
+const SECRET: &str = "conformance-test-secret";
 
-/// How the suite gets at a driver.
+/// Provides the driver under test.
 pub trait Harness: Sync {
-    /// The driver as a daemon finds it that was just started: always of the same host and state.
+    /// Opens a new driver with the same state, as a restarted daemon would.
     fn open(&self) -> Box<dyn Workload>;
 
-    /// An empty directory that a service can be shown.
+    /// Returns an empty directory that can be exposed to a service.
     fn scratch(&self) -> &Path;
 }
 
-/// A launch of a shell script as an instance that never was before.
+/// Returns a launch that runs a shell script with a unique instance ID.
 ///
 /// # Panics
-/// When there is no shell.
+/// Panics if `/bin/sh` cannot be read.
 #[must_use]
 pub fn script(text: &str) -> Launch {
-    static MADE: AtomicU64 = AtomicU64::new(0);
-    let id = (MADE.fetch_add(1, Ordering::Relaxed), std::process::id(), SystemTime::now());
-    let program = must("the shell", fs::read(SHELL));
+    static COUNTER: AtomicU64 = AtomicU64::new(0);
+    let id = (COUNTER.fetch_add(1, Ordering::Relaxed), std::process::id(), SystemTime::now());
+    let program = expect_ok("the shell", fs::read(SHELL));
     Launch {
         instance: Digest::of(format!("{id:?}")),
-        target: "conformance".parse().expect("a name"),
+        target: "conformance".parse().expect("the name is valid"),
         executable: SHELL.into(),
         executable_digest: Digest::of(program),
         arguments: vec!["-c".to_owned(), text.to_owned()],
@@ -58,75 +58,75 @@ pub fn script(text: &str) -> Launch {
     }
 }
 
-/// A promise in words, and what checks it.
-type Promise = (&'static str, fn(&Stage<'_>));
+/// A description and a test function.
+type TestCase = (&'static str, fn(&Fixture<'_>));
 
-/// Checks every promise.
+/// Runs every test case.
 ///
 /// # Panics
-/// At the first promise that is broken.
+/// Panics at the first failure.
 pub fn run(harness: &dyn Harness) {
-    let promises: [Promise; 12] = [
-        ("what never was is absent", absent),
-        ("an instance runs once, outlives the daemon and ends when asked", life),
-        ("an end that nobody waited for is known", ends),
-        ("a service that does not listen is ended by force", force),
-        ("what a service started ends with it", descendants),
-        ("credentials reach the service and nobody else", credentials),
-        ("a service is nobody and writes only where it may", walls),
-        ("a service without a network reaches nothing", network),
+    let records: [TestCase; 12] = [
+        ("an unknown instance is absent", absent),
+        ("an instance starts once, outlives the daemon and stops on request", lifecycle),
+        ("the exit status is recorded without a daemon", exit_status),
+        ("a service that ignores SIGTERM is killed", forced_stop),
+        ("descendants exit with the service", descendants),
+        ("only the service can read its credentials", credentials),
+        ("a service is unprivileged and writes only to allowed paths", isolation),
+        ("a service without a network has only loopback", network),
         ("a service without a network is reached at a socket in its own /tmp", socket),
-        ("a service cannot take more memory than it may", memory),
-        ("only the released program starts", released),
-        ("what cannot start says why", unstartable),
+        ("the memory limit is enforced", memory),
+        ("an executable with the wrong digest is rejected", digest_mismatch),
+        ("start errors name their cause", unstartable),
     ];
-    for (index, (promise, check)) in promises.into_iter().enumerate() {
-        eprintln!("workload: {promise}");
+    for (index, (description, check)) in records.into_iter().enumerate() {
+        eprintln!("workload: {description}");
         let directory = harness.scratch().join(index.to_string());
-        must("a directory", fs::create_dir(&directory));
-        check(&Stage { harness, directory });
+        expect_ok("mkdir", fs::create_dir(&directory));
+        check(&Fixture { harness, directory });
     }
-    let left = must("the list", harness.open().instances());
-    assert!(left.is_empty(), "instances are left: {left:?}");
+    let remaining = expect_ok("list", harness.open().instances());
+    assert!(remaining.is_empty(), "instances are left: {remaining:?}");
 }
 
-struct Stage<'a> {
+struct Fixture<'a> {
     harness: &'a dyn Harness,
     directory: PathBuf,
 }
 
-impl Stage<'_> {
-    /// Runs a script to its end and returns that and its output.
+impl Fixture<'_> {
+    /// Runs a launch to completion and returns its exit status and output.
     fn finish(&self, launch: &Launch) -> (Ending, String) {
         let driver = self.harness.open();
-        must("a start", driver.start(launch));
-        let ending = ended(&*driver, &launch.instance);
-        let text = must("the output", driver.logs(&launch.instance, 1 << 16));
-        must("a removal", driver.remove(&launch.instance));
+        expect_ok("start", driver.start(launch));
+        let ending = wait_for_exit(&*driver, &launch.instance);
+        let text = expect_ok("read logs", driver.logs(&launch.instance, 1 << 16));
+        expect_ok("remove", driver.remove(&launch.instance));
         (ending, String::from_utf8_lossy(&text).into_owned())
     }
 }
 
-fn must<T, E: std::fmt::Debug>(what: &str, result: Result<T, E>) -> T {
-    result.unwrap_or_else(|error| panic!("{what} failed: {error:?}"))
+fn expect_ok<T, E: std::fmt::Debug>(operation: &str, result: Result<T, E>) -> T {
+    result.unwrap_or_else(|error| panic!("{operation} failed: {error:?}"))
 }
 
-fn until<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
+fn until<T>(operation: &str, mut check: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
         if let Some(value) = check() {
             return value;
         }
-        assert!(start.elapsed() < PATIENCE, "waited {PATIENCE:?} for {what}");
-        std::thread::sleep(PAUSE);
+        assert!(start.elapsed() < TIMEOUT, "waited {TIMEOUT:?} for {operation}");
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// What is observed, once it is known.
+/// Observes an instance, retrying while it is in transition.
 fn observed(driver: &dyn Workload, instance: &Digest) -> Observed {
     until("an observation", || match driver.observe(instance) {
         Err(Error::Unsettled(..)) => None,
-        result => Some(must("an observation", result)),
+        result => Some(expect_ok("an observation", result)),
     })
 }
 
@@ -137,100 +137,100 @@ fn running(driver: &dyn Workload, instance: &Digest) -> Process {
     }
 }
 
-fn ended(driver: &dyn Workload, instance: &Digest) -> Ending {
-    until("the end of the service", || match observed(driver, instance) {
+fn wait_for_exit(driver: &dyn Workload, instance: &Digest) -> Ending {
+    until("the service to exit", || match observed(driver, instance) {
         Observed::Exited(ending) => Some(ending),
         Observed::Running(_) => None,
         other => panic!("it should run or have ended, but: {other:?}"),
     })
 }
 
-fn printed(driver: &dyn Workload, instance: &Digest, text: &str) {
+fn wait_for_output(driver: &dyn Workload, instance: &Digest, text: &str) {
     until("the output of the service", || {
-        let output = must("the output", driver.logs(instance, 1 << 16));
+        let output = expect_ok("read logs", driver.logs(instance, 1 << 16));
         String::from_utf8_lossy(&output).contains(text).then_some(())
     });
 }
 
-fn absent(stage: &Stage<'_>) {
-    let driver = stage.harness.open();
+fn absent(fixture: &Fixture<'_>) {
+    let driver = fixture.harness.open();
     let instance = script("").instance;
     assert_eq!(observed(&*driver, &instance), Observed::Absent);
-    must("a stop", driver.stop(&instance, LONG));
-    must("a removal", driver.remove(&instance));
-    assert_eq!(must("the output", driver.logs(&instance, 100)), b"");
+    expect_ok("stop", driver.stop(&instance, LONG_GRACE));
+    expect_ok("remove", driver.remove(&instance));
+    assert_eq!(expect_ok("read logs", driver.logs(&instance, 100)), b"");
 }
 
-fn life(stage: &Stage<'_>) {
+fn lifecycle(fixture: &Fixture<'_>) {
     let mut launch = script(
         "trap 'echo bye; exit 0' TERM; echo \"at $GAMECULT_IDUNN_CANDIDATE_BIND\"; while :; do sleep 0.05; done",
     );
     launch.listen = Some(([127, 0, 0, 1], 18840).into());
     let instance = launch.instance;
-    let driver = stage.harness.open();
-    must("a start", driver.start(&launch));
+    let driver = fixture.harness.open();
+    expect_ok("start", driver.start(&launch));
     let process = running(&*driver, &instance);
     assert_eq!(process.executable, launch.executable_digest, "it runs another program");
-    printed(&*driver, &instance, "at 127.0.0.1:18840\n");
+    wait_for_output(&*driver, &instance, "at 127.0.0.1:18840\n");
 
-    must("a second start", driver.start(&launch));
+    expect_ok("a second start", driver.start(&launch));
     drop(driver);
-    let driver = stage.harness.open();
-    must("a start after a restart", driver.start(&launch));
+    let driver = fixture.harness.open();
+    expect_ok("a start after a restart", driver.start(&launch));
     assert_eq!(running(&*driver, &instance), process, "it is another process");
-    assert_eq!(must("the list", driver.instances()), [instance]);
+    assert_eq!(expect_ok("list", driver.instances()), [instance]);
     assert!(matches!(driver.remove(&instance), Err(Error::Running(_))), "a running instance was removed");
 
-    must("a stop", driver.stop(&instance, LONG));
-    assert_eq!(ended(&*driver, &instance), Ending::Code(0));
-    must("a stop after the end", driver.stop(&instance, LONG));
-    printed(&*driver, &instance, "bye\n");
-    must("a start after the end", driver.start(&launch));
-    assert_eq!(ended(&*driver, &instance), Ending::Code(0), "it started twice");
-    must("a removal", driver.remove(&instance));
+    expect_ok("stop", driver.stop(&instance, LONG_GRACE));
+    assert_eq!(wait_for_exit(&*driver, &instance), Ending::Code(0));
+    expect_ok("a stop after the end", driver.stop(&instance, LONG_GRACE));
+    wait_for_output(&*driver, &instance, "bye\n");
+    expect_ok("a start after the end", driver.start(&launch));
+    assert_eq!(wait_for_exit(&*driver, &instance), Ending::Code(0), "it started twice");
+    expect_ok("remove", driver.remove(&instance));
     assert_eq!(observed(&*driver, &instance), Observed::Absent);
 }
 
-fn ends(stage: &Stage<'_>) {
+fn exit_status(fixture: &Fixture<'_>) {
     for (text, expected) in [("exit 7", Ending::Code(7)), ("kill -KILL $$", Ending::Signal(9))] {
         let launch = script(text);
-        must("a start", stage.harness.open().start(&launch));
-        let driver = stage.harness.open();
-        assert_eq!(ended(&*driver, &launch.instance), expected, "{text}");
-        must("a removal", driver.remove(&launch.instance));
+        expect_ok("start", fixture.harness.open().start(&launch));
+        let driver = fixture.harness.open();
+        assert_eq!(wait_for_exit(&*driver, &launch.instance), expected, "{text}");
+        expect_ok("remove", driver.remove(&launch.instance));
     }
 }
 
-fn force(stage: &Stage<'_>) {
+fn forced_stop(fixture: &Fixture<'_>) {
     let launch = script("trap '' TERM; echo ready; while :; do sleep 0.05; done");
-    let driver = stage.harness.open();
-    must("a start", driver.start(&launch));
-    printed(&*driver, &launch.instance, "ready");
-    let ending = until("the end by force", || {
-        must("a stop", driver.stop(&launch.instance, Duration::from_secs(1)));
+    let driver = fixture.harness.open();
+    expect_ok("start", driver.start(&launch));
+    wait_for_output(&*driver, &launch.instance, "ready");
+    let ending = until("the service to be killed", || {
+        expect_ok("stop", driver.stop(&launch.instance, Duration::from_secs(1)));
         match observed(&*driver, &launch.instance) {
             Observed::Exited(ending) => Some(ending),
             _ => None,
         }
     });
     assert_eq!(ending, Ending::Signal(9));
-    must("a removal", driver.remove(&launch.instance));
+    expect_ok("remove", driver.remove(&launch.instance));
 }
 
-fn descendants(stage: &Stage<'_>) {
+fn descendants(fixture: &Fixture<'_>) {
     // An argument that no other process has.
-    let mark = format!("{}.5", 100_000 + u32::from(script("").instance.as_bytes()[0]) + std::process::id());
-    let launch = script(&format!("trap '' HUP; (sleep {mark} &) ; setsid sleep {mark} & echo ready; wait"));
-    let driver = stage.harness.open();
-    must("a start", driver.start(&launch));
-    until("its processes", || (must("processes", find_by_argument(&mark)).len() == 2).then_some(()));
-    must("a stop", driver.stop(&launch.instance, Duration::ZERO));
-    ended(&*driver, &launch.instance);
-    assert_eq!(must("processes", find_by_argument(&mark)), [], "it left processes");
-    must("a removal", driver.remove(&launch.instance));
+    let marker = format!("{}.5", 100_000 + u32::from(script("").instance.as_bytes()[0]) + std::process::id());
+    let launch = script(&format!("trap '' HUP; (sleep {marker} &) ; setsid sleep {marker} & echo ready; wait"));
+    let driver = fixture.harness.open();
+    expect_ok("start", driver.start(&launch));
+    until("its processes", || (expect_ok("processes", find_by_argument(&marker)).len() == 2).then_some(()));
+    expect_ok("stop", driver.stop(&launch.instance, Duration::ZERO));
+    wait_for_exit(&*driver, &launch.instance);
+    assert_eq!(expect_ok("processes", find_by_argument(&marker)), [], "it left processes");
+    expect_ok("remove", driver.remove(&launch.instance));
 }
 
-fn credentials(stage: &Stage<'_>) {
+fn credentials(fixture: &Fixture<'_>) {
     let mut launch = script(
         "test \"$(cat \"$CREDENTIALS_DIRECTORY/PRESENCE_KEY\")\" = \"$(cat \"$PRESENCE_KEY\")\" && wc -c < \"$PRESENCE_KEY\"; \
          stat -Lc %a \"$PRESENCE_KEY\"; wc -c < \"$CREDENTIALS_DIRECTORY/activation-key\"; trap 'exit 0' TERM; echo ready; while :; do sleep 0.05; done",
@@ -238,45 +238,45 @@ fn credentials(stage: &Stage<'_>) {
     launch.credentials.insert("PRESENCE_KEY".to_owned(), Secret::new(SECRET));
     launch.credentials.insert("activation-key".to_owned(), Secret::new([0, 255]));
     assert!(!format!("{launch:?}").contains(SECRET), "a launch shows its secrets");
-    let driver = stage.harness.open();
-    must("a start", driver.start(&launch));
-    printed(&*driver, &launch.instance, "ready");
-    let output = must("the output", driver.logs(&launch.instance, 1 << 16));
+    let driver = fixture.harness.open();
+    expect_ok("start", driver.start(&launch));
+    wait_for_output(&*driver, &launch.instance, "ready");
+    let output = expect_ok("read logs", driver.logs(&launch.instance, 1 << 16));
     assert_eq!(String::from_utf8_lossy(&output), format!("{}\n400\n2\nready\n", SECRET.len()));
     let pid = running(&*driver, &launch.instance).id.pid;
     for file in ["environ", "cmdline"] {
-        let text = must("a process", fs::read(format!("/proc/{pid}/{file}")));
+        let text = expect_ok("a process", fs::read(format!("/proc/{pid}/{file}")));
         assert!(!String::from_utf8_lossy(&text).contains(SECRET), "{file} shows a secret");
     }
-    must("a stop", driver.stop(&launch.instance, LONG));
-    assert_eq!(ended(&*driver, &launch.instance), Ending::Code(0));
-    must("a removal", driver.remove(&launch.instance));
+    expect_ok("stop", driver.stop(&launch.instance, LONG_GRACE));
+    assert_eq!(wait_for_exit(&*driver, &launch.instance), Ending::Code(0));
+    expect_ok("remove", driver.remove(&launch.instance));
 }
 
-fn walls(stage: &Stage<'_>) {
+fn isolation(fixture: &Fixture<'_>) {
     let [open, closed] = ["open", "closed"].map(|name| {
-        let path = stage.directory.join(name);
-        must("a directory", fs::create_dir(&path));
-        must("its mode", fs::set_permissions(&path, fs::Permissions::from_mode(0o777)));
+        let path = fixture.directory.join(name);
+        expect_ok("mkdir", fs::create_dir(&path));
+        expect_ok("its mode", fs::set_permissions(&path, fs::Permissions::from_mode(0o777)));
         path
     });
-    let theirs = must("a file", tempfile_in_tmp());
+    let host_file = expect_ok("a file", tempfile_in_tmp());
     let mut launch = script(&format!(
         "echo mine > {open}/file && echo wrote; (echo no > {closed}/file) 2>/dev/null && echo 'wrote read-only'; \
          (echo no > /etc/idunn-conformance) 2>/dev/null && echo 'wrote /etc'; \
-         test -e {theirs} && echo 'sees the host'; echo own > /tmp/own && cat /tmp/own; \
+         test -e {host_file} && echo 'sees the host'; echo own > /tmp/own && cat /tmp/own; \
          grep -E '^(CapEff|CapBnd|NoNewPrivs):' /proc/self/status | tr -d '\\t'; ls /proc | grep -c '^[0-9]'; id -u",
         open = open.display(),
         closed = closed.display(),
-        theirs = theirs.display(),
+        host_file = host_file.display(),
     ));
     launch.read_write.push(open.clone());
     launch.read_only.push(closed);
-    let (ending, output) = stage.finish(&launch);
-    let _ = fs::remove_file(&theirs);
+    let (ending, output) = fixture.finish(&launch);
+    let _ = fs::remove_file(&host_file);
     let lines: Vec<&str> = output.lines().collect();
     let [wrote, own, effective, bounding, privileges, processes, uid] = lines[..] else {
-        panic!("a wall is missing: {output}");
+        panic!("the sandbox is incomplete: {output}");
     };
     let none = "0000000000000000";
     assert_eq!((wrote, own, ending), ("wrote", "own", Ending::Code(0)), "{output}");
@@ -284,7 +284,7 @@ fn walls(stage: &Stage<'_>) {
     assert_eq!(privileges, "NoNewPrivs:1");
     assert!(processes.parse::<u32>().is_ok_and(|count| count < 8), "it sees {processes} processes");
     assert_ne!(uid, "0", "it is root");
-    assert_eq!(must("its file", fs::read_to_string(open.join("file"))), "mine\n");
+    assert_eq!(expect_ok("its file", fs::read_to_string(open.join("file"))), "mine\n");
 }
 
 fn tempfile_in_tmp() -> std::io::Result<PathBuf> {
@@ -293,67 +293,67 @@ fn tempfile_in_tmp() -> std::io::Result<PathBuf> {
     Ok(path)
 }
 
-fn network(stage: &Stage<'_>) {
+fn network(fixture: &Fixture<'_>) {
     let devices = "tail -n +3 /proc/net/dev | cut -d: -f1 | tr -d ' '";
     let mut launch = script(&format!("{devices}; grep -q 127.0.0.1 /proc/net/fib_trie && echo up"));
     launch.network = Network::None;
-    assert_eq!(stage.finish(&launch).1, "lo\nup\n", "it has more or less than itself");
+    assert_eq!(fixture.finish(&launch).1, "lo\nup\n", "expected only a loopback interface");
 }
 
-fn socket(stage: &Stage<'_>) {
+fn socket(fixture: &Fixture<'_>) {
     let mut launch = script(
         "exec perl -MIO::Socket::UNIX -e '$l = IO::Socket::UNIX->new(Local => \"/tmp/own\", Listen => 1) or die $!; \
          $c = $l->accept; print $c \"here\"'",
     );
     launch.network = Network::None;
-    let driver = stage.harness.open();
-    must("a start", driver.start(&launch));
+    let driver = fixture.harness.open();
+    expect_ok("start", driver.start(&launch));
     let id = running(&*driver, &launch.instance).id;
-    let process = must("the process", os_linux::process::Process::open(id)).expect("it waits for a connection");
+    let process = expect_ok("the process", os_linux::process::Process::open(id)).expect("it waits for a connection");
     let mut connection = until("the socket", || process.connect(Path::new("/tmp/own")).ok());
-    let mut said = String::new();
-    must("its words", connection.read_to_string(&mut said));
-    assert_eq!((said.as_str(), ended(&*driver, &launch.instance)), ("here", Ending::Code(0)));
-    must("a removal", driver.remove(&launch.instance));
+    let mut output = String::new();
+    expect_ok("read from the socket", connection.read_to_string(&mut output));
+    assert_eq!((output.as_str(), wait_for_exit(&*driver, &launch.instance)), ("here", Ending::Code(0)));
+    expect_ok("remove", driver.remove(&launch.instance));
 }
 
-fn memory(stage: &Stage<'_>) {
+fn memory(fixture: &Fixture<'_>) {
     let launch = script("x=0123456789abcdef; while :; do x=$x$x; done");
-    let (ending, output) = stage.finish(&launch);
+    let (ending, output) = fixture.finish(&launch);
     assert_ne!(ending, Ending::Code(0), "{output}");
 }
 
-fn released(stage: &Stage<'_>) {
+fn digest_mismatch(fixture: &Fixture<'_>) {
     let mut launch = script("echo no");
     launch.executable_digest = Digest::of("another program");
-    let driver = stage.harness.open();
+    let driver = fixture.harness.open();
     let refused = driver.start(&launch);
     assert!(matches!(&refused, Err(Error::Refused(text)) if text.contains(SHELL)), "{refused:?}");
     assert_eq!(observed(&*driver, &launch.instance), Observed::Absent);
 }
 
-fn unstartable(stage: &Stage<'_>) {
-    let driver = stage.harness.open();
-    let missing = stage.directory.join("missing");
+fn unstartable(fixture: &Fixture<'_>) {
+    let driver = fixture.harness.open();
+    let missing = fixture.directory.join("missing");
     type Change = fn(&mut Launch, PathBuf);
-    let break_it: [(&str, Change); 3] = [
+    let mutations: [(&str, Change); 3] = [
         ("missing", |launch, missing| launch.read_only.push(missing)),
         ("missing", |launch, missing| launch.working_directory = missing),
         ("group", |launch, _| launch.group = Some("no-such".to_owned())),
     ];
-    for (word, change) in break_it {
+    for (word, change) in mutations {
         let mut launch = script("echo no");
         change(&mut launch, missing.clone());
-        // Some drivers learn it only when the service has ended.
-        let told = match driver.start(&launch) {
+        // Some drivers detect the error only after the process has exited.
+        let output = match driver.start(&launch) {
             Err(error) => format!("{error:?}"),
             Ok(()) => {
-                assert_ne!(ended(&*driver, &launch.instance), Ending::Code(0));
-                String::from_utf8_lossy(&must("the output", driver.logs(&launch.instance, 1 << 16))).into_owned()
+                assert_ne!(wait_for_exit(&*driver, &launch.instance), Ending::Code(0));
+                String::from_utf8_lossy(&expect_ok("read logs", driver.logs(&launch.instance, 1 << 16))).into_owned()
             }
         };
-        assert!(told.contains(word), "it does not name the {word}: {told}");
+        assert!(output.contains(word), "it does not name the {word}: {output}");
         assert!(!matches!(observed(&*driver, &launch.instance), Observed::Running(_)));
-        must("a removal", driver.remove(&launch.instance));
+        expect_ok("remove", driver.remove(&launch.instance));
     }
 }

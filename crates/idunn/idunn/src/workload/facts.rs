@@ -1,6 +1,6 @@
-//! What the kernel says of a process: who it is, what it runs, whose it is.
+//! Reads the identity, executable digest and user of a process from `/proc`.
 
-use super::{Error, Process, Tried};
+use super::{Error, IoContext, Process};
 use idunn_runtime::Digest;
 use os_linux::process::{self, ProcessId};
 use ring::digest::{Context, SHA256};
@@ -11,47 +11,46 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-/// Digests that are remembered; when there are more, programs are digested again.
-const MOST_DIGESTS: usize = 256;
+/// The digest cache is cleared when it reaches this size.
+const CACHE_CAPACITY: usize = 256;
 
-/// A file's identity together with what changes whenever its content does: device, inode, size, change time.
+/// Identifies one version of a file: device, inode, size and ctime.
 type Version = (u64, u64, u64, (i64, i64));
 
-/// Reads facts, and digests each version of a program once.
+/// Inspects processes, and caches executable digests and the boot ID.
 #[derive(Debug, Default)]
-pub(super) struct Facts {
+pub(super) struct ProcessInspector {
     digests: Mutex<HashMap<Version, Digest>>,
     boot_id: OnceLock<String>,
 }
 
-impl Facts {
-    /// The boot of this host, which no process outlives.
+impl ProcessInspector {
     pub(super) fn boot_id(&self) -> Result<&str, Error> {
-        if let Some(known) = self.boot_id.get() {
-            return Ok(known);
+        if let Some(cached) = self.boot_id.get() {
+            return Ok(cached);
         }
-        let read = process::boot_id().tried(|| "read the id of this boot".to_owned())?;
+        let read = process::boot_id().context(|| "read the id of this boot".to_owned())?;
         Ok(self.boot_id.get_or_init(|| read))
     }
 
-    /// The process as the kernel shows it; `None` when it has ended.
+    /// Returns the identity of a process, or `None` if it has exited.
     pub(super) fn process(&self, id: ProcessId) -> Result<Option<Process>, Error> {
         let facts = self
             .digest(Path::new(&format!("/proc/{}/exe", id.pid)))
             .and_then(|executable| Ok(Process { id, boot_id: process::boot_id()?, executable, uid: uid(id.pid)? }));
-        // Asked last: if the id still means the same process now, what was read was its own.
-        let started = process::start_ticks(id.pid).tried(|| format!("read the start of process {}", id.pid))?;
+        // Check the start time last. If it still matches, the PID was not reused during the reads above.
+        let started = process::start_ticks(id.pid).context(|| format!("read the start of process {}", id.pid))?;
         match facts {
             _ if started != Some(id.start_ticks) => Ok(None),
-            // A process that is ending loses its program first.
+            // `/proc/PID/exe` disappears while a process is exiting.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            facts => facts.map(Some).tried(|| format!("read the program and user of process {}", id.pid)),
+            facts => facts.map(Some).context(|| format!("read the program and user of process {}", id.pid)),
         }
     }
 
-    /// Refuses a program that is not the one that was released.
-    pub(super) fn expect(&self, program: &Path, released: &Digest) -> Result<(), Error> {
-        let found = self.digest(program).tried(|| format!("read {}", program.display()))?;
+    /// Checks that an executable has the released digest.
+    pub(super) fn verify_executable(&self, program: &Path, released: &Digest) -> Result<(), Error> {
+        let found = self.digest(program).context(|| format!("read {}", program.display()))?;
         if found == *released {
             return Ok(());
         }
@@ -61,12 +60,12 @@ impl Facts {
         )))
     }
 
-    /// The digest of a file, which is worked out again only when the file has changed.
+    /// Returns the digest of a file, cached until the file changes.
     fn digest(&self, path: &Path) -> io::Result<Digest> {
         let mut file = File::open(path)?;
         let version = version(&file)?;
-        if let Some(known) = self.known().get(&version) {
-            return Ok(*known);
+        if let Some(cached) = self.cache().get(&version) {
+            return Ok(*cached);
         }
         let mut context = Context::new(&SHA256);
         let mut buffer = vec![0; 1 << 16];
@@ -77,15 +76,15 @@ impl Facts {
             }
         }
         let digest = Digest::from_bytes(context.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"));
-        let mut known = self.known();
-        if known.len() >= MOST_DIGESTS {
-            known.clear();
+        let mut cache = self.cache();
+        if cache.len() >= CACHE_CAPACITY {
+            cache.clear();
         }
-        known.insert(version, digest);
+        cache.insert(version, digest);
         Ok(digest)
     }
 
-    fn known(&self) -> std::sync::MutexGuard<'_, HashMap<Version, Digest>> {
+    fn cache(&self) -> std::sync::MutexGuard<'_, HashMap<Version, Digest>> {
         self.digests.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,14 +1,14 @@
-//! The process driver: runs services where no systemd does, behind walls of our own.
+//! The process driver, which runs services in Idunn's own sandbox and does not need systemd.
 //!
-//! Each instance has a keeper, a small process that started it, takes its output, sees its end and writes it down. The
-//! keeper is the first process of a process namespace, so whatever ends it ends the whole instance. It belongs to
-//! nobody: the daemon may be killed or replaced, and finds its instances again by their directories.
+//! Each instance has a keeper: a small process that starts the service, captures its output and records its exit
+//! status. The keeper is PID 1 of a PID namespace, so killing it kills the whole instance. It is detached from the
+//! daemon, which finds its instances through their directories after a restart.
 
 mod driver;
 mod keeper;
 mod output;
 mod records;
-mod walls;
+mod sandbox;
 
 pub use driver::{Options, Processes};
 pub use keeper::{KEEPER, keep};

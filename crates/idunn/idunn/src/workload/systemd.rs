@@ -1,14 +1,14 @@
-//! The systemd driver: runs each instance as a transient unit, whose keeper is systemd itself.
+//! The systemd driver, which runs each instance as a transient unit.
 //!
-//! systemd forgets a unit that ended well, and every unit when the host starts anew. So each instance has a small record,
-//! written before its unit is asked for: with the record and without the unit, it has ended.
+//! systemd unloads a unit that exits successfully, and all transient units on reboot. The driver therefore writes a
+//! record before it starts a unit. An instance with a record but no unit has exited.
 
 mod bus;
 mod unit;
 
-use super::facts::Facts;
-use super::{Ending, Error, Launch, Observed, StartOptions, Tried, Workload, users};
-use crate::helper;
+use super::facts::ProcessInspector;
+use super::{Ending, Error, IoContext, Launch, Observed, StartOptions, Workload, users};
+use crate::system::helper;
 use bus::{Bus, State};
 use idunn_runtime::Digest;
 use os_linux::process::{self, ProcessId};
@@ -20,29 +20,27 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Between looks at a unit that is starting.
-const PAUSE: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Lines of a journal that are searched for the last bytes.
-const MOST_LINES: &str = "10000";
+const MAX_JOURNAL_LINES: &str = "10000";
 
-/// How units are made.
+/// The settings of the driver.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Directory of the records, for this driver alone. Must outlive the daemon and the host's restarts.
+    /// A dedicated directory for instance records. It must persist across reboots.
     pub state: PathBuf,
-    /// Directory for secrets on their way to systemd, in memory.
+    /// A directory on a tmpfs, through which secrets are passed to systemd.
     pub secrets: PathBuf,
-    /// Begins the name of every unit; an instance's id follows.
+    /// The prefix of unit names. The instance ID follows it.
     pub unit_prefix: String,
-    /// Longest that a start may take until the service is its program, and that systemd may take to answer.
+    /// The timeout for starting a service, and for each request to systemd.
     pub start_timeout: Duration,
-    /// Longest that a unit may take to end, whoever stops it: a bound for every `grace`.
+    /// The units' `TimeoutStopSec`, which is an upper bound on every `grace`.
     pub most_grace: Duration,
 }
 
 impl Options {
-    /// The usual names and bounds.
+    /// Returns options with the default names and limits.
     #[must_use]
     pub fn new(state: impl Into<PathBuf>) -> Self {
         Self {
@@ -55,11 +53,11 @@ impl Options {
     }
 }
 
-/// What is known of an instance without its unit.
+/// The record that outlives an instance's unit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
     boot_id: String,
-    /// Whether systemd had taken the unit.
+    /// Whether systemd accepted the unit.
     taken: bool,
 }
 
@@ -67,22 +65,22 @@ struct Record {
 #[derive(Debug)]
 pub struct Units {
     options: Options,
-    facts: Facts,
+    facts: ProcessInspector,
     bus: Bus,
 }
 
 impl Units {
-    /// A driver for the instances in the options' directory, which is made when there is none.
+    /// Opens the driver, creating its directories if necessary.
     ///
     /// # Errors
-    /// When the directories cannot be used.
+    /// Fails if the directories cannot be used.
     pub fn open(options: Options) -> Result<Self, Error> {
         for path in [&options.state, &options.secrets] {
-            let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-            made.tried(|| format!("use the directory {}", path.display()))?;
+            let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+            created.context(|| format!("use the directory {}", path.display()))?;
         }
         let bus = Bus::new(options.start_timeout);
-        Ok(Self { options, facts: Facts::default(), bus })
+        Ok(Self { options, facts: ProcessInspector::default(), bus })
     }
 
     fn unit(&self, instance: &Digest) -> String {
@@ -98,7 +96,7 @@ impl Units {
         let unreadable = || format!("read {}", path.display());
         match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            result => serde_json::from_slice(&result.tried(unreadable)?).map(Some).tried(unreadable),
+            result => serde_json::from_slice(&result.context(unreadable)?).map(Some).context(unreadable),
         }
     }
 
@@ -111,11 +109,11 @@ impl Units {
             file.sync_all()?;
             fs::rename(staged, &path)
         };
-        write().tried(|| format!("write {}", path.display()))
+        write().context(|| format!("write {}", path.display()))
     }
 
-    /// Puts the credentials where systemd takes them from.
-    fn hand_over(&self, launch: &Launch) -> Result<PathBuf, Error> {
+    /// Writes the files for `LoadCredential` and returns their directory.
+    fn write_credentials(&self, launch: &Launch) -> Result<PathBuf, Error> {
         let directory = self.options.secrets.join(launch.instance.hex());
         let write = || -> io::Result<()> {
             remove_directory(&directory)?;
@@ -127,12 +125,12 @@ impl Units {
             }
             Ok(())
         };
-        write().tried(|| format!("hand over the credentials of {}", launch.instance))?;
+        write().context(|| format!("hand over the credentials of {}", launch.instance))?;
         Ok(directory)
     }
 
-    /// Waits until the unit has become its program or failed to.
-    fn settle(&self, unit: &str) -> Result<(), Error> {
+    /// Waits until the unit is no longer activating.
+    fn wait_for_start(&self, unit: &str) -> Result<(), Error> {
         let deadline = Instant::now() + self.options.start_timeout;
         while self.bus.state(unit)?.is_some_and(|state| state.active == "activating") {
             if Instant::now() > deadline {
@@ -140,20 +138,20 @@ impl Units {
                     io::ErrorKind::TimedOut,
                     format!("it took longer than {:?}", self.options.start_timeout),
                 );
-                return Err(late).tried(|| format!("see {unit} started"));
+                return Err(late).context(|| format!("wait for {unit} to start"));
             }
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
 
-    /// Runs journalctl, which has to end in time, and takes what it prints.
-    fn journal(&self, arguments: &[&str], keep: impl FnMut(&[u8])) -> io::Result<()> {
+    /// Runs `journalctl` with a timeout and passes its output to `consume`.
+    fn journal(&self, arguments: &[&str], consume: impl FnMut(&[u8])) -> io::Result<()> {
         let mut command = Command::new("journalctl");
         command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.spawn()?;
-        let output = child.stdout.take().expect("it was asked for");
-        let result = helper::read_in_time(output, self.options.start_timeout, keep);
+        let output = child.stdout.take().expect("stdout is piped");
+        let result = helper::read_with_timeout(output, self.options.start_timeout, consume);
         if result.is_err() {
             let _ = child.kill();
         }
@@ -162,14 +160,14 @@ impl Units {
     }
 
     fn running(&self, instance: &Digest, state: &State) -> Result<Observed, Error> {
-        let unsettled = || Error::Unsettled(*instance, "is starting or ending");
+        let unsettled = || Error::Unsettled(*instance, "is starting or exiting");
         if state.main_pid == 0 || state.active == "activating" {
             return Err(unsettled());
         }
-        let started = process::start_ticks(state.main_pid).tried(|| format!("look at process {}", state.main_pid))?;
+        let started = process::start_ticks(state.main_pid).context(|| format!("inspect process {}", state.main_pid))?;
         let id = ProcessId { pid: state.main_pid, start_ticks: started.ok_or_else(unsettled)? };
         let process = self.facts.process(id)?.ok_or_else(unsettled)?;
-        // Asked last: what was read is the unit's process if the unit still has it.
+        // Query the unit again, to confirm that the inspected process is still its main process.
         match self.bus.state(&self.unit(instance))? {
             Some(now) if now.main_pid == state.main_pid && now.invocation == state.invocation => {
                 Ok(Observed::Running(process))
@@ -183,13 +181,14 @@ impl Workload for Units {
     fn check(&self) -> Result<Vec<String>, Error> {
         let version = self.bus.version()?;
         let mut missing = Vec::new();
-        if version < unit::OLDEST {
-            return Err(Error::Refused(format!("systemd {version} is too old; {} or newer is needed", unit::OLDEST)));
+        if version < unit::MIN_VERSION {
+            return Err(Error::Refused(format!(
+                "systemd {version} is too old; {} or newer is needed",
+                unit::MIN_VERSION
+            )));
         }
-        if !unit::memory_is_counted() {
-            missing.push(
-                "memory is limited for each process alone: this host has no memory controller of cgroup v2".to_owned(),
-            );
+        if !unit::has_memory_controller() {
+            missing.push("memory is limited only per process: this host has no cgroup v2 memory controller".to_owned());
         }
         Ok(missing)
     }
@@ -204,26 +203,26 @@ impl Workload for Units {
             return Ok(());
         }
         users::named(launch)?;
-        self.facts.expect(&launch.executable, &launch.executable_digest)?;
+        self.facts.verify_executable(&launch.executable, &launch.executable_digest)?;
         let unit = self.unit(&launch.instance);
-        let secrets = self.hand_over(launch)?;
+        let secrets = self.write_credentials(launch)?;
         let boot_id = self.facts.boot_id()?.to_owned();
         let mut record = Record { boot_id, taken: false };
         self.write(&launch.instance, &record)?;
         let mut properties =
-            unit::properties(launch, &unit, &secrets, self.options.most_grace, unit::memory_is_counted());
+            unit::properties(launch, &unit, &secrets, self.options.most_grace, unit::has_memory_controller());
         properties.extend(unit::optional_properties(options));
         if let Err(error) = self.bus.start(&unit, properties) {
             if matches!(error, Error::Refused(_)) {
-                // Never taken, so it may be tried again when it is described better.
+                // systemd rejected the unit, so remove the record to allow another attempt.
                 self.remove(&launch.instance)?;
             }
             return Err(error);
         }
         record.taken = true;
         self.write(&launch.instance, &record)?;
-        self.settle(&unit)?;
-        remove_directory(&secrets).tried(|| format!("remove {}", secrets.display()))
+        self.wait_for_start(&unit)?;
+        remove_directory(&secrets).context(|| format!("remove {}", secrets.display()))
     }
 
     fn observe(&self, instance: &Digest) -> Result<Observed, Error> {
@@ -235,7 +234,7 @@ impl Workload for Units {
             None if !record.taken => Ok(Observed::Exited(Ending::Unseen)),
             Some(state) if state.active == "failed" => Ok(Observed::Exited(state.ending())),
             Some(state) if state.active != "inactive" => self.running(instance, &state),
-            // It ended well, which includes an end by SIGTERM. systemd forgets such units at once.
+            // The unit exited successfully or on SIGTERM. systemd unloads such units immediately.
             _ => Ok(Observed::Exited(Ending::Code(0))),
         }
     }
@@ -258,8 +257,8 @@ impl Workload for Units {
                 .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
                 .collect()
         };
-        let records = list().tried(|| format!("list {}", self.options.state.display()))?;
-        // Units without a record are ours too, by their names.
+        let records = list().context(|| format!("list {}", self.options.state.display()))?;
+        // Also list units that have the prefix but no record.
         let prefix = format!("{}-", self.options.unit_prefix);
         let units = self.bus.units(&format!("{prefix}*.service"))?;
         let ids = units.iter().filter_map(|unit| unit.strip_prefix(&prefix)?.strip_suffix(".service"));
@@ -281,33 +280,33 @@ impl Workload for Units {
             if !matches!(state.active.as_str(), "inactive" | "failed") {
                 return Err(Error::Running(*instance));
             }
-            self.bus.forget(&unit)?;
+            self.bus.reset_failed(&unit)?;
         }
         let secrets = self.options.secrets.join(instance.hex());
-        remove_directory(&secrets).tried(|| format!("remove {}", secrets.display()))?;
+        remove_directory(&secrets).context(|| format!("remove {}", secrets.display()))?;
         match fs::remove_file(self.path(instance)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            result => result.tried(|| format!("remove the record of {instance}")),
+            result => result.context(|| format!("remove the record of {instance}")),
         }
     }
 
-    fn logs(&self, instance: &Digest, most_bytes: usize) -> Result<Vec<u8>, Error> {
+    fn logs(&self, instance: &Digest, max_bytes: usize) -> Result<Vec<u8>, Error> {
         let read = || -> io::Result<Vec<u8>> {
-            // What was printed a moment ago may not be written yet.
+            // Flush recent output to the journal.
             self.journal(&["--sync"], |_| ())?;
-            // What its own processes said, not what systemd says of it.
+            // Unlike `--unit`, this match excludes systemd's own messages about the unit.
             let unit = format!("_SYSTEMD_UNIT={}", self.unit(instance));
             let mut last = Vec::new();
-            self.journal(&["--quiet", "--no-pager", "--output=cat", "--lines", MOST_LINES, &unit], |bytes| {
+            self.journal(&["--quiet", "--no-pager", "--output=cat", "--lines", MAX_JOURNAL_LINES, &unit], |bytes| {
                 last.extend_from_slice(bytes);
-                if last.len() > 2 * most_bytes {
-                    last.drain(..last.len() - most_bytes);
+                if last.len() > 2 * max_bytes {
+                    last.drain(..last.len() - max_bytes);
                 }
             })?;
-            last.drain(..last.len().saturating_sub(most_bytes));
+            last.drain(..last.len().saturating_sub(max_bytes));
             Ok(last)
         };
-        read().tried(|| format!("read the journal of {instance}"))
+        read().context(|| format!("read the journal of {instance}"))
     }
 }
 

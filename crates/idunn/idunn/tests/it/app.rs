@@ -1,6 +1,6 @@
 //! Fixtures for programs that know nothing of Idunn, set up with `idunn init` as the target `app`.
 
-use crate::stage::{Stage, begin, ports};
+use crate::test_env::{TestEnv, init_repository, ports};
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -51,30 +51,30 @@ require('http').createServer((request, response) => setTimeout(() => {
 }).listen(process.env.PORT, process.env.HOST);
 ";
 
-impl Stage {
+impl TestEnv {
     /// A host with a repository of these files, and no binding.
     pub(crate) fn with_files(files: &[(&str, &str)]) -> Self {
-        let stage = Self::new(ports(4));
+        let env = Self::new(ports(4));
         for (name, content) in files {
-            let path = stage.path("origin").join(name);
+            let path = env.path("origin").join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, content).unwrap();
         }
-        begin(&stage.path("origin"));
-        stage.commit();
-        stage
+        init_repository(&env.path("origin"));
+        env.commit();
+        env
     }
 
     /// A host on which `init` and `idunn-provision` have run, with a daemon.
     pub(crate) fn with_app(files: &[(&str, &str)], options: &[&str]) -> Self {
-        let stage = Self::with_files(files);
-        stage.init(options);
-        stage.append("origin/notes", "initialized");
-        stage.commit();
+        let env = Self::with_files(files);
+        env.init(options);
+        env.append("origin/notes", "initialized");
+        env.commit();
         let provision = ["target", "app", "--yes"];
-        stage.succeeded(&provision, stage.provision(&provision));
-        stage.serve();
-        stage
+        env.succeeded(&provision, env.provision(&provision));
+        env.serve();
+        env
     }
 
     pub(crate) fn init(&self, options: &[&str]) -> String {
@@ -84,7 +84,7 @@ impl Stage {
         if !options.contains(&"--stateless") {
             arguments.push("--state-group=nogroup");
         }
-        self.must(&[&arguments, options].concat())
+        self.run_ok(&[&arguments, options].concat())
     }
 
     pub(crate) fn read(&self, file: &str) -> String {

@@ -1,7 +1,7 @@
-//! Whatever is wrong around Idunn ends in a clear error or a wait that says for what, and nothing moves.
+//! Bad input and host failures produce a clear error or wait reason, and do not affect the running service.
 
 use crate::nginx;
-use crate::stage::Stage;
+use crate::test_env::TestEnv;
 use idunn_runtime::{Name, Role, SigningKey, TrustAnchor, unix_millis};
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_bind, mount_remount, unmount};
 use rustix::process::{Pid, Signal, kill_process};
@@ -11,52 +11,52 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 use test_support::eventually_blocking;
 
-pub(crate) fn said(output: &Output) -> String {
+pub(crate) fn combined_output(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr)
 }
 
-/// A host whose service is admitted, and what must not change.
-struct Calm {
-    stage: Stage,
+/// A host with an admitted service, and a snapshot of the state that must not change.
+struct Baseline {
+    env: TestEnv,
     before: (serde_json::Value, Vec<(idunn_runtime::Digest, u32)>),
 }
 
-impl Calm {
-    fn of(stage: Stage) -> Self {
-        stage.must(&["up", "ledger"]);
-        let before = (stage.settled("ledger")["state"]["admitted"].take(), stage.processes());
-        Self { stage, before }
+impl Baseline {
+    fn of(env: TestEnv) -> Self {
+        env.run_ok(&["up", "ledger"]);
+        let before = (env.wait_idle("ledger")["state"]["admitted"].take(), env.processes());
+        Self { env, before }
     }
 
-    /// The same process serves and writes.
-    fn unmoved(&self, after: &str) {
-        let now = (self.stage.settled("ledger")["state"]["admitted"].take(), self.stage.processes());
-        assert_eq!(now, self.before, "after {after}: {}", self.stage.log());
-        let answer = self.stage.http("POST", "/entries", after).unwrap();
+    /// Asserts that the same process still serves and accepts writes.
+    fn assert_unchanged(&self, after: &str) {
+        let now = (self.env.wait_idle("ledger")["state"]["admitted"].take(), self.env.processes());
+        assert_eq!(now, self.before, "after {after}: {}", self.env.log());
+        let answer = self.env.http("POST", "/entries", after).unwrap();
         assert_eq!(answer.0, 201, "after {after}: {answer:?}");
     }
 
-    /// A deployment that must fail, and say why.
-    fn refuses(&self, what: &str, expected: &str) {
-        let output = self.stage.idunn(&["up", "ledger"]);
-        let said = said(&output);
-        assert!(output.status.code() == Some(1) && said.contains(expected), "{what}: {said}\n{}", self.stage.log());
-        self.unmoved(what);
+    /// Asserts that a deployment fails with the expected message.
+    fn assert_up_fails(&self, label: &str, expected: &str) {
+        let output = self.env.idunn(&["up", "ledger"]);
+        let text = combined_output(&output);
+        assert!(output.status.code() == Some(1) && text.contains(expected), "{label}: {text}\n{}", self.env.log());
+        self.assert_unchanged(label);
     }
 
-    /// A deployment that must wait, and say for what, until it is called off.
-    fn waits(&self, what: &str, expected: &str) {
-        let id = self.stage.must(&["up", "ledger", "--no-wait"]);
-        eventually_blocking(what, || {
-            let told = self.stage.must(&["status", "ledger"]);
-            if told.contains(expected) { Ok(()) } else { Err(format!("{told}\n{}", self.stage.log())) }
+    /// Asserts that a deployment waits with the expected reason, then cancels it.
+    fn assert_up_waits(&self, label: &str, expected: &str) {
+        let id = self.env.run_ok(&["up", "ledger", "--no-wait"]);
+        eventually_blocking(label, || {
+            let output = self.env.run_ok(&["status", "ledger"]);
+            if output.contains(expected) { Ok(()) } else { Err(format!("{output}\n{}", self.env.log())) }
         });
-        self.stage.must(&["cancel", id.trim()]);
-        self.unmoved(what);
+        self.env.run_ok(&["cancel", id.trim()]);
+        self.assert_unchanged(label);
     }
 }
 
-/// Changes a file as long as `then` runs.
+/// Edits a file for the duration of `then`.
 fn with_file(path: &Path, from: &str, to: &str, then: impl FnOnce()) {
     let text = fs::read_to_string(path).unwrap();
     assert!(text.contains(from), "{} has no {from:?}", path.display());
@@ -66,62 +66,66 @@ fn with_file(path: &Path, from: &str, to: &str, then: impl FnOnce()) {
 }
 
 #[test]
-fn malformed_files_and_foreign_keys_are_refused_and_nothing_moves() {
-    let stage = Stage::with_ledger();
-    stage.serve();
-    let calm = Calm::of(stage);
-    let stage = &calm.stage;
-    with_file(&stage.path("origin/ledger.toml"), "transport", "tranport", || {
-        stage.commit();
-        calm.refuses(
+fn malformed_files_and_wrong_keys_leave_the_service_unchanged() {
+    let env = TestEnv::with_ledger();
+    env.serve();
+    let baseline = Baseline::of(env);
+    let env = &baseline.env;
+    with_file(&env.path("origin/ledger.toml"), "transport", "tranport", || {
+        env.commit();
+        baseline.assert_up_fails(
             "a malformed recipe",
             "ledger.toml:18:1: service.tranport: unknown field (did you mean `transport`?)",
         );
     });
-    stage.commit_ledger("2");
-    with_file(&stage.binding("ledger"), "driver = \"l4\"", "driver = \"l5\"", || {
-        calm.refuses("a malformed binding", "route.driver: unknown value; expected one of");
+    env.commit_ledger("2");
+    with_file(&env.binding("ledger"), "driver = \"l4\"", "driver = \"l5\"", || {
+        baseline.assert_up_fails("a malformed binding", "route.driver: unknown value; expected one of");
     });
 
-    // The service signs with a key that Idunn no longer knows it by.
-    let (anchor, kept) = (stage.path("srv/ledger/anchor.cc"), stage.path("kept"));
+    // Replace the trust anchor with one for another key.
+    let (anchor, kept) = (env.path("srv/ledger/anchor.cc"), env.path("kept"));
     fs::rename(&anchor, &kept).unwrap();
-    let key = SigningKey::create(&stage.path("other-key"), Role::Service).unwrap();
+    let key = SigningKey::create(&env.path("other-key"), Role::Service).unwrap();
     let name: Name = "ledger".parse().unwrap();
     let other = TrustAnchor::for_presence(name.clone(), name, key.public_key(), unix_millis());
     let file = cultcache::File::new(&anchor, cultcache::Options::default());
-    let nothing = file.read().unwrap();
-    let mut change = nothing.change();
+    let snapshot = file.read().unwrap();
+    let mut change = snapshot.change();
     change.put(&other.id, &other).unwrap();
     file.commit(change).unwrap();
-    calm.refuses("a foreign key", "vouches for another key");
+    baseline.assert_up_fails("a foreign key", "is for another key");
     fs::rename(&kept, &anchor).unwrap();
 
-    // A record file that is damaged while the daemon runs, and when the next one starts.
-    let control = stage.path("var/lib/idunn/control.cc");
+    // Corrupt the store while the daemon is running.
+    let control = env.path("var/lib/idunn/control.cc");
     let before = fs::read(&control).unwrap();
     fs::write(&control, "no records").unwrap();
     for arguments in [&["status"][..], &["up", "ledger"]] {
-        let output = stage.idunn(arguments);
-        assert!(output.status.code() == Some(1) && said(&output).contains("cannot be understood"), "{}", said(&output));
+        let output = env.idunn(arguments);
+        assert!(
+            output.status.code() == Some(1) && combined_output(&output).contains("cannot be understood"),
+            "{}",
+            combined_output(&output)
+        );
     }
     assert_eq!(
-        (stage.http("POST", "/entries", "meanwhile").unwrap().0, stage.processes()),
-        (201, calm.before.1.clone())
+        (env.http("POST", "/entries", "meanwhile").unwrap().0, env.processes()),
+        (201, baseline.before.1.clone())
     );
     fs::write(&control, before).unwrap();
-    calm.unmoved("damaged records");
+    baseline.assert_unchanged("damaged records");
 }
 
 #[test]
-fn bindings_that_others_can_write_decide_nothing() {
-    let stage = Stage::with_ledger();
-    let (binding, directory) = (stage.binding("ledger"), stage.path("etc/idunn/bindings"));
+fn rejects_bindings_that_other_users_can_write() {
+    let env = TestEnv::with_ledger();
+    let (binding, directory) = (env.binding("ledger"), env.path("etc/idunn/bindings"));
     let refused = |expected: &str| {
         for arguments in [&["up", "ledger", "--no-wait"][..], &["validate"], &["doctor"]] {
-            let output = stage.idunn(arguments);
-            let told = said(&output);
-            assert!(output.status.code() == Some(1) && told.contains(expected), "{arguments:?}, {expected}: {told}");
+            let output = env.idunn(arguments);
+            let text = combined_output(&output);
+            assert!(output.status.code() == Some(1) && text.contains(expected), "{arguments:?}, {expected}: {text}");
         }
     };
     for (path, mode) in [(&binding, 0o644), (&directory, 0o755)] {
@@ -134,44 +138,44 @@ fn bindings_that_others_can_write_decide_nothing() {
             chown(path, Some(0), None).unwrap();
         }
     }
-    stage.must(&["up", "ledger", "--no-wait"]);
+    env.run_ok(&["up", "ledger", "--no-wait"]);
 }
 
-/// What is done to a file, what is said of it then, and how.
+/// A label, the expected message, and a function that damages a file.
 type Damage = (&'static str, &'static str, fn(&Path));
 
 #[test]
-fn stops_that_cannot_be_judged_hold_a_deployment_that_says_so() {
-    let stage = Stage::with_ledger();
-    stage.serve();
-    let calm = Calm::of(stage);
-    calm.stage.commit_ledger("2");
-    let stop = calm.stage.path("stops/ledger-deployment.cc");
+fn invalid_brake_files_pause_deployments() {
+    let env = TestEnv::with_ledger();
+    env.serve();
+    let baseline = Baseline::of(env);
+    baseline.env.commit_ledger("2");
+    let stop = baseline.env.path("stops/ledger-deployment.cc");
     let damages: [Damage; 3] = [
-        ("a symlinked authority file", "is no file", |stop| symlink("/dev/null", stop).unwrap()),
+        ("a symlinked authority file", "is not a file", |stop| symlink("/dev/null", stop).unwrap()),
         ("a malformed authority file", "cannot be understood", |stop| fs::write(stop, "stop!").unwrap()),
-        ("an authority file of somebody else", "belongs to", |stop| {
+        ("an authority file of another user", "belongs to", |stop| {
             fs::write(stop, "").unwrap();
             chown(stop, Some(65_000), None).unwrap();
         }),
     ];
     let root = rustix::process::geteuid().is_root();
-    for (what, expected, damage) in damages.into_iter().take(if root { 3 } else { 2 }) {
+    for (label, expected, damage) in damages.into_iter().take(if root { 3 } else { 2 }) {
         damage(&stop);
-        calm.waits(what, expected);
+        baseline.assert_up_waits(label, expected);
         fs::remove_file(&stop).unwrap();
     }
 }
 
-/// A small disk under Idunn's records.
+/// A small tmpfs for Idunn's state directory.
 pub(crate) struct Disk(PathBuf);
 
 impl Disk {
-    pub(crate) fn under(stage: &Stage) -> Option<Self> {
-        Self::at(&stage.path("var/lib/idunn"), 0o711)
+    pub(crate) fn under(env: &TestEnv) -> Option<Self> {
+        Self::at(&env.path("var/lib/idunn"), 0o711)
     }
 
-    /// The same elsewhere, as the directory there belongs to a group.
+    /// Mounts a tmpfs at `path`, keeping the directory's group.
     pub(crate) fn at(path: &Path, mode: u32) -> Option<Self> {
         fs::create_dir_all(path).unwrap();
         let group = fs::metadata(path).unwrap().gid();
@@ -180,7 +184,7 @@ impl Disk {
         mounted.is_ok().then_some(Self(path.to_owned()))
     }
 
-    /// Takes every byte that is left, and tells what is said then.
+    /// Fills the disk and returns the resulting error message.
     pub(crate) fn fill(&self) -> String {
         let mut file = fs::File::create(self.0.join("ballast")).unwrap();
         std::io::copy(&mut std::io::repeat(1), &mut file).unwrap_err().to_string()
@@ -190,7 +194,7 @@ impl Disk {
         fs::remove_file(self.0.join("ballast")).unwrap();
     }
 
-    /// Whoever comes by its path from now on cannot write. Who has a file open still can, as in life.
+    /// Makes new opens read-only. Files that are already open stay writable.
     fn set_read_only(&self) {
         mount_bind(&self.0, &self.0).unwrap();
         mount_remount(&self.0, MountFlags::BIND | MountFlags::RDONLY, c"").unwrap();
@@ -203,85 +207,85 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Also what lies above it.
+        // Also remove any mounts stacked on top.
         while unmount(&self.0, UnmountFlags::DETACH).is_ok() {}
     }
 }
 
 #[test]
-fn a_full_and_a_read_only_disk_delay_and_lose_nothing() {
-    let stage = Stage::with_ledger();
-    let Some(disk) = Disk::under(&stage) else {
+fn a_full_or_read_only_disk_loses_no_data() {
+    let env = TestEnv::with_ledger();
+    let Some(disk) = Disk::under(&env) else {
         println!("skipped: mounting a file system needs root");
         return;
     };
-    stage.serve();
-    let calm = Calm::of(stage);
-    let stage = &calm.stage;
-    stage.commit_ledger("2");
-    calm.refuses("a full disk", &disk.fill());
+    env.serve();
+    let baseline = Baseline::of(env);
+    let env = &baseline.env;
+    env.commit_ledger("2");
+    baseline.assert_up_fails("a full disk", &disk.fill());
     disk.set_read_only();
-    calm.refuses("a read-only directory", "Read-only file system");
+    baseline.assert_up_fails("a read-only directory", "Read-only file system");
 
-    // Continuity waits for room to write down what it does.
-    let (old, pid) = calm.before.1[0];
+    // The daemon delays a restart until it can record it.
+    let (old, pid) = baseline.before.1[0];
     kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::KILL).unwrap();
-    eventually_blocking("a clear word", || {
-        let told = stage.log();
-        if told.contains("Read-only file system") { Ok(()) } else { Err(told) }
+    eventually_blocking("the error in the log", || {
+        let output = env.log();
+        if output.contains("Read-only file system") { Ok(()) } else { Err(output) }
     });
     disk.set_writable();
     disk.empty();
-    eventually_blocking("another process", || match stage.processes()[..] {
+    eventually_blocking("another process", || match env.processes()[..] {
         [(instance, _)] if instance != old => Ok(()),
-        _ => Err(format!("{:#}\n{}", stage.state("ledger"), stage.log())),
+        _ => Err(format!("{:#}\n{}", env.state("ledger"), env.log())),
     });
-    stage.settled("ledger");
-    assert_eq!(stage.http("GET", "/entries/1", "").unwrap(), (200, "a full disk\n".to_owned()));
-    stage.kill_daemon();
+    env.wait_idle("ledger");
+    assert_eq!(env.http("GET", "/entries/1", "").unwrap(), (200, "a full disk\n".to_owned()));
+    env.kill_daemon();
     drop(disk);
 }
 
 #[test]
-fn a_killed_nginx_ends_a_deployment_before_it_takes_anything() {
+fn deployment_fails_before_fencing_if_nginx_is_down() {
     let mut nginx = nginx::Host::http();
-    let calm = Calm::of(Stage::behind(&nginx));
-    calm.stage.commit_ledger("2");
+    let baseline = Baseline::of(TestEnv::behind(&nginx));
+    baseline.env.commit_ledger("2");
     nginx.kill();
-    let failed = calm.stage.idunn(&["up", "ledger"]);
-    let told = said(&failed);
-    assert!(failed.status.code() == Some(1) && told.contains("cannot use nginx: it does not run"), "{told}");
+    let failed = baseline.env.idunn(&["up", "ledger"]);
+    let output = combined_output(&failed);
+    assert!(failed.status.code() == Some(1) && output.contains("cannot use nginx: it is not running"), "{output}");
     nginx.start();
-    eventually_blocking("the route", || calm.stage.http("GET", "/entries", "").map(drop));
-    calm.unmoved("a killed nginx");
+    eventually_blocking("the route", || baseline.env.http("GET", "/entries", "").map(drop));
+    baseline.assert_unchanged("a killed nginx");
 }
 
 #[test]
-fn secrets_are_told_to_nobody_but_the_service() {
+fn secrets_appear_in_no_output_record_or_command_line() {
     const SECRET: &str = "a-word-that-only-the-service-may-read";
-    let stage = Stage::with_ledger();
-    fs::write(stage.path("token"), SECRET).unwrap();
-    let recipe = fs::read_to_string(stage.path("origin/ledger.toml")).unwrap();
+    let env = TestEnv::with_ledger();
+    fs::write(env.path("token"), SECRET).unwrap();
+    let recipe = fs::read_to_string(env.path("origin/ledger.toml")).unwrap();
     let asked = "route_required = true\nrequired_environment = [\"API_TOKEN\"]";
-    fs::write(stage.path("origin/ledger.toml"), recipe.replace("route_required = true", asked)).unwrap();
-    stage.commit();
-    let binding = fs::read_to_string(stage.binding("ledger")).unwrap();
-    let granted = format!("secret_files = {{ API_TOKEN = {:?}, ", stage.path("token"));
-    fs::write(stage.binding("ledger"), binding.replace("secret_files = { ", &granted)).unwrap();
-    stage.serve_with(&[("IDUNN_LOG", "trace".to_owned())]);
-    stage.must(&["up", "ledger"]);
-    stage.settled("ledger");
-    let service = stage.processes()[0].1;
+    fs::write(env.path("origin/ledger.toml"), recipe.replace("route_required = true", asked)).unwrap();
+    env.commit();
+    let binding = fs::read_to_string(env.binding("ledger")).unwrap();
+    let granted = format!("secret_files = {{ API_TOKEN = {:?}, ", env.path("token"));
+    fs::write(env.binding("ledger"), binding.replace("secret_files = { ", &granted)).unwrap();
+    env.serve_with(&[("IDUNN_LOG", "trace".to_owned())]);
+    env.run_ok(&["up", "ledger"]);
+    env.wait_idle("ledger");
+    let service = env.processes()[0].1;
     let arguments = fs::read_to_string(format!("/proc/{service}/environ")).unwrap();
-    assert!(arguments.contains("API_TOKEN=/run/credentials/API_TOKEN"), "the service is told where it is");
-    stage.commit_broken();
-    let mut told = said(&stage.idunn(&["up", "ledger"]));
-    // Somebody writes the secret itself where its file belongs.
-    let file = format!("{:?}", stage.path("token"));
-    with_file(&stage.binding("ledger"), &file, &format!("{SECRET:?}"), || {
-        let problem = said(&stage.idunn(&["up", "ledger"]));
+    assert!(arguments.contains("API_TOKEN=/run/credentials/API_TOKEN"), "the variable holds the secret's path");
+    env.commit_broken();
+    let mut output = combined_output(&env.idunn(&["up", "ledger"]));
+    // The operator pastes the secret where its path belongs.
+    let file = format!("{:?}", env.path("token"));
+    with_file(&env.binding("ledger"), &file, &format!("{SECRET:?}"), || {
+        let problem = combined_output(&env.idunn(&["up", "ledger"]));
         assert!(problem.contains("secret_files.API_TOKEN: expected"), "{problem}");
-        told += &problem;
+        output += &problem;
     });
     for arguments in [
         &["status"][..],
@@ -291,21 +295,25 @@ fn secrets_are_told_to_nobody_but_the_service() {
         &["incidents", "--all"],
         &["doctor"],
     ] {
-        told += &said(&stage.idunn(arguments));
+        output += &combined_output(&env.idunn(arguments));
     }
-    assert!(!told.contains(SECRET), "{told}");
-    assert!(!stage.log().contains(SECRET), "{}", stage.log());
-    for kept in files(&stage.path("var")).into_iter().chain(files(&stage.path("run"))) {
-        assert!(!holds(&kept, SECRET), "{} holds the secret", kept.display());
+    assert!(!output.contains(SECRET), "{output}");
+    assert!(!env.log().contains(SECRET), "{}", env.log());
+    for kept in files(&env.path("var")).into_iter().chain(files(&env.path("run"))) {
+        assert!(!file_contains(&kept, SECRET), "{} holds the secret", kept.display());
     }
     for process in fs::read_dir("/proc").unwrap().flatten().filter(|entry| entry.path().join("environ").exists()) {
         for file in ["environ", "cmdline"] {
-            assert!(!holds(&process.path().join(file), SECRET), "{:?} shows the secret", process.path().join(file));
+            assert!(
+                !file_contains(&process.path().join(file), SECRET),
+                "{:?} shows the secret",
+                process.path().join(file)
+            );
         }
     }
 }
 
-fn holds(path: &Path, text: &str) -> bool {
+fn file_contains(path: &Path, text: &str) -> bool {
     fs::read(path).is_ok_and(|bytes| bytes.windows(text.len()).any(|window| window == text.as_bytes()))
 }
 

@@ -1,9 +1,9 @@
-//! From a commit to an installed release.
+//! Tests of the build queue, from a commit to an installed release.
 
-use idunn::binding::Binding;
+use idunn::build::input::Inputs;
 use idunn::build::{Builds, Options, Progress};
-use idunn::document::Document;
-use idunn::input::Inputs;
+use idunn::config::binding::Binding;
+use idunn::config::document::Document;
 use idunn::release::Releases;
 use idunn::source::Sources;
 use idunn_runtime::Name;
@@ -40,12 +40,12 @@ health.contract = "lantern.health.v1"
 "#;
 const MAKE: &str = "mkdir out\necho \"#!/bin/sh\necho $COMMIT\" > out/lanternd\nrm -r pages\necho made\n";
 
-struct World {
+struct Fixture {
     directory: TempDir,
     binding: Document<Binding>,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         let directory = test_support::tempdir();
         fs::set_permissions(directory.path(), Permissions::from_mode(0o755)).unwrap();
@@ -68,7 +68,7 @@ impl World {
         self.directory.path().join(name)
     }
 
-    /// What a daemon makes when it starts.
+    /// Creates a build queue, as a starting daemon does.
     fn builds(&self) -> Builds {
         let options = Options {
             workspaces: self.path("workspaces"),
@@ -83,10 +83,10 @@ impl World {
         Builds::new(options).unwrap()
     }
 
-    fn ended(&self, builds: &Builds, transaction: &Name) -> Progress {
+    fn finished(&self, builds: &Builds, transaction: &Name) -> Progress {
         test_support::eventually_blocking("the build", || match builds.observe(transaction) {
             running @ (Progress::Waiting | Progress::Running(_)) => Err(running),
-            ended => Ok(ended),
+            finished => Ok(finished),
         })
     }
 }
@@ -112,57 +112,57 @@ fn name(name: &str) -> Name {
 
 #[test]
 fn a_commit_becomes_an_installed_release() {
-    let (world, transaction) = (World::new(), name("tx-1"));
-    let builds = world.builds();
+    let (fixture, transaction) = (Fixture::new(), name("tx-1"));
+    let builds = fixture.builds();
     assert_eq!(builds.observe(&transaction), Progress::Unknown);
-    builds.start(&transaction, &world.binding, None, false).unwrap();
-    let Progress::Sealed(built) = world.ended(&builds, &transaction) else {
+    builds.start(&transaction, &fixture.binding, None, false).unwrap();
+    let Progress::Sealed(built) = fixture.finished(&builds, &transaction) else {
         panic!("{:?}", builds.observe(&transaction));
     };
     assert!(fs::read_to_string(builds.log(&transaction)).unwrap().contains("==> build step compile\nmade\n"));
-    let releases = Releases::open(&world.path("releases")).unwrap();
+    let releases = Releases::open(&fixture.path("releases")).unwrap();
     releases.install(&built.release, &builds.sealed_release(&transaction)).unwrap();
     let installed = releases.path(&built.release);
     assert_eq!(fs::read_to_string(installed.join("pages/index.html")).unwrap(), "hello");
-    let said = Command::new(installed.join(built.plan.executable().unwrap())).output().unwrap().stdout;
-    assert_eq!(String::from_utf8(said).unwrap().trim(), built.facts.revision.as_str());
-    // After a restart it is found again, and not built again.
-    let again = world.builds();
-    again.start(&transaction, &world.binding, None, false).unwrap();
+    let output = Command::new(installed.join(built.plan.executable().unwrap())).output().unwrap().stdout;
+    assert_eq!(String::from_utf8(output).unwrap().trim(), built.facts.revision.as_str());
+    // After a restart, the sealed build is found and not repeated.
+    let again = fixture.builds();
+    again.start(&transaction, &fixture.binding, None, false).unwrap();
     assert_eq!(again.observe(&transaction), Progress::Sealed(built));
     assert_eq!(again.workspaces().unwrap(), std::slice::from_ref(&transaction));
     again.remove_workspace(&transaction).unwrap();
     assert_eq!((again.workspaces().unwrap(), again.observe(&transaction)), (Vec::new(), Progress::Unknown));
-    idunn::release::remove(&world.path("releases")).unwrap();
+    idunn::release::remove(&fixture.path("releases")).unwrap();
 }
 
 #[test]
-fn a_broken_commit_fails_with_its_step_and_others_go_on() {
-    let world = World::new();
-    commit(&world.path("origin"), "echo oops\nexit 3\n");
-    let builds = world.builds();
-    builds.start(&name("tx-1"), &world.binding, None, false).unwrap();
-    let failed = Progress::Failed("build step compile: it ended with exit code 3".to_owned());
-    assert_eq!(world.ended(&builds, &name("tx-1")), failed);
+fn failed_and_cancelled_builds_do_not_block_the_queue() {
+    let fixture = Fixture::new();
+    commit(&fixture.path("origin"), "echo oops\nexit 3\n");
+    let builds = fixture.builds();
+    builds.start(&name("tx-1"), &fixture.binding, None, false).unwrap();
+    let failed = Progress::Failed("build step compile: it exited with code 3".to_owned());
+    assert_eq!(fixture.finished(&builds, &name("tx-1")), failed);
     assert!(fs::read_to_string(builds.log(&name("tx-1"))).unwrap().contains("oops"));
-    commit(&world.path("origin"), "echo on > begun\nsleep 1000\n");
-    builds.start(&name("tx-2"), &world.binding, None, false).unwrap();
-    let begun = world.path("workspaces/tx-2/runner-shell/begun");
+    commit(&fixture.path("origin"), "echo on > begun\nsleep 1000\n");
+    builds.start(&name("tx-2"), &fixture.binding, None, false).unwrap();
+    let begun = fixture.path("workspaces/tx-2/runner-shell/begun");
     test_support::eventually_blocking("the step", || fs::metadata(&begun));
-    builds.start(&name("tx-3"), &world.binding, None, false).unwrap();
+    builds.start(&name("tx-3"), &fixture.binding, None, false).unwrap();
     assert_eq!(builds.observe(&name("tx-3")), Progress::Waiting);
     assert_eq!(
-        builds.start(&name("tx-4"), &world.binding, None, false).unwrap_err().to_string(),
-        "1 builds wait already"
+        builds.start(&name("tx-4"), &fixture.binding, None, false).unwrap_err().to_string(),
+        "the build queue is full (1 waiting)"
     );
-    // What goes on is cancelled before its workspace goes.
-    assert!(builds.remove_workspace(&name("tx-2")).is_err());
+    // Removing the workspace of a running build cancels it first.
+    assert_eq!(builds.remove_workspace(&name("tx-2")).unwrap_err().kind(), std::io::ErrorKind::ResourceBusy);
     assert_eq!(
-        world.ended(&builds, &name("tx-2")),
+        fixture.finished(&builds, &name("tx-2")),
         Progress::Failed("build step compile: it was cancelled".to_owned())
     );
     builds.remove_workspace(&name("tx-2")).unwrap();
-    test_support::eventually_blocking("the next", || fs::metadata(world.path("workspaces/tx-3/runner-shell/begun")));
+    test_support::eventually_blocking("the next", || fs::metadata(fixture.path("workspaces/tx-3/runner-shell/begun")));
     builds.cancel(&name("tx-3"));
-    assert!(matches!(world.ended(&builds, &name("tx-3")), Progress::Failed(_)));
+    assert!(matches!(fixture.finished(&builds, &name("tx-3")), Progress::Failed(_)));
 }

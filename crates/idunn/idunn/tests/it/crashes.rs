@@ -1,63 +1,62 @@
-//! The daemon is killed at a point of a deployment, and the next one brings it to its end.
+//! Kills the daemon at the crash points of a deployment, and checks that the next daemon completes it.
 //!
-//! `IDUNN_CRASHES=1` kills it at every point, which takes minutes; otherwise a few points are taken.
+//! `IDUNN_CRASHES=1` tests every crash point, which takes minutes. By default, a few are sampled.
 
-use crate::daemon::{use_without_end, verify};
+use crate::daemon::{run_client, verify};
 use crate::nginx;
-use crate::stage::Stage;
+use crate::test_env::TestEnv;
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use test_support::eventually_blocking;
 
-/// How many points are taken usually.
-const FEW: usize = 4;
+const SAMPLED_POINTS: usize = 4;
 
 #[test]
 fn a_deployment_survives_a_killed_daemon() {
     let nginx = nginx::Host::http();
-    let stage = Stage::behind(&nginx);
-    let log = stage.path("points");
-    stage.must(&["up", "ledger"]);
-    stage.settled("ledger");
+    let env = TestEnv::behind(&nginx);
+    let log = env.path("points");
+    env.run_ok(&["up", "ledger"]);
+    env.wait_idle("ledger");
 
-    // One that nobody disturbs tells how many points there are.
-    stage.commit_ledger("undisturbed");
-    stage.serve_with(&[("IDUNN_CRASH_LOG", log.display().to_string())]);
-    stage.must(&["up", "ledger"]);
-    stage.settled("ledger");
+    // Count the crash points in an undisturbed deployment.
+    env.commit_ledger("undisturbed");
+    env.serve_with(&[("IDUNN_CRASH_LOG", log.display().to_string())]);
+    env.run_ok(&["up", "ledger"]);
+    env.wait_idle("ledger");
     let points = fs::read_to_string(&log).unwrap().lines().count();
-    let every = if std::env::var_os("IDUNN_CRASHES").is_some() { 1 } else { points.div_ceil(FEW) };
+    let step = if std::env::var_os("IDUNN_CRASHES").is_some() { 1 } else { points.div_ceil(SAMPLED_POINTS) };
 
-    let end = AtomicBool::new(false);
-    let seen = std::thread::scope(|scope| {
-        let client = scope.spawn(|| use_without_end(&stage, &end, "entry"));
-        for point in (1..=points).step_by(every) {
-            let commit = stage.commit_ledger(&point.to_string());
-            stage.serve_with(&[("IDUNN_CRASH_AT", point.to_string())]);
-            stage.must(&["up", "ledger", "--no-wait"]);
-            eventually_blocking("the end of the daemon", || {
-                // Of points that depend on time, there may be fewer.
-                let told = stage.state("ledger");
-                let over = told["commit"] == commit && told["state"]["deployment"].is_null();
-                if stage.is_down() || over { Ok(()) } else { Err(format!("{point} of {points}: {told:#}")) }
+    let stop = AtomicBool::new(false);
+    let stats = std::thread::scope(|scope| {
+        let client = scope.spawn(|| run_client(&env, &stop, "entry"));
+        for point in (1..=points).step_by(step) {
+            let commit = env.commit_ledger(&point.to_string());
+            env.serve_with(&[("IDUNN_CRASH_AT", point.to_string())]);
+            env.run_ok(&["up", "ledger", "--no-wait"]);
+            eventually_blocking("the daemon to crash", || {
+                // The number of crash points depends on timing, so the deployment may finish first.
+                let status = env.state("ledger");
+                let finished = status["commit"] == commit && status["state"]["deployment"].is_null();
+                if env.daemon_exited() || finished { Ok(()) } else { Err(format!("{point} of {points}: {status:#}")) }
             });
-            let writers = stage.processes().len();
+            let writers = env.processes().len();
             assert!(writers <= 2, "{writers} processes after a crash at {point}");
-            stage.serve();
-            assert_eq!(stage.settled("ledger")["commit"], commit, "after a crash at point {point}: {}", stage.log());
-            eventually_blocking("one process", || match stage.processes().len() {
+            env.serve();
+            assert_eq!(env.wait_idle("ledger")["commit"], commit, "after a crash at point {point}: {}", env.log());
+            eventually_blocking("one process", || match env.processes().len() {
                 1 => Ok(()),
-                many => Err(format!("{many} after a crash at {point}: {}", stage.log())),
+                many => Err(format!("{many} after a crash at {point}: {}", env.log())),
             });
         }
-        end.store(true, Ordering::Relaxed);
+        stop.store(true, Ordering::Relaxed);
         client.join().unwrap()
     });
     println!(
         "{points} points; {} writes, {} refused, longest pause {:?}",
-        seen.acknowledged.len(),
-        seen.refused,
-        seen.longest_pause
+        stats.acknowledged.len(),
+        stats.refused,
+        stats.longest_pause
     );
-    verify(&stage, &seen);
+    verify(&env, &stats);
 }

@@ -1,6 +1,6 @@
-//! The daemon and the program of operators, with real repositories, processes and endpoints.
+//! Tests of the daemon and the CLI, with real repositories, processes and endpoints.
 
-use crate::stage::{SITE, Stage};
+use crate::test_env::{SITE, TestEnv};
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,174 +10,174 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use test_support::eventually_blocking;
 
-/// What a client saw that writes and reads without end.
+/// The results of [`run_client`].
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct ClientStats {
     pub(crate) acknowledged: BTreeMap<u64, String>,
     pub(crate) refused: usize,
-    /// The longest time without a write that was taken.
+    /// The longest time between acknowledged writes.
     pub(crate) longest_pause: Duration,
     failures: Vec<String>,
 }
 
-/// Writes and reads through the stable endpoint until it is told to end.
-pub(crate) fn use_without_end(stage: &Stage, end: &AtomicBool, name: &str) -> Seen {
-    let (mut seen, mut last) = (Seen::default(), Instant::now());
+/// Writes and reads through the stable endpoint until `stop` is set.
+pub(crate) fn run_client(env: &TestEnv, stop: &AtomicBool, name: &str) -> ClientStats {
+    let (mut stats, mut last) = (ClientStats::default(), Instant::now());
     for number in 0_u64.. {
         let entry = format!("{name} {number}");
-        match stage.http("POST", "/entries", &entry) {
+        match env.http("POST", "/entries", &entry) {
             Ok((201, body)) => {
-                seen.longest_pause = seen.longest_pause.max(last.elapsed());
+                stats.longest_pause = stats.longest_pause.max(last.elapsed());
                 last = Instant::now();
-                seen.acknowledged.insert(body.trim().parse().unwrap(), entry);
+                stats.acknowledged.insert(body.trim().parse().unwrap(), entry);
             }
             Ok((503, _)) => {
-                seen.refused += 1;
+                stats.refused += 1;
                 std::thread::sleep(Duration::from_millis(10));
             }
-            other => seen.failures.push(format!("write: {other:?}")),
+            other => stats.failures.push(format!("write: {other:?}")),
         }
-        if let Some((number, entry)) = seen.acknowledged.last_key_value() {
-            match stage.http("GET", &format!("/entries/{number}"), "") {
+        if let Some((number, entry)) = stats.acknowledged.last_key_value() {
+            match env.http("GET", &format!("/entries/{number}"), "") {
                 Ok((200, body)) if body.trim() == entry => {}
-                other => seen.failures.push(format!("read of {number}: {other:?}")),
+                other => stats.failures.push(format!("read of {number}: {other:?}")),
             }
         }
-        if end.load(Ordering::Relaxed) {
+        if stop.load(Ordering::Relaxed) {
             break;
         }
     }
-    seen
+    stats
 }
 
-pub(crate) fn verify(stage: &Stage, seen: &Seen) {
-    assert_eq!(seen.failures, Vec::<String>::new(), "{}", stage.log());
-    for (number, entry) in &seen.acknowledged {
-        assert_eq!(stage.http("GET", &format!("/entries/{number}"), "").unwrap(), (200, format!("{entry}\n")));
+pub(crate) fn verify(env: &TestEnv, stats: &ClientStats) {
+    assert_eq!(stats.failures, Vec::<String>::new(), "{}", env.log());
+    for (number, entry) in &stats.acknowledged {
+        assert_eq!(env.http("GET", &format!("/entries/{number}"), "").unwrap(), (200, format!("{entry}\n")));
     }
 }
 
 #[test]
 fn a_new_release_takes_over_without_a_lost_write_or_a_failed_read() {
-    let stage = Stage::with_ledger();
-    stage.serve();
-    let told = stage.must(&["up", "ledger"]);
-    assert!(told.contains("is admitted"), "{told}");
-    let commit = stage.commit_ledger("2");
-    let end = AtomicBool::new(false);
-    let seen = std::thread::scope(|scope| {
-        let client = scope.spawn(|| use_without_end(&stage, &end, "entry"));
-        stage.must(&["up", "ledger"]);
-        let state = stage.settled("ledger");
-        end.store(true, Ordering::Relaxed);
+    let env = TestEnv::with_ledger();
+    env.serve();
+    let output = env.run_ok(&["up", "ledger"]);
+    assert!(output.contains("is admitted"), "{output}");
+    let commit = env.commit_ledger("2");
+    let stop = AtomicBool::new(false);
+    let stats = std::thread::scope(|scope| {
+        let client = scope.spawn(|| run_client(&env, &stop, "entry"));
+        env.run_ok(&["up", "ledger"]);
+        let state = env.wait_idle("ledger");
+        stop.store(true, Ordering::Relaxed);
         assert_eq!(state["commit"], commit);
         client.join().unwrap()
     });
-    println!("{} writes, {} refused, longest pause {:?}", seen.acknowledged.len(), seen.refused, seen.longest_pause);
-    verify(&stage, &seen);
-    assert!(seen.longest_pause < Duration::from_secs(20), "{:?}", seen.longest_pause);
-    eventually_blocking("the end of the old process", || match stage.processes().len() {
+    println!("{} writes, {} refused, longest pause {:?}", stats.acknowledged.len(), stats.refused, stats.longest_pause);
+    verify(&env, &stats);
+    assert!(stats.longest_pause < Duration::from_secs(20), "{:?}", stats.longest_pause);
+    eventually_blocking("the old process to exit", || match env.processes().len() {
         1 => Ok(()),
-        many => Err(format!("{many} run: {}", stage.log())),
+        many => Err(format!("{many} run: {}", env.log())),
     });
 
-    // A commit that does not work changes nothing.
-    let before = stage.processes();
-    stage.commit_broken();
-    let failed = stage.idunn(&["up", "ledger"]);
-    let said = String::from_utf8(failed.stdout).unwrap();
-    assert_eq!(failed.status.code(), Some(1), "{said}");
-    assert!(said.contains("the candidate ended") && said.contains("not changed"), "{said}");
-    assert!(stage.must(&["logs", "ledger"]).contains("this cannot work"));
-    assert_eq!(stage.settled("ledger")["commit"], commit);
-    assert_eq!(stage.processes(), before);
-    assert_eq!(stage.http("GET", "/entries", "").unwrap().0, 200);
+    // A broken commit changes nothing.
+    let before = env.processes();
+    env.commit_broken();
+    let failed = env.idunn(&["up", "ledger"]);
+    let text = String::from_utf8(failed.stdout).unwrap();
+    assert_eq!(failed.status.code(), Some(1), "{text}");
+    assert!(text.contains("the candidate ended") && text.contains("not changed"), "{text}");
+    assert!(env.run_ok(&["logs", "ledger"]).contains("this cannot work"));
+    assert_eq!(env.wait_idle("ledger")["commit"], commit);
+    assert_eq!(env.processes(), before);
+    assert_eq!(env.http("GET", "/entries", "").unwrap().0, 200);
 }
 
 #[test]
-fn what_is_killed_comes_back_and_a_new_daemon_takes_over_what_runs() {
-    let stage = Stage::with_ledger();
-    stage.serve();
-    stage.must(&["up", "ledger"]);
-    stage.settled("ledger");
-    let (first, pid) = stage.processes()[0];
-    assert_eq!(stage.http("POST", "/entries", "kept").unwrap().0, 201);
+fn a_new_daemon_adopts_and_restarts_services() {
+    let env = TestEnv::with_ledger();
+    env.serve();
+    env.run_ok(&["up", "ledger"]);
+    env.wait_idle("ledger");
+    let (first, pid) = env.processes()[0];
+    assert_eq!(env.http("POST", "/entries", "kept").unwrap().0, 201);
 
-    // Without a daemon, the service goes on; the next one adopts it.
-    stage.kill_daemon();
-    assert_eq!(stage.http("POST", "/entries", "kept too").unwrap().0, 201);
-    assert!(stage.must(&["status"]).contains("No daemon"));
-    stage.serve();
+    // The service keeps running without a daemon, and the next daemon adopts it.
+    env.kill_daemon();
+    assert_eq!(env.http("POST", "/entries", "kept too").unwrap().0, 201);
+    assert!(env.run_ok(&["status"]).contains("No daemon"));
+    env.serve();
     eventually_blocking("the daemon", || {
-        let told = stage.must(&["status"]);
-        if told.contains("No daemon") { Err(told) } else { Ok(()) }
+        let output = env.run_ok(&["status"]);
+        if output.contains("No daemon") { Err(output) } else { Ok(()) }
     });
-    assert_eq!(stage.settled("ledger")["state"]["admitted"]["member"]["instance"], first.to_string());
-    assert_eq!(stage.processes(), [(first, pid)]);
+    assert_eq!(env.wait_idle("ledger")["state"]["admitted"]["member"]["instance"], first.to_string());
+    assert_eq!(env.processes(), [(first, pid)]);
 
     kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::KILL).unwrap();
-    eventually_blocking("another process", || match stage.processes()[..] {
+    eventually_blocking("another process", || match env.processes()[..] {
         [(instance, _)] if instance != first => Ok(()),
-        _ => Err(format!("{:#}\n{}", stage.state("ledger"), stage.log())),
+        _ => Err(format!("{:#}\n{}", env.state("ledger"), env.log())),
     });
-    stage.settled("ledger");
-    assert_eq!(stage.http("GET", "/entries/2", "").unwrap(), (200, "kept too\n".to_owned()));
-    assert_eq!(stage.http("POST", "/entries", "more").unwrap(), (201, "3\n".to_owned()));
+    env.wait_idle("ledger");
+    assert_eq!(env.http("GET", "/entries/2", "").unwrap(), (200, "kept too\n".to_owned()));
+    assert_eq!(env.http("POST", "/entries", "more").unwrap(), (201, "3\n".to_owned()));
 }
 
 #[test]
-fn what_hangs_is_started_again_and_an_operator_is_told() {
-    let stage = Stage::with_ledger();
-    stage.serve();
-    stage.must(&["up", "ledger"]);
-    stage.settled("ledger");
-    assert_eq!(stage.http("POST", "/entries", "kept").unwrap().0, 201);
-    let (first, pid) = stage.processes()[0];
+fn a_hung_service_is_restarted_and_opens_an_incident() {
+    let env = TestEnv::with_ledger();
+    env.serve();
+    env.run_ok(&["up", "ledger"]);
+    env.wait_idle("ledger");
+    assert_eq!(env.http("POST", "/entries", "kept").unwrap().0, 201);
+    let (first, pid) = env.processes()[0];
     kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::STOP).unwrap();
-    stage.serve_with(&[("IDUNN_HASTE", "10".to_owned())]);
-    eventually_blocking("another process", || match stage.processes()[..] {
+    env.serve_with(&[("IDUNN_HASTE", "10".to_owned())]);
+    eventually_blocking("another process", || match env.processes()[..] {
         [(instance, _)] if instance != first => Ok(()),
-        _ => Err(format!("{:#}\n{}", stage.state("ledger"), stage.log())),
+        _ => Err(format!("{:#}\n{}", env.state("ledger"), env.log())),
     });
-    eventually_blocking("the next write", || match stage.http("POST", "/entries", "more") {
+    eventually_blocking("the next write", || match env.http("POST", "/entries", "more") {
         Ok((201, number)) if number == "2\n" => Ok(()),
         other => Err(format!("{other:?}")),
     });
-    let told = stage.must(&["incidents", "--all"]);
-    assert!(told.contains("ledger ran, but did not answer"), "{told}");
+    let output = env.run_ok(&["incidents", "--all"]);
+    assert!(output.contains("ledger was unresponsive"), "{output}");
 }
 
 #[test]
-fn a_worker_without_a_network_proves_itself_and_never_runs_beside_itself() {
-    let stage = Stage::with_ticker();
-    stage.serve();
-    let ticks = || fs::read_to_string(stage.path("srv/ticker/state/ticks")).unwrap_or_default();
+fn a_worker_without_a_network_is_replaced_stop_first() {
+    let env = TestEnv::with_ticker();
+    env.serve();
+    let ticks = || fs::read_to_string(env.path("srv/ticker/state/ticks")).unwrap_or_default();
     let mut writers = std::collections::BTreeSet::new();
     for release in ["first", "second"] {
-        stage.commit_notes(release);
-        let told = stage.must(&["up", "ticker"]);
-        assert!(told.contains("is admitted"), "{told}");
-        stage.settled("ticker");
-        assert_eq!(stage.processes().len(), 1);
+        env.commit_notes(release);
+        let status = env.run_ok(&["up", "ticker"]);
+        assert!(status.contains("is admitted"), "{status}");
+        env.wait_idle("ticker");
+        assert_eq!(env.processes().len(), 1);
         let before = ticks().lines().count();
         eventually_blocking("more ticks", || match ticks().lines().count() {
             now if now > before => Ok(()),
             now => Err(now),
         });
-        writers.insert(stage.processes()[0].0);
-        let told = &crate::odin::published(&stage, "ticker")[0];
-        assert_eq!((&told["present"], &told["ready"]), (&true.into(), &true.into()), "{told:#}");
+        writers.insert(env.processes()[0].0);
+        let status = &crate::odin::published(&env, "ticker")[0];
+        assert_eq!((&status["present"], &status["ready"]), (&true.into(), &true.into()), "{status:#}");
     }
     assert_eq!(writers.len(), 2, "{}", ticks());
 }
 
 #[test]
-fn a_service_that_takes_datagrams_is_replaced_without_a_lost_answer() {
-    let stage = Stage::with_clock();
-    stage.serve();
-    stage.must(&["up", "clock"]);
+fn a_udp_service_is_replaced_without_a_lost_reply() {
+    let env = TestEnv::with_clock();
+    env.serve();
+    env.run_ok(&["up", "clock"]);
     let client = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    client.connect(stage.stable).unwrap();
+    client.connect(env.stable).unwrap();
     client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     let time = || {
         let mut answer = [0; 64];
@@ -185,37 +185,37 @@ fn a_service_that_takes_datagrams_is_replaced_without_a_lost_answer() {
         let count = client.recv(&mut answer).unwrap();
         std::str::from_utf8(&answer[..count]).unwrap().trim().parse::<u64>().unwrap()
     };
-    let (first, end) = (time(), AtomicBool::new(false));
+    let (first, stop) = (time(), AtomicBool::new(false));
     std::thread::scope(|scope| {
-        let asked = scope.spawn(|| std::iter::from_fn(|| (!end.load(Ordering::Relaxed)).then(&time)).count());
-        stage.commit_notes("second");
-        stage.must(&["up", "clock"]);
-        end.store(true, Ordering::Relaxed);
-        println!("{} answers meanwhile", asked.join().unwrap());
+        let requests = scope.spawn(|| std::iter::from_fn(|| (!stop.load(Ordering::Relaxed)).then(&time)).count());
+        env.commit_notes("second");
+        env.run_ok(&["up", "clock"]);
+        stop.store(true, Ordering::Relaxed);
+        println!("{} answers meanwhile", requests.join().unwrap());
     });
     assert!(time() > first);
 }
 
 #[test]
-fn a_candidate_that_proves_nothing_is_given_up_with_the_reason() {
-    let stage = Stage::with_ledger();
-    let binding = fs::read_to_string(stage.binding("ledger")).unwrap();
-    fs::write(stage.binding("ledger"), binding.replace("warming = 20", "warming = 2")).unwrap();
-    fs::write(stage.path("origin/ledger"), "#!/bin/sh\nexec sleep 600\n").unwrap();
-    stage.commit();
-    stage.serve();
-    let fails = |why: &str| {
-        let output = stage.idunn(&["up", "ledger"]);
-        let said = String::from_utf8(output.stdout).unwrap();
-        let reason = format!("time ran out while it had to prove what it is: {why}");
-        assert!(output.status.code() == Some(1) && said.contains(&reason), "{reason}: {said}\n{}", stage.log());
-        assert!(stage.log().contains(&reason), "{}", stage.log());
-        stage.settled("ledger");
+fn a_candidate_without_a_valid_presence_times_out() {
+    let env = TestEnv::with_ledger();
+    let binding = fs::read_to_string(env.binding("ledger")).unwrap();
+    fs::write(env.binding("ledger"), binding.replace("warming = 20", "warming = 2")).unwrap();
+    fs::write(env.path("origin/ledger"), "#!/bin/sh\nexec sleep 600\n").unwrap();
+    env.commit();
+    env.serve();
+    let fails = |cause: &str| {
+        let output = env.idunn(&["up", "ledger"]);
+        let text = String::from_utf8(output.stdout).unwrap();
+        let reason = format!("time ran out while it had to prove what it is: {cause}");
+        assert!(output.status.code() == Some(1) && text.contains(&reason), "{reason}: {text}\n{}", env.log());
+        assert!(env.log().contains(&reason), "{}", env.log());
+        env.wait_idle("ledger");
     };
-    let private = SocketAddr::new(stage.stable.ip(), stage.stable.port() + 1);
+    let private = SocketAddr::new(env.stable.ip(), env.stable.port() + 1);
     fails(&format!("no answer from http://{private}: Connection refused"));
 
-    // Somebody else listens where it should, who knows no proof.
+    // An unrelated server listens on the candidate's port.
     let listener = TcpListener::bind(private).unwrap();
     std::thread::spawn(move || {
         for client in listener.incoming() {
@@ -228,49 +228,51 @@ fn a_candidate_that_proves_nothing_is_given_up_with_the_reason() {
 }
 
 #[test]
-fn what_a_host_lacks_is_told_before_anything_is_built() {
-    let stage = Stage::with_ledger();
-    stage.serve();
-    let taken = TcpListener::bind(stage.stable).unwrap();
-    fs::rename(stage.path("srv/ledger/anchor.cc"), stage.path("srv/ledger/lost.cc")).unwrap();
-    let output = stage.idunn(&["up", "ledger"]);
-    let said = String::from_utf8(output.stdout).unwrap();
-    for expected in ["this host is not ready", "`idunn-provision target ledger` makes it", "`ss -lntup` shows who"] {
-        assert!(output.status.code() == Some(1) && said.contains(expected), "{expected}: {said}");
+fn host_problems_are_reported_before_the_build() {
+    let env = TestEnv::with_ledger();
+    env.serve();
+    let taken = TcpListener::bind(env.stable).unwrap();
+    fs::rename(env.path("srv/ledger/anchor.cc"), env.path("srv/ledger/lost.cc")).unwrap();
+    let output = env.idunn(&["up", "ledger"]);
+    let text = String::from_utf8(output.stdout).unwrap();
+    for expected in
+        ["this host is not ready", "`idunn-provision target ledger` creates it", "`ss -lntup` shows the listener"]
+    {
+        assert!(output.status.code() == Some(1) && text.contains(expected), "{expected}: {text}");
     }
-    let log = stage.must(&["logs", "ledger", "--build"]);
+    let log = env.run_ok(&["logs", "ledger", "--build"]);
     assert!(log.contains("this host is not ready") && !log.contains("sealed release"), "{log}");
     drop(taken);
-    fs::rename(stage.path("srv/ledger/lost.cc"), stage.path("srv/ledger/anchor.cc")).unwrap();
-    stage.must(&["up", "ledger"]);
+    fs::rename(env.path("srv/ledger/lost.cc"), env.path("srv/ledger/anchor.cc")).unwrap();
+    env.run_ok(&["up", "ledger"]);
 }
 
 #[test]
 fn a_static_target_flips_and_rolls_back() {
-    let stage = Stage::with_pages();
-    stage.serve();
-    let shown = || fs::read_to_string(stage.path("current/pages/index.html")).unwrap();
-    stage.must(&["up", "pages"]);
+    let env = TestEnv::with_pages();
+    env.serve();
+    let shown = || fs::read_to_string(env.path("current/pages/index.html")).unwrap();
+    env.run_ok(&["up", "pages"]);
     assert_eq!(shown(), "one");
-    assert_eq!(fs::read_to_string(stage.path("current/site.conf")).unwrap(), "of this host");
-    stage.commit_pages("two");
-    stage.must(&["up", "pages"]);
+    assert_eq!(fs::read_to_string(env.path("current/site.conf")).unwrap(), "of this host");
+    env.commit_pages("two");
+    env.run_ok(&["up", "pages"]);
     assert_eq!(shown(), "two");
-    stage.must(&["rollback", "pages"]);
+    env.run_ok(&["rollback", "pages"]);
     assert_eq!(shown(), "one");
 }
 
 #[test]
 fn a_service_that_becomes_a_site_leaves_no_route_behind() {
-    let stage = Stage::with_ledger();
-    stage.serve();
-    stage.must(&["up", "ledger"]);
-    fs::create_dir(stage.path("origin/pages")).unwrap();
-    fs::write(stage.path("origin/ledger.toml"), SITE.replace("target = \"pages\"", "target = \"ledger\"")).unwrap();
-    stage.commit_pages("one");
-    let binding = fs::read_to_string(stage.binding("ledger")).unwrap();
-    let between = |begin: &str, end: &str| binding.split_once(begin).unwrap().1.split_once(end).unwrap().0;
-    let own = stage.path("srv/ledger");
+    let env = TestEnv::with_ledger();
+    env.serve();
+    env.run_ok(&["up", "ledger"]);
+    fs::create_dir(env.path("origin/pages")).unwrap();
+    fs::write(env.path("origin/ledger.toml"), SITE.replace("target = \"pages\"", "target = \"ledger\"")).unwrap();
+    env.commit_pages("one");
+    let binding = fs::read_to_string(env.binding("ledger")).unwrap();
+    let between = |begin: &str, stop: &str| binding.split_once(begin).unwrap().1.split_once(stop).unwrap().0;
+    let own = env.path("srv/ledger");
     let site = format!(
         "schema{}[workload]\ndriver = \"static-release\"\nrelease_root = \"{own}/releases\"\n\
          current_link = \"{own}/current\"\n[brakes]{}",
@@ -278,31 +280,31 @@ fn a_service_that_becomes_a_site_leaves_no_route_behind() {
         between("[brakes]", "[deadlines]"),
         own = own.display()
     );
-    fs::write(stage.binding("ledger"), site).unwrap();
-    stage.must(&["up", "ledger"]);
-    eventually_blocking("the end of the route", || match TcpStream::connect(stage.stable) {
-        Ok(_) => Err(stage.log()),
+    fs::write(env.binding("ledger"), site).unwrap();
+    env.run_ok(&["up", "ledger"]);
+    eventually_blocking("the route to be withdrawn", || match TcpStream::connect(env.stable) {
+        Ok(_) => Err(env.log()),
         Err(_) => Ok(()),
     });
 }
 
 #[test]
-fn orders_that_make_no_sense_say_what_does() {
-    let stage = Stage::with_ledger();
+fn invalid_requests_get_helpful_errors() {
+    let env = TestEnv::with_ledger();
     for (arguments, expected) in [
-        (&["up", "lantern"][..], "has no binding for lantern; it has: ledger"),
-        (&["up", "profile:some"], "there are: all"),
+        (&["up", "lantern"][..], "has no binding for lantern; known targets: ledger"),
+        (&["up", "profile:some"], "known profiles: all"),
         (&["cancel", "ledger-00000000"], "neither waiting nor under way"),
         (&["rollback", "ledger"], "no release to roll back"),
-        (&["status", "ledger"], "`idunn up ledger` does"),
+        (&["status", "ledger"], "run `idunn up ledger`"),
     ] {
-        let output = stage.idunn(arguments);
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert!(output.status.code() == Some(1) && said.contains(expected), "{arguments:?}: {said}");
+        let output = env.idunn(arguments);
+        let text = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.code() == Some(1) && text.contains(expected), "{arguments:?}: {text}");
     }
-    // An order waits for a daemon, and can be called off.
-    let id = stage.must(&["up", "ledger", "--no-wait"]);
-    assert!(stage.must(&["status"]).contains("1 waiting"));
-    stage.must(&["cancel", id.trim()]);
-    assert_eq!(stage.state("ledger")["state"]["queue"], serde_json::json!([]));
+    // Without a daemon, a request stays queued and can be cancelled.
+    let id = env.run_ok(&["up", "ledger", "--no-wait"]);
+    assert!(env.run_ok(&["status"]).contains("1 waiting"));
+    env.run_ok(&["cancel", id.trim()]);
+    assert_eq!(env.state("ledger")["state"]["queue"], serde_json::json!([]));
 }

@@ -1,16 +1,16 @@
-//! The firewall's part of a route, with real rules in a network of the test's own.
+//! Tests the firewall integration with real nftables rules in a private network namespace.
 
-use idunn::document::text::{Endpoint, FirewallSet};
+use idunn::config::document::text::{Endpoint, FirewallSet};
 use idunn::route::firewall::Firewall;
 use idunn::route::{Changed, Error};
 use std::net::{SocketAddrV4, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 
-/// Set for this very test when it runs in that network.
+/// Set when this test re-executes itself in the namespace.
 const INSIDE: &str = "IDUNN_TEST_INSIDE_NETWORK";
-const TEST: &str = "firewall::clients_are_let_in_while_a_route_leads_somewhere";
+const TEST: &str = "firewall::firewall_is_open_only_while_a_route_is_active";
 
-/// Refuses new connections but to what is in the set.
+/// Rejects new connections, except to the endpoints in the set.
 const RULES: &str = "table inet filter {
     set idunn { type ipv4_addr . inet_proto . inet_service; flags interval; elements = { 192.0.2.1 . tcp . 1 }; }
     chain input {
@@ -21,14 +21,14 @@ const RULES: &str = "table inet filter {
 }";
 
 #[test]
-fn clients_are_let_in_while_a_route_leads_somewhere() {
+fn firewall_is_open_only_while_a_route_is_active() {
     if std::env::var_os(INSIDE).is_some() {
         return inside();
     }
-    let there =
+    let has_nft =
         Command::new("nft").arg("--version").stdout(Stdio::null()).status().is_ok_and(|status| status.success());
-    if !there || !rustix::process::geteuid().is_root() {
-        println!("not root, or without nftables: this shows nothing");
+    if !has_nft || !rustix::process::geteuid().is_root() {
+        println!("skipped: needs root and nftables");
         return;
     }
     let this = std::env::current_exe().unwrap();
@@ -39,8 +39,8 @@ fn clients_are_let_in_while_a_route_leads_somewhere() {
         .env(INSIDE, "1")
         .output()
         .unwrap();
-    let said = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
-    assert!(output.status.success() && said.contains("1 passed"), "{said}");
+    let log = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
+    assert!(output.status.success() && log.contains("1 passed"), "{log}");
 }
 
 fn inside() {
@@ -67,10 +67,13 @@ fn inside() {
         assert_eq!(firewall.admit(&set, &route, wanted.as_ref()).unwrap(), Changed::No);
         assert_eq!([first, second].map(reaches), reached, "{wanted:?}");
         assert_eq!(firewall.admits(&set, &route, &endpoint(first.port())).unwrap(), reached[0]);
-        // Another route's elements are not touched, nor are the operator's own.
+        // The elements of other routes and of the operator must be preserved.
         firewall.admit(&set, &"lamp".parse().unwrap(), Some(&endpoint(2))).unwrap();
     }
-    let left = Command::new("nft").args(["list", "set", "inet", "filter", "idunn"]).output().unwrap();
-    let left = String::from_utf8(left.stdout).unwrap();
-    assert!(left.contains("192.0.2.1 . tcp . 1") && left.contains("lamp") && !left.contains("lantern"), "{left}");
+    let remaining = Command::new("nft").args(["list", "set", "inet", "filter", "idunn"]).output().unwrap();
+    let remaining = String::from_utf8(remaining.stdout).unwrap();
+    assert!(
+        remaining.contains("192.0.2.1 . tcp . 1") && remaining.contains("lamp") && !remaining.contains("lantern"),
+        "{remaining}"
+    );
 }

@@ -1,7 +1,7 @@
 //! `idunn init`, and the validation of the files that it writes.
 
 use crate::app::{BINDING, RECIPE};
-use crate::stage::Stage;
+use crate::test_env::TestEnv;
 use std::fs;
 
 #[test]
@@ -18,12 +18,12 @@ fn init_detects_the_kind_of_repository() {
         (&[("Cargo.toml", "[package]\nname = 'tool'")], "target/release/tool"),
         (&[("index.html", ""), ("app.js", "")], "static_release"),
     ] {
-        let stage = Stage::with_files(files);
-        stage.init(&[]);
-        let text = stage.read(RECIPE) + &stage.read(BINDING);
+        let env = TestEnv::with_files(files);
+        env.init(&[]);
+        let text = env.read(RECIPE) + &env.read(BINDING);
         assert!(text.contains(expected), "{text}");
-        stage.expect(
-            &["validate", stage.path(RECIPE).to_str().unwrap(), stage.path(BINDING).to_str().unwrap()],
+        env.expect(
+            &["validate", env.path(RECIPE).to_str().unwrap(), env.path(BINDING).to_str().unwrap()],
             0,
             "admitted",
         );
@@ -35,20 +35,20 @@ fn init_detects_the_kind_of_repository() {
 
 #[test]
 fn init_asks_for_an_unknown_command_and_overwrites_nothing() {
-    let stage = Stage::with_files(&[("my \"tool\".rb", "")]);
-    let origin = stage.path("origin");
+    let env = TestEnv::with_files(&[("my \"tool\".rb", "")]);
+    let origin = env.path("origin");
     let init = ["init", origin.to_str().unwrap()];
-    stage.expect(&init, 1, "give the command");
-    assert!(!stage.path(RECIPE).exists());
-    assert!(stage.init(&["--", "ruby", "my \"tool\".rb"]).contains(r#"["ruby", "${APP_DIRECTORY}/my \"tool\".rb"]"#));
-    stage.expect(&init, 1, "app.toml exists");
+    env.expect(&init, 1, "give the command");
+    assert!(!env.path(RECIPE).exists());
+    assert!(env.init(&["--", "ruby", "my \"tool\".rb"]).contains(r#"["ruby", "${APP_DIRECTORY}/my \"tool\".rb"]"#));
+    env.expect(&init, 1, "app.toml exists");
 }
 
 #[test]
 fn validation_names_the_cause() {
-    let stage = Stage::with_files(&[("app.py", "")]);
-    stage.init(&[]);
-    let paths = [RECIPE, BINDING, "origin"].map(|file| stage.path(file).display().to_string());
+    let env = TestEnv::with_files(&[("app.py", "")]);
+    env.init(&[]);
+    let paths = [RECIPE, BINDING, "origin"].map(|file| env.path(file).display().to_string());
     for (file, old, new, cause) in [
         (BINDING, "target = ", "target =\u{a0}", ":2:9: found a no-break space"),
         (BINDING, "\"app\"", "\u{201c}app\u{201d}", "typographic quote"),
@@ -60,19 +60,19 @@ fn validation_names_the_cause() {
         (RECIPE, "[program]", "[program]\nsecret_values = ['KEY']", "`KEY` is not in the binding"),
         (RECIPE, "[program]", "[program]\nbuild = [[]]", "program.build.0: must begin"),
     ] {
-        let original = stage.read(file);
-        stage.edit(file, old, new);
-        stage.expect(&["validate", &paths[0], &paths[1]], 1, cause);
-        fs::write(stage.path(file), original).unwrap();
+        let original = env.read(file);
+        env.edit(file, old, new);
+        env.expect(&["validate", &paths[0], &paths[1]], 1, cause);
+        fs::write(env.path(file), original).unwrap();
     }
 }
 
 #[test]
 fn init_says_what_a_site_publishes_and_survives_a_closed_stdout() {
-    let stage = Stage::with_files(&[("index.html", "")]);
+    let env = TestEnv::with_files(&[("index.html", "")]);
     let (_, closed) = std::io::pipe().unwrap();
-    stage.command(&["init", "--target=app"]).arg(stage.path("origin")).stdout(closed).status().unwrap();
-    fs::remove_file(stage.path(BINDING)).unwrap();
-    let output = stage.init(&[]);
+    env.command(&["init", "--target=app"]).arg(env.path("origin")).stdout(closed).status().unwrap();
+    fs::remove_file(env.path(BINDING)).unwrap();
+    let output = env.init(&[]);
     assert!(output.contains("including hidden files") && output.contains("current/www"), "{output}");
 }

@@ -1,31 +1,31 @@
 //! Kernel enforcement of the write lease for programs that speak the protocol.
 
-use crate::stage::Stage;
+use crate::test_env::TestEnv;
 use std::fs::{self, File};
 use std::time::{Duration, Instant};
 
 const BINDING: &str = "etc/idunn/bindings/ledger.toml";
 
-fn commit_early_writer(stage: &Stage) {
-    fs::write(stage.path("origin/ledger"), "#!/bin/sh\necho early >>\"$1/journal\"\nsleep 1\n").unwrap();
-    stage.commit();
+fn commit_early_writer(env: &TestEnv) {
+    fs::write(env.path("origin/ledger"), "#!/bin/sh\necho early >>\"$1/journal\"\nsleep 1\n").unwrap();
+    env.commit();
 }
 
 pub(crate) fn check_enforcement(driver: &str) {
-    let stage = Stage::with_ledger();
-    stage.edit(BINDING, "driver = \"process\"", &format!("driver = {driver:?}\nenforce_lease = true"));
-    stage.serve();
+    let env = TestEnv::with_ledger();
+    env.edit(BINDING, "driver = \"process\"", &format!("driver = {driver:?}\nenforce_lease = true"));
+    env.serve();
     for command in ["up", "restart"] {
-        stage.must(&[command, "ledger", "--timeout-seconds=90"]);
-        assert_eq!(stage.http("POST", "/entries", command).unwrap().0, 201);
+        env.run_ok(&[command, "ledger", "--timeout-seconds=90"]);
+        assert_eq!(env.http("POST", "/entries", command).unwrap().0, 201);
     }
-    let journal = stage.read("srv/ledger/state/journal");
-    commit_early_writer(&stage);
-    stage.expect(&["up", "ledger"], 1, "what ran before was not changed");
-    stage.wait_for(&["logs", "ledger"], "Read-only file system");
-    assert_eq!(stage.read("srv/ledger/state/journal"), journal);
-    assert_eq!(stage.http("POST", "/entries", "after").unwrap().0, 201);
-    assert!(!stage.run(&["doctor"]).1.contains("enforce_lease"));
+    let journal = env.read("srv/ledger/state/journal");
+    commit_early_writer(&env);
+    env.expect(&["up", "ledger"], 1, "the running release was not changed");
+    env.wait_for(&["logs", "ledger"], "Read-only file system");
+    assert_eq!(env.read("srv/ledger/state/journal"), journal);
+    assert_eq!(env.http("POST", "/entries", "after").unwrap().0, 201);
+    assert!(!env.run(&["doctor"]).1.contains("enforce_lease"));
 }
 
 #[test]
@@ -35,36 +35,36 @@ fn state_is_read_only_until_the_lease_is_granted() {
 
 #[test]
 fn an_unenforced_lease_is_reported() {
-    let stage = Stage::with_ledger();
-    stage.serve();
-    stage.must(&["up", "ledger"]);
-    stage.expect(&["doctor"], 0, "workload.enforce_lease = true");
-    commit_early_writer(&stage);
-    stage.expect(&["up", "ledger"], 1, "the state may have changed");
+    let env = TestEnv::with_ledger();
+    env.serve();
+    env.run_ok(&["up", "ledger"]);
+    env.expect(&["doctor"], 0, "workload.enforce_lease = true");
+    commit_early_writer(&env);
+    env.expect(&["up", "ledger"], 1, "the state may have changed");
 }
 
 #[test]
 fn an_unenforced_lease_is_reported_when_the_first_deployment_fails() {
-    let stage = Stage::with_ledger();
-    stage.serve();
-    commit_early_writer(&stage);
-    stage.expect(&["up", "ledger"], 1, "the state may have changed");
+    let env = TestEnv::with_ledger();
+    env.serve();
+    commit_early_writer(&env);
+    env.expect(&["up", "ledger"], 1, "the state may have changed");
 }
 
 #[test]
 fn the_lease_moves_as_soon_as_the_last_write_ends() {
-    let stage = Stage::with_ledger();
-    stage.edit(BINDING, "[workload]", "[workload]\nenforce_lease = true");
-    stage.serve();
-    stage.must(&["up", "ledger"]);
+    let env = TestEnv::with_ledger();
+    env.edit(BINDING, "[workload]", "[workload]\nenforce_lease = true");
+    env.serve();
+    env.run_ok(&["up", "ledger"]);
     // A write in flight is a shared lock.
-    let write = File::open(stage.path("srv/ledger/runtime/write-lease.cc.lock")).unwrap();
+    let write = File::open(env.path("srv/ledger/runtime/write-lease.cc.lock")).unwrap();
     write.lock_shared().unwrap();
-    stage.must(&["restart", "ledger", "--no-wait"]);
+    env.run_ok(&["restart", "ledger", "--no-wait"]);
     let wait_for = |status| {
         let started = Instant::now();
-        while stage.http("POST", "/entries", "x").unwrap().0 != status {
-            assert!(started.elapsed() < test_support::PATIENCE, "{}", stage.log());
+        while env.http("POST", "/entries", "x").unwrap().0 != status {
+            assert!(started.elapsed() < test_support::WAIT_TIMEOUT, "{}", env.log());
             std::thread::sleep(Duration::from_millis(5));
         }
         Instant::now()

@@ -1,4 +1,4 @@
-//! Idunn from outside its modules: against what its parts drive, and as a whole.
+//! Integration tests of Idunn's drivers, daemon and command-line programs.
 
 #![allow(clippy::unwrap_used)]
 
@@ -7,23 +7,23 @@ mod bad_input;
 mod builds;
 mod crashes;
 mod daemon;
-mod ending;
+mod diagnostics;
 mod examples;
 mod firewall;
-mod fronts;
 mod init;
+mod l4;
 mod lease;
 mod managed_odin;
 mod migrations;
 mod nginx;
 mod odin;
 mod operations;
+mod performance;
 mod processes;
 mod programs;
-mod promises;
 mod released;
-mod stage;
+mod stopping;
 #[cfg(feature = "systemd")]
 mod systemd;
+mod test_env;
 mod verification;
-mod wrong;

@@ -1,7 +1,7 @@
 //! Odin as a managed service: setup, correlation from the projection, and outages.
 
-use crate::odin::{get, needs, provides, stage, waits};
-use crate::stage::{Stage, begin, git, ports};
+use crate::odin::{env_with_recipes, get, needs, provides, wait_until_blocked};
+use crate::test_env::{TestEnv, git, init_repository, ports};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::fs;
@@ -12,38 +12,38 @@ use test_support::eventually_blocking;
 const CONFIG: &str = "etc/idunn/odin.toml";
 
 /// Follows the setup in `docs/idunn/odin.md`, starts the daemon, and returns Odin's address.
-fn set_up(stage: &Stage) -> SocketAddr {
-    set_up_with(stage, "process")
+fn set_up(env: &TestEnv) -> SocketAddr {
+    set_up_with(env, "process")
 }
 
-fn set_up_with(stage: &Stage, driver: &str) -> SocketAddr {
-    let (origin, address) = (stage.path("odin"), SocketAddr::from(([127, 0, 0, 1], ports(4))));
+fn set_up_with(env: &TestEnv, driver: &str) -> SocketAddr {
+    let (origin, address) = (env.path("odin"), SocketAddr::from(([127, 0, 0, 1], ports(4))));
     fs::create_dir(&origin).unwrap();
-    begin(&origin);
+    init_repository(&origin);
     git(&origin, &["commit", "--allow-empty", "--message=start"]);
     let (listen, private) = (format!("--listen={address}"), format!("--private-ports={}", address.port()));
-    stage.must(&["init", "--odin", "--driver", driver, origin.to_str().unwrap(), &listen, &private]);
+    env.run_ok(&["init", "--odin", "--driver", driver, origin.to_str().unwrap(), &listen, &private]);
     git(&origin, &["add", "."]);
     git(&origin, &["commit", "--message=recipe"]);
-    stage.succeeded(&[], stage.provision(&["target", "odin", "--yes"]));
-    stage.serve();
+    env.succeeded(&[], env.provision(&["target", "odin", "--yes"]));
+    env.serve();
     address
 }
 
-fn up(stage: &Stage, target: &str) -> String {
-    let (code, output) = stage.run(&["up", target, "--timeout-seconds=90"]);
-    assert_eq!(code, 0, "{output}\n{}", stage.log());
+fn up(env: &TestEnv, target: &str) -> String {
+    let (code, output) = env.run(&["up", target, "--timeout-seconds=90"]);
+    assert_eq!(code, 0, "{output}\n{}", env.log());
     output
 }
 
-fn instance(stage: &Stage, target: &str) -> Value {
-    stage.state(target)["state"]["admitted"]["member"]["instance"].take()
+fn instance(env: &TestEnv, target: &str) -> Value {
+    env.state(target)["state"]["admitted"]["member"]["instance"].take()
 }
 
 /// Signals the target's admitted instance and returns it.
-fn signal(stage: &Stage, target: &str, signal: Signal) -> Value {
-    let admitted = instance(stage, target);
-    let (_, pid) = stage.processes().into_iter().find(|(instance, _)| admitted == *instance.to_string()).unwrap();
+fn signal(env: &TestEnv, target: &str, signal: Signal) -> Value {
+    let admitted = instance(env, target);
+    let (_, pid) = env.processes().into_iter().find(|(instance, _)| admitted == *instance.to_string()).unwrap();
     kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal).unwrap();
     admitted
 }
@@ -51,60 +51,60 @@ fn signal(stage: &Stage, target: &str, signal: Signal) -> Value {
 #[test]
 fn odin_is_deployed_first_and_agrees_with_built_in_correlation() {
     let app = needs("required", "sql") + &needs("external-operator-binding", "mail");
-    let stage = stage(&[("app", &app), ("db", &provides("sql"))]);
+    let env = env_with_recipes(&[("app", &app), ("db", &provides("sql"))]);
     let mail = TcpListener::bind("127.0.0.1:0").unwrap();
     let external = provides("mail").replace("provides", "external_capabilities");
-    stage.append(
+    env.append(
         "etc/idunn/bindings/app.toml",
         &format!("{external}provider_id = 'post'\nendpoint = 'tcp://{}'", mail.local_addr().unwrap()),
     );
-    let odin = set_up(&stage);
-    assert!(up(&stage, "app").starts_with("deploying odin first"));
+    let odin = set_up(&env);
+    assert!(up(&env, "app").starts_with("deploying odin first"));
     let catalogue = eventually_blocking("equal catalogues", || {
         let managed = get(odin, "/catalogue");
-        if stage.must(&["status", "--incarnations"]).ends_with(&managed) { Ok(managed) } else { Err(managed) }
+        if env.run_ok(&["status", "--incarnations"]).ends_with(&managed) { Ok(managed) } else { Err(managed) }
     });
     assert_eq!(catalogue.matches("expected, present and ready").count(), 3, "{catalogue}");
-    stage.kill_daemon();
+    env.kill_daemon();
     assert_eq!(get(odin, "/catalogue"), catalogue);
 }
 
 #[test]
 fn a_hung_odin_holds_deployments_but_not_routes_or_crash_recovery() {
-    let stage = Stage::with_ledger();
-    set_up(&stage);
-    up(&stage, "ledger");
-    signal(&stage, "odin", Signal::STOP);
-    let commit = stage.commit_ledger("2");
-    stage.must(&["up", "ledger", "--no-wait"]);
-    waits(&stage, "ledger", "Odin is unavailable: no response");
-    assert_eq!(stage.http("POST", "/entries", "kept").unwrap().0, 201);
+    let env = TestEnv::with_ledger();
+    set_up(&env);
+    up(&env, "ledger");
+    signal(&env, "odin", Signal::STOP);
+    let commit = env.commit_ledger("2");
+    env.run_ok(&["up", "ledger", "--no-wait"]);
+    wait_until_blocked(&env, "ledger", "Odin is unavailable: no response");
+    assert_eq!(env.http("POST", "/entries", "kept").unwrap().0, 201);
 
-    let crashed = signal(&stage, "ledger", Signal::KILL);
-    stage.serve();
-    eventually_blocking("recovery", || if instance(&stage, "ledger") == crashed { Err(stage.log()) } else { Ok(()) });
-    assert_ne!(stage.state("ledger")["commit"], commit);
+    let crashed = signal(&env, "ledger", Signal::KILL);
+    env.serve();
+    eventually_blocking("recovery", || if instance(&env, "ledger") == crashed { Err(env.log()) } else { Ok(()) });
+    assert_ne!(env.state("ledger")["commit"], commit);
 
-    signal(&stage, "odin", Signal::KILL);
-    assert_eq!(stage.settled("ledger")["commit"], commit);
-    assert_eq!(stage.get("/entries/1"), "kept\n");
+    signal(&env, "odin", Signal::KILL);
+    assert_eq!(env.wait_idle("ledger")["commit"], commit);
+    assert_eq!(env.get("/entries/1"), "kept\n");
 }
 
 #[test]
 fn a_stopped_odin_holds_deployments_until_it_is_unconfigured() {
-    let stage = Stage::with_ledger();
-    set_up(&stage);
-    up(&stage, "profile:all");
-    stage.must(&["down", "odin"]);
-    stage.expect(&["doctor"], 1, "deployments wait: run `idunn up odin`");
-    stage.must(&["restart", "ledger"]);
-    let commit = stage.commit_ledger("2");
-    stage.must(&["up", "ledger", "--no-wait"]);
-    waits(&stage, "ledger", "the target odin is not up");
-    stage.edit(CONFIG, "target", "tagret");
-    waits(&stage, "ledger", "unknown field `tagret`");
-    fs::remove_file(stage.path(CONFIG)).unwrap();
-    assert_eq!(stage.settled("ledger")["commit"], commit);
+    let env = TestEnv::with_ledger();
+    set_up(&env);
+    up(&env, "profile:all");
+    env.run_ok(&["down", "odin"]);
+    env.expect(&["doctor"], 1, "deployments wait: run `idunn up odin`");
+    env.run_ok(&["restart", "ledger"]);
+    let commit = env.commit_ledger("2");
+    env.run_ok(&["up", "ledger", "--no-wait"]);
+    wait_until_blocked(&env, "ledger", "the target odin is not up");
+    env.edit(CONFIG, "target", "tagret");
+    wait_until_blocked(&env, "ledger", "unknown field `tagret`");
+    fs::remove_file(env.path(CONFIG)).unwrap();
+    assert_eq!(env.wait_idle("ledger")["commit"], commit);
 }
 
 #[test]
@@ -113,20 +113,21 @@ fn only_odin_reaches_workers_through_the_relay() {
 }
 
 pub(crate) fn check_relay(driver: &str) {
-    let stage = Stage::with_ticker();
-    let odin = set_up_with(&stage, driver);
-    up(&stage, "ticker");
-    stage.commit_notes("2");
-    up(&stage, "ticker");
+    let env = TestEnv::with_ticker();
+    let odin = set_up_with(&env, driver);
+    up(&env, "ticker");
+    env.commit_notes("2");
+    up(&env, "ticker");
     assert_eq!(get(odin, "/catalogue").matches("expected, present and ready").count(), 2);
 
     // Without root, this test has the same user ID as Odin.
     if !rustix::process::geteuid().is_root() {
-        fs::remove_file(stage.path(CONFIG)).unwrap();
+        fs::remove_file(env.path(CONFIG)).unwrap();
     }
-    let header = format!("ticker {}", instance(&stage, "ticker").as_str().unwrap());
-    let mut relay = UnixStream::connect(stage.path("var/lib/idunn/projection/relay.sock")).unwrap();
+    let header = format!("ticker {}", instance(&env, "ticker").as_str().unwrap());
+    let mut relay = UnixStream::connect(env.path("var/lib/idunn/projection/relay.sock")).unwrap();
     let _ = idunn_runtime::write_frame(&mut relay, header.as_bytes());
     let challenge = idunn_runtime::Challenge::new("test", idunn_runtime::unix_millis()).unwrap();
-    assert!(idunn_runtime::ask_over(relay, &"ticker".parse().unwrap(), &challenge, test_support::PATIENCE).is_err());
+    let result = idunn_runtime::ask_over(relay, &"ticker".parse().unwrap(), &challenge, test_support::WAIT_TIMEOUT);
+    assert!(matches!(result, Err(idunn_runtime::AskError::Connection { .. })), "{result:?}");
 }

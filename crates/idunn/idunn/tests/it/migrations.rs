@@ -1,9 +1,9 @@
-//! A release that expects another generation of state: it is refused, or gets what its own program makes of the last.
+//! Tests of state migrations, and of rejecting releases whose state generation does not match.
 
 use crate::app::{BINDING, PYTHON, RECIPE};
-use crate::bad_input::{Disk, said};
-use crate::daemon::{use_without_end, verify};
-use crate::stage::Stage;
+use crate::bad_input::{Disk, combined_output};
+use crate::daemon::{run_client, verify};
+use crate::test_env::TestEnv;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -24,135 +24,135 @@ to_generation = "ledger-v2"
 arguments = [{ kind = "binding", name = "previous_state_root" }, { kind = "binding", name = "state_root" }]
 "#;
 
-/// Commits the next generation of the service's state, with a program that brings the last one forward.
-fn commit_next_generation(stage: &Stage, program: &str) -> String {
-    let recipe = stage.path("origin/ledger.toml");
+/// Commits a recipe with the next state generation and this migration script.
+fn commit_next_generation(env: &TestEnv, program: &str) -> String {
+    let recipe = env.path("origin/ledger.toml");
     let text = fs::read_to_string(&recipe).unwrap();
     if !text.contains("ledger-v2") {
         fs::write(recipe, text.replace("ledger-v1", "ledger-v2") + MIGRATION).unwrap();
     }
-    let migrate = stage.path("origin/migrate");
+    let migrate = env.path("origin/migrate");
     fs::write(&migrate, format!("#!/bin/sh\nset -eu\n{program}\n")).unwrap();
     fs::set_permissions(migrate, Permissions::from_mode(0o755)).unwrap();
-    stage.commit()
+    env.commit()
 }
 
-/// Has the operator name a new place for the state, and permit that it is brought there.
-fn name_new_place(stage: &Stage, old: &Path, new: &Path) {
-    let binding = fs::read_to_string(stage.binding("ledger")).unwrap();
+/// Edits the binding to use a new state directory and to allow migrating from the old one.
+fn bind_new_state_root(env: &TestEnv, old: &Path, new: &Path) {
+    let binding = fs::read_to_string(env.binding("ledger")).unwrap();
     let permitted = format!("state_root = {new:?}\nprevious_state_root = {old:?}\n");
-    fs::write(stage.binding("ledger"), binding.replace(&format!("state_root = {old:?}\n"), &permitted)).unwrap();
+    fs::write(env.binding("ledger"), binding.replace(&format!("state_root = {old:?}\n"), &permitted)).unwrap();
 }
 
-fn refused(stage: &Stage, expected: &str) {
-    let output = stage.idunn(&["up", "ledger"]);
-    let told = said(&output);
-    assert!(output.status.code() == Some(1) && told.contains(expected), "{expected}: {told}\n{}", stage.log());
+fn refused(env: &TestEnv, expected: &str) {
+    let output = env.idunn(&["up", "ledger"]);
+    let text = combined_output(&output);
+    assert!(output.status.code() == Some(1) && text.contains(expected), "{expected}: {text}\n{}", env.log());
 }
 
 #[test]
-fn state_of_an_older_generation_is_brought_forward_while_nobody_writes() {
-    let stage = Stage::with_ledger();
-    stage.serve();
-    stage.must(&["up", "ledger"]);
-    let old = stage.path("srv/ledger/state");
-    assert_eq!(stage.http("POST", "/entries", "the first").unwrap().0, 201);
+fn state_is_migrated_while_writes_are_paused() {
+    let env = TestEnv::with_ledger();
+    env.serve();
+    env.run_ok(&["up", "ledger"]);
+    let old = env.path("srv/ledger/state");
+    assert_eq!(env.http("POST", "/entries", "the first").unwrap().0, 201);
 
-    // Nothing takes over state that it would not understand.
-    commit_next_generation(&stage, "echo this cannot work >&2; echo half > \"$2/journal\"; exit 3");
-    refused(&stage, "has ledger-v1: deploy a release that expects that, or name a new `workload.state_root`");
+    // A release cannot use state of another generation.
+    commit_next_generation(&env, "echo this cannot work >&2; echo half > \"$2/journal\"; exit 3");
+    refused(&env, "has ledger-v1: deploy a compatible release, or set a new `workload.state_root`");
 
-    // What its program cannot do is undone, and the old release writes on.
-    let new = stage.make_state("ledger", "state-2");
-    name_new_place(&stage, &old, &new);
-    refused(&stage, "could not be brought forward: its program exited with code 3: this cannot work");
-    stage.settled("ledger");
-    eventually_blocking("a write", || match stage.http("POST", "/entries", "the second") {
+    // After a failed migration, the old release accepts writes again.
+    let new = env.make_state("ledger", "state-2");
+    bind_new_state_root(&env, &old, &new);
+    refused(&env, "could not be brought forward: its program exited with code 3: this cannot work");
+    env.wait_idle("ledger");
+    eventually_blocking("a write", || match env.http("POST", "/entries", "the second") {
         Ok((201, _)) => Ok(()),
-        other => Err(format!("{other:?}: {}", stage.log())),
+        other => Err(format!("{other:?}: {}", env.log())),
     });
 
-    // Nor does it take the last of a disk, on which others have to write.
+    // A migration is stopped before it fills the disk.
     if let Some(disk) = Disk::at(&new, 0o2770) {
-        commit_next_generation(&stage, "cat /dev/zero > \"$2/big\" || sleep 1000");
-        refused(&stage, "could not be brought forward: the disk is nearly full");
-        stage.settled("ledger");
+        commit_next_generation(&env, "cat /dev/zero > \"$2/big\" || sleep 1000");
+        refused(&env, "could not be brought forward: the disk is nearly full");
+        env.wait_idle("ledger");
         assert_eq!(fs::read_dir(&new).unwrap().count(), 0);
         drop(disk);
     }
 
-    // It sees what it needs, and may not write where the state was.
+    // The migration gets read-only old state and an empty output directory.
     let program = "! touch \"$1/mark\" 2>/dev/null\ntest -z \"$(ls -A \"$2\")\"\nsleep 0.5\n\
                    umask 077; cp -r \"$1/.\" \"$2\"";
-    let commit = commit_next_generation(&stage, program);
-    let end = AtomicBool::new(false);
-    let seen = std::thread::scope(|scope| {
-        let client = scope.spawn(|| use_without_end(&stage, &end, "entry"));
-        let told = stage.idunn(&["up", "ledger"]);
-        end.store(true, Ordering::Relaxed);
-        assert!(told.status.success(), "{}\n{}", said(&told), stage.log());
+    let commit = commit_next_generation(&env, program);
+    let stop = AtomicBool::new(false);
+    let stats = std::thread::scope(|scope| {
+        let client = scope.spawn(|| run_client(&env, &stop, "entry"));
+        let output = env.idunn(&["up", "ledger"]);
+        stop.store(true, Ordering::Relaxed);
+        assert!(output.status.success(), "{}\n{}", combined_output(&output), env.log());
         client.join().unwrap()
     });
-    assert_eq!(stage.settled("ledger")["commit"], commit);
-    println!("{} writes, {} refused, longest pause {:?}", seen.acknowledged.len(), seen.refused, seen.longest_pause);
-    assert!(seen.refused > 0, "somebody wrote meanwhile");
-    verify(&stage, &seen);
-    assert_eq!(stage.http("GET", "/entries/1", "").unwrap().1, "the first\n");
+    assert_eq!(env.wait_idle("ledger")["commit"], commit);
+    println!("{} writes, {} refused, longest pause {:?}", stats.acknowledged.len(), stats.refused, stats.longest_pause);
+    assert!(stats.refused > 0, "writes were not paused");
+    verify(&env, &stats);
+    assert_eq!(env.http("GET", "/entries/1", "").unwrap().1, "the first\n");
     let (before, now) = (fs::read(old.join("journal")).unwrap(), fs::read(new.join("journal")).unwrap());
     assert!(now.starts_with(&before));
-    assert_eq!(stage.http("POST", "/entries", "the last").unwrap().0, 201);
-    assert_eq!(fs::read(old.join("journal")).unwrap(), before, "the old state is as it was");
+    assert_eq!(env.http("POST", "/entries", "the last").unwrap().0, 201);
+    assert_eq!(fs::read(old.join("journal")).unwrap(), before, "the old state was modified");
 
-    // What was admitted last says where the state is, and what is there says what it is.
-    let binding = fs::read_to_string(stage.binding("ledger")).unwrap();
+    // The old directory's marker prevents the new release from using it.
+    let binding = fs::read_to_string(env.binding("ledger")).unwrap();
     let back = format!("state_root = {old:?}\n");
     let permitted = format!("state_root = {new:?}\nprevious_state_root = {old:?}\n");
-    fs::write(stage.binding("ledger"), binding.replace(&permitted, &back)).unwrap();
-    refused(&stage, "it expects state of the generation ledger-v2, and");
-    fs::write(stage.binding("ledger"), binding).unwrap();
+    fs::write(env.binding("ledger"), binding.replace(&permitted, &back)).unwrap();
+    refused(&env, "expects state generation ledger-v2, but");
+    fs::write(env.binding("ledger"), binding).unwrap();
 
-    // The next release of this generation goes on with it.
-    let commit = stage.commit_ledger("3");
-    stage.must(&["up", "ledger"]);
-    assert_eq!(stage.settled("ledger")["commit"], commit);
+    // Later releases of this generation keep using the migrated state.
+    let commit = env.commit_ledger("3");
+    env.run_ok(&["up", "ledger"]);
+    assert_eq!(env.wait_idle("ledger")["commit"], commit);
     assert!(fs::read(new.join("journal")).unwrap().len() > now.len());
 }
 
 #[test]
-fn a_migration_outlives_the_daemon_and_not_its_deployment() {
-    let stage = Stage::with_ledger();
-    stage.serve();
-    stage.must(&["up", "ledger"]);
-    stage.settled("ledger");
-    assert_eq!(stage.http("POST", "/entries", "kept").unwrap().0, 201);
-    let (old, new) = (stage.path("srv/ledger/state"), stage.make_state("ledger", "state-2"));
-    commit_next_generation(&stage, "echo x >> \"$2/begun\"; sleep 2; cp \"$1/journal\" \"$2/journal\"");
-    name_new_place(&stage, &old, &new);
-    let begun = || {
+fn a_migration_survives_a_daemon_restart_and_stops_on_expire() {
+    let env = TestEnv::with_ledger();
+    env.serve();
+    env.run_ok(&["up", "ledger"]);
+    env.wait_idle("ledger");
+    assert_eq!(env.http("POST", "/entries", "kept").unwrap().0, 201);
+    let (old, new) = (env.path("srv/ledger/state"), env.make_state("ledger", "state-2"));
+    commit_next_generation(&env, "echo x >> \"$2/begun\"; sleep 2; cp \"$1/journal\" \"$2/journal\"");
+    bind_new_state_root(&env, &old, &new);
+    let started = || {
         eventually_blocking("a migration", || {
-            let places = fs::read_dir(&new).unwrap().map(|entry| entry.unwrap().path());
-            let begun: Vec<_> = places.filter(|place| place.join("begun").exists()).collect();
-            if begun.len() == 1 { Ok(()) } else { Err(format!("{begun:?}: {}", stage.log())) }
+            let entries = fs::read_dir(&new).unwrap().map(|entry| entry.unwrap().path());
+            let started: Vec<_> = entries.filter(|path| path.join("begun").exists()).collect();
+            if started.len() == 1 { Ok(()) } else { Err(format!("{started:?}: {}", env.log())) }
         });
     };
 
-    // Given up, it ends, and what it made is in nobody's way.
-    stage.must(&["up", "ledger", "--no-wait"]);
-    begun();
-    let id = stage.state("ledger")["state"]["deployment"]["id"].as_str().unwrap().to_owned();
-    stage.must(&["expire", &id]);
-    stage.settled("ledger");
-    assert_eq!(stage.processes().len(), 1, "{}", stage.log());
-    eventually_blocking("an empty place", || match fs::read_dir(&new).unwrap().count() {
+    // Expiring the deployment stops the migration and removes its output.
+    env.run_ok(&["up", "ledger", "--no-wait"]);
+    started();
+    let id = env.state("ledger")["state"]["deployment"]["id"].as_str().unwrap().to_owned();
+    env.run_ok(&["expire", &id]);
+    env.wait_idle("ledger");
+    assert_eq!(env.processes().len(), 1, "{}", env.log());
+    eventually_blocking("an empty state directory", || match fs::read_dir(&new).unwrap().count() {
         0 => Ok(()),
-        many => Err(format!("{many} entries: {}", stage.log())),
+        many => Err(format!("{many} entries: {}", env.log())),
     });
 
-    stage.must(&["up", "ledger", "--no-wait"]);
-    begun();
-    stage.serve();
-    stage.settled("ledger");
-    assert_eq!(stage.http("GET", "/entries/1", "").unwrap().1, "kept\n");
+    env.run_ok(&["up", "ledger", "--no-wait"]);
+    started();
+    env.serve();
+    env.wait_idle("ledger");
+    assert_eq!(env.http("GET", "/entries/1", "").unwrap().1, "kept\n");
     assert_eq!(fs::read_to_string(new.join("begun")).unwrap(), "x\n", "it ran once");
 }
 
@@ -170,48 +170,48 @@ fn a_supervised_program_is_migrated_without_a_failed_request_or_a_lost_write() {
 }
 
 pub(crate) fn check_program_migration(driver: &str) {
-    let stage = Stage::with_app(&[("app.py", PYTHON), ("migrate.py", SQLITE_MIGRATION)], &["--driver", driver]);
-    stage.edit("origin/app.py", "# startup", "sql('pragma journal_mode=wal')\n# startup");
-    stage.commit();
-    stage.up();
-    stage.edit("origin/app.py", "hits", "visits");
-    stage.append(RECIPE, "migration = { from = ['v1'], script = 'migrate.py' }");
-    stage.expect(&["validate", stage.path(RECIPE).to_str().unwrap()], 1, "set `state` to the new generation");
-    stage.edit(RECIPE, "\"v1\"", "\"v2\"");
-    stage.commit();
-    stage.expect(&["up", "app"], 1, "`program.migration`");
-    stage.edit(BINDING, "app/state", "app/state-2");
-    stage.append(BINDING, &format!("workload.previous_state_root = {:?}", stage.path("srv/app/state")));
-    stage.succeeded(&[], stage.provision(&["target", "app", "--yes"]));
-    let writes = stage.under_load("keep-alive", || {
+    let env = TestEnv::with_app(&[("app.py", PYTHON), ("migrate.py", SQLITE_MIGRATION)], &["--driver", driver]);
+    env.edit("origin/app.py", "# startup", "sql('pragma journal_mode=wal')\n# startup");
+    env.commit();
+    env.up();
+    env.edit("origin/app.py", "hits", "visits");
+    env.append(RECIPE, "migration = { from = ['v1'], script = 'migrate.py' }");
+    env.expect(&["validate", env.path(RECIPE).to_str().unwrap()], 1, "set `state` to the new generation");
+    env.edit(RECIPE, "\"v1\"", "\"v2\"");
+    env.commit();
+    env.expect(&["up", "app"], 1, "`program.migration`");
+    env.edit(BINDING, "app/state", "app/state-2");
+    env.append(BINDING, &format!("workload.previous_state_root = {:?}", env.path("srv/app/state")));
+    env.succeeded(&[], env.provision(&["target", "app", "--yes"]));
+    let writes = env.under_load("keep-alive", || {
         if driver == "systemd-transient" {
             // `RestrictSUIDSGID` forbids copying the directory's setgid bit.
-            stage.expect(&["up", "app"], 1, "Operation not permitted");
-            stage.edit(
+            env.expect(&["up", "app"], 1, "Operation not permitted");
+            env.edit(
                 "origin/migrate.py",
                 "shutil.copytree(old, new, dirs_exist_ok=True)",
                 "subprocess.check_call(['cp', '-r', old + '/.', new])",
             );
-            stage.commit();
+            env.commit();
         }
-        stage.expect(&["up", "app"], 1, "exited with code 1: unfinished");
+        env.expect(&["up", "app"], 1, "exited with code 1: unfinished");
 
         // The migration succeeds, but the new release crashes on its result.
         let crash = "assert 'trial' in os.getcwd(), 'unreadable'";
-        stage.edit("origin/migrate.py", "\"unfinished\"", "0");
-        stage.edit("origin/app.py", "# startup", crash);
-        stage.commit();
-        stage.expect(&["up", "app"], 1, "AssertionError: unreadable");
+        env.edit("origin/migrate.py", "\"unfinished\"", "0");
+        env.edit("origin/app.py", "# startup", crash);
+        env.commit();
+        env.expect(&["up", "app"], 1, "AssertionError: unreadable");
 
-        stage.edit("origin/app.py", crash, "");
-        stage.commit();
-        stage.expect(&["up", "app"], 1, "there is state already");
-        fs::rename(stage.path("srv/app/state-2"), stage.path("srv/app/failed")).unwrap();
-        stage.succeeded(&[], stage.provision(&["target", "app", "--yes"]));
-        stage.up();
-        stage.must(&["restart", "app"]);
+        env.edit("origin/app.py", crash, "");
+        env.commit();
+        env.expect(&["up", "app"], 1, "already contains state");
+        fs::rename(env.path("srv/app/state-2"), env.path("srv/app/failed")).unwrap();
+        env.succeeded(&[], env.provision(&["target", "app", "--yes"]));
+        env.up();
+        env.run_ok(&["restart", "app"]);
     });
     assert!(!writes.is_empty() && writes.iter().map(|write| write.0).eq(1..=writes.len() as u64), "{writes:?}");
-    assert_eq!(stage.http("POST", "/", "").unwrap().1, (writes.len() + 1).to_string());
-    assert!(stage.get("/STATE_DIRECTORY").ends_with("state-2"));
+    assert_eq!(env.http("POST", "/", "").unwrap().1, (writes.len() + 1).to_string());
+    assert!(env.get("/STATE_DIRECTORY").ends_with("state-2"));
 }

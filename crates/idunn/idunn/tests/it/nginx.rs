@@ -1,4 +1,4 @@
-//! The nginx driver, with an nginx of the test's own.
+//! Tests of the nginx route driver, each with a private nginx.
 
 use idunn::route::conformance::{self, Harness, free_address};
 use idunn::route::nginx::{Kind, Nginx, Options};
@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use tempfile::TempDir;
 use test_support::{ProcessGuard, eventually_blocking};
 
-/// The module is a file of its own on Debian.
+/// Debian ships the stream module as a shared library.
 const STREAM_MODULE: &str = "/usr/lib/nginx/modules/ngx_stream_module.so";
 
 pub(crate) struct Host {
@@ -19,7 +19,7 @@ pub(crate) struct Host {
     nginx: Option<ProcessGuard>,
 }
 
-/// Killed at once, nginx would leave its workers.
+/// Uses SIGTERM, because SIGKILL would leave the workers running.
 impl Drop for Host {
     fn drop(&mut self) {
         if let Some(nginx) = &mut self.nginx {
@@ -31,13 +31,13 @@ impl Drop for Host {
 }
 
 impl Host {
-    /// Writes a configuration with this text in the block of the driver, and starts nginx if asked to.
+    /// Writes a configuration with `block` inside its `stream` or `http` block, and optionally starts nginx.
     fn new(kind: Kind, block: &str, start: Start) -> Self {
         let directory = test_support::tempdir();
         let path = directory.path().display();
         fs::create_dir_all(directory.path().join("fragments")).unwrap();
         let module = format!("load_module {STREAM_MODULE};\n");
-        let (module, name, more) = match kind {
+        let (module, name, extra) = match kind {
             Kind::Stream => (module.as_str(), "stream", String::new()),
             Kind::Http => (
                 "",
@@ -50,7 +50,7 @@ impl Host {
         };
         let text = format!(
             "{module}pid {path}/pid;\nerror_log {path}/error.log notice;\nworker_processes 2;\ndaemon off;\nevents {{}}\n\
-             {name} {{ {more} {} }}\n",
+             {name} {{ {extra} {} }}\n",
             block.replace("FRAGMENTS", &directory.path().join("fragments").display().to_string())
         );
         fs::write(directory.path().join("nginx.conf"), text).unwrap();
@@ -61,7 +61,7 @@ impl Host {
         host
     }
 
-    /// One that serves requests.
+    /// Starts an nginx for HTTP routes.
     pub(crate) fn http() -> Self {
         Self::new(Kind::Http, INCLUDES, Start::Running)
     }
@@ -70,7 +70,7 @@ impl Host {
         self.directory.path()
     }
 
-    /// Ends it as a crash would, all of it; the directory stays.
+    /// Kills the master and its workers, and keeps the directory.
     pub(crate) fn kill(&mut self) {
         for pid in self.processes() {
             let pid = rustix::process::Pid::from_raw(pid.cast_signed()).unwrap();
@@ -90,7 +90,7 @@ impl Host {
         self.nginx = Some(nginx);
     }
 
-    /// The first process and its workers. A reload makes new workers.
+    /// Returns the PIDs of the master and its current workers.
     pub(crate) fn processes(&self) -> Vec<u32> {
         let Some(nginx) = &self.nginx else { return Vec::new() };
         let pid = nginx.pid();
@@ -98,7 +98,7 @@ impl Host {
         std::iter::once(pid).chain(children.split_ascii_whitespace().map(|pid| pid.parse().unwrap())).collect()
     }
 
-    /// How often it was reloaded, by its own word.
+    /// Counts the reloads in nginx's log.
     pub(crate) fn reloads(&self) -> usize {
         fs::read_to_string(self.path().join("error.log")).unwrap().matches(": reconfiguring").count()
     }
@@ -132,12 +132,12 @@ impl Harness for Host {
 }
 
 #[test]
-fn nginx_keeps_every_promise_of_a_route_driver_with_streams() {
+fn stream_mode_passes_the_conformance_suite() {
     conformance::run(&Host::new(Kind::Stream, INCLUDES, Start::Running));
 }
 
 #[test]
-fn nginx_keeps_every_promise_of_a_route_driver_with_http() {
+fn http_mode_passes_the_conformance_suite() {
     conformance::run(&Host::new(Kind::Http, INCLUDES, Start::Running));
 }
 
@@ -149,19 +149,19 @@ fn refused(result: Result<impl std::fmt::Debug, Error>) -> String {
 }
 
 #[test]
-fn an_nginx_that_does_not_run_is_an_error_and_nothing_is_written() {
+fn a_stopped_nginx_is_an_error_and_nothing_is_written() {
     let host = Host::new(Kind::Stream, INCLUDES, Start::Stopped);
     let (driver, membership) = (host.open(), host.membership());
     for result in [driver.preflight(&membership), driver.set(&membership).map(drop)] {
         let text = runtime::error_chain(&result.unwrap_err());
-        assert!(text.contains("does not run") && text.contains("systemctl start nginx"), "{text}");
+        assert!(text.contains("is not running") && text.contains("systemctl start nginx"), "{text}");
     }
     assert_eq!(driver.observe(&membership.route).unwrap(), None);
     assert_eq!(driver.routes().unwrap(), []);
 }
 
 #[test]
-fn a_configuration_that_nginx_refuses_or_that_leaves_routes_out_changes_nothing() {
+fn preflight_rejects_invalid_configuration_and_a_missing_include() {
     for (block, expected) in
         [("nonsense on; include FRAGMENTS/*.conf;", "nonsense"), ("", "/fragments/*.conf;` to its block `stream`")]
     {

@@ -1,4 +1,4 @@
-//! The process driver against the kernel of this host.
+//! Tests of the process driver on the host's kernel.
 
 use idunn::workload::conformance::{self, Harness, script};
 use idunn::workload::process::{Options, Processes};
@@ -25,7 +25,7 @@ impl Harness for Host {
 }
 
 #[test]
-fn processes_keep_every_promise_of_a_workload_driver() {
+fn process_driver_passes_the_conformance_suite() {
     let directory = test_support::tempdir();
     let scratch = directory.path().join("scratch");
     std::fs::create_dir(&scratch).unwrap();
@@ -33,43 +33,43 @@ fn processes_keep_every_promise_of_a_workload_driver() {
 }
 
 #[test]
-fn a_service_ends_with_its_keeper_and_is_never_taken_for_running() {
+fn killing_the_keeper_kills_the_service() {
     let directory = test_support::tempdir();
     let driver = Processes::open(Options::new(directory.path(), KEEPER)).unwrap();
-    let mark = format!("{}.75", 200_000 + std::process::id());
-    let launch = script(&format!("trap '' TERM; sleep {mark} & wait"));
+    let marker = format!("{}.75", 200_000 + std::process::id());
+    let launch = script(&format!("trap '' TERM; sleep {marker} & wait"));
     driver.start(&launch).unwrap();
-    eventually_blocking("the service's child", || find_by_argument(&mark).unwrap().first().copied().ok_or(()));
+    eventually_blocking("the service's child", || find_by_argument(&marker).unwrap().first().copied().ok_or(()));
 
-    let own = directory.path().join(launch.instance.hex());
-    let keepers = find_by_argument(own.to_str().unwrap()).unwrap();
+    let instance_directory = directory.path().join(launch.instance.hex());
+    let keepers = find_by_argument(instance_directory.to_str().unwrap()).unwrap();
     assert_eq!(keepers.len(), 1);
     Process::open(keepers[0]).unwrap().unwrap().kill().unwrap();
-    let ending = eventually_blocking("the end", || match driver.observe(&launch.instance) {
+    let ending = eventually_blocking("the service to exit", || match driver.observe(&launch.instance) {
         Ok(Observed::Exited(ending)) => Ok(ending),
         other => Err(other),
     });
     assert_eq!(ending, Ending::Unseen);
-    assert_eq!(find_by_argument(&mark).unwrap(), [], "a process outlived its keeper");
+    assert_eq!(find_by_argument(&marker).unwrap(), [], "a process outlived its keeper");
     driver.remove(&launch.instance).unwrap();
 }
 
 #[test]
-fn the_processes_of_a_service_share_their_limits_where_there_are_cgroups() {
+fn cgroup_limits_apply_to_the_whole_service() {
     let directory = test_support::tempdir();
     let driver = Processes::open(Options::new(directory.path(), KEEPER)).unwrap();
     let missing = driver.check().unwrap();
     if missing.iter().any(|missing| missing.contains("no cgroups")) {
-        println!("this shows nothing: {missing:?}");
+        println!("skipped: {missing:?}");
         return;
     }
-    // Each of them alone takes less than the 64 MiB, the 32 processes and the fifth of a processor that all may take.
-    let hold = "x=$(head -c 12000000 /dev/zero | tr '\\0' x); sleep 1000";
+    // Each process alone stays below the limits that they share: 64 MiB, 32 processes and 20% of a CPU.
+    let allocate = "x=$(head -c 12000000 /dev/zero | tr '\\0' x); sleep 1000";
     let spin = "i=0; while [ $i -lt 100000000 ]; do i=$((i+1)); done";
-    for (what, text) in [
-        ("memory", format!("for i in 1 2 3 4 5 6 7 8; do ({hold}) & done; wait")),
+    for (resource, text) in [
+        ("memory", format!("for i in 1 2 3 4 5 6 7 8; do ({allocate}) & done; wait")),
         ("processes", "for i in $(seq 40); do sleep 1000 & done; exec sleep 1000".to_owned()),
-        ("processor time", format!("({spin}) & ({spin}) & wait")),
+        ("CPU", format!("({spin}) & ({spin}) & wait")),
     ] {
         let mut launch = script(&text);
         launch.limits.cpu_percent = 20;
@@ -81,19 +81,19 @@ fn the_processes_of_a_service_share_their_limits_where_there_are_cgroups() {
             let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse::<u64>().ok());
             line.unwrap_or_default()
         };
-        eventually_blocking(what, || match what {
+        eventually_blocking(resource, || match resource {
             "memory" if count("memory.events", "oom_kill") > 0 => Ok(()),
             "processes" if count("pids.events", "max") > 0 => Ok(()),
-            "processor time" if count("cpu.stat", "nr_throttled") > 5 => Ok(()),
+            "CPU" if count("cpu.stat", "nr_throttled") > 5 => Ok(()),
             _ => Err(["memory.events", "pids.events", "cpu.stat"].map(read)),
         });
-        println!("{what}: {:?}", ["memory.max", "pids.max", "cpu.max"].map(read));
+        println!("{resource}: {:?}", ["memory.max", "pids.max", "cpu.max"].map(read));
         driver.stop(&launch.instance, std::time::Duration::ZERO).unwrap();
-        eventually_blocking("the end", || match driver.observe(&launch.instance) {
+        eventually_blocking("the service to exit", || match driver.observe(&launch.instance) {
             Ok(Observed::Exited(_)) => Ok(()),
             other => Err(other),
         });
         driver.remove(&launch.instance).unwrap();
-        assert!(!group.exists(), "its group is left");
+        assert!(!group.exists(), "the cgroup was not removed");
     }
 }

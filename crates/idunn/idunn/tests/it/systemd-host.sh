@@ -1,11 +1,11 @@
 #!/bin/sh
-# Boots this host's own systemd as a host of its own: in new namespaces, on a copy of the root file system that is thrown
-# away. Usage: systemd-host.sh DIRECTORY, in which `program` is run by systemd as root; its output and exit code are
-# left there as `output` and `status`, and what systemd says as `console`.
+# Boots the host's systemd in new namespaces, on a disposable overlay of the root file system.
+# Usage: systemd-host.sh DIRECTORY. systemd runs DIRECTORY/program as root. Its output and exit code are saved there as
+# `output` and `status`, and systemd's messages as `console`.
 set -eu
 
 if [ "${2:-}" = "" ]; then
-    # A cgroup of its own, so that systemd finds none of the others.
+    # Use a dedicated cgroup, so that systemd does not see the host's.
     exec unshare --mount sh -c '
         groups=$1/cgroup own=$1/cgroup/idunn-test-$$
         mkdir "$groups" && mount -t cgroup2 cgroup2 "$groups" && mkdir "$own"
@@ -20,7 +20,7 @@ mount -t tmpfs tmpfs "$copy"
 mkdir "$copy/upper" "$copy/work"
 mount -t overlay overlay -o "lowerdir=/,upperdir=$copy/upper,workdir=$copy/work" "$root"
 mount -t proc proc "$root/proc"
-# The kernel is the host's: its settings, devices and modules can be read at most.
+# The kernel is shared with the host, so its settings, devices and modules must not be writable.
 for part in sys sysrq-trigger irq bus fs; do
     if [ -e "$root/proc/$part" ]; then
         mount --bind "$root/proc/$part" "$root/proc/$part"
@@ -46,7 +46,7 @@ mount --bind "$shared" "$root/run/shared"
 mkdir -p "$root${PROGRAMS:?}"
 mount --bind -o ro "$PROGRAMS" "$root$PROGRAMS"
 
-# Nothing of the host starts but the bus and the journal.
+# Start only D-Bus and the journal.
 rm -rf "$root"/etc/systemd/system/*.wants "$root"/usr/lib/systemd/system/*.wants "$root"/etc/fstab \
     "$root"/etc/systemd/system-generators "$root"/usr/lib/systemd/system-generators
 cat > "$root/etc/systemd/system/program.service" <<END
@@ -62,7 +62,7 @@ cd "$root"
 mkdir .old
 pivot_root . .old
 umount -l .old
-# systemd's own mounts, as that of credentials, must reach its services.
+# systemd's mounts, such as credentials, must propagate to its services.
 mount --make-rshared /
 export container=test
 exec setpriv --bounding-set -sys_module,-sys_time,-sys_boot,-sys_rawio,-wake_alarm \

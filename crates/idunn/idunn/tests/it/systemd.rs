@@ -1,4 +1,4 @@
-//! The systemd driver against a real systemd: this host's own, booted in namespaces for the test alone.
+//! Tests of the systemd driver. Each boots the host's systemd in private namespaces.
 
 use idunn::workload::Workload;
 use idunn::workload::conformance::{self, Harness};
@@ -7,9 +7,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Set for the program that the booted systemd runs, which is this one.
+/// Set when the booted systemd re-executes this test.
 const INSIDE: &str = "IDUNN_TEST_INSIDE_SYSTEMD";
-const TEST: &str = "systemd::units_keep_every_promise_of_a_workload_driver";
+const TEST: &str = "systemd::systemd_driver_passes_the_conformance_suite";
 
 struct Host {
     state: PathBuf,
@@ -27,12 +27,12 @@ impl Harness for Host {
 }
 
 #[test]
-fn units_keep_every_promise_of_a_workload_driver() {
+fn systemd_driver_passes_the_conformance_suite() {
     if std::env::var_os(INSIDE).is_some() {
-        // Not in a place that units have of their own.
+        // Avoid `/tmp`, which is private in each unit.
         let host = Host { state: "/var/lib/idunn-test/state".into(), scratch: "/var/lib/idunn-test/scratch".into() };
         fs::create_dir_all(&host.scratch).unwrap();
-        eprintln!("missing here: {:?}", host.open().check().unwrap());
+        eprintln!("driver warnings: {:?}", host.open().check().unwrap());
         return conformance::run(&host);
     }
     run_under_systemd(TEST, "/tmp");
@@ -59,7 +59,7 @@ fn units_run_odin_and_migrate_programs() {
 
 fn run_under_systemd(test: &str, temporary: &str) {
     if !rustix::process::geteuid().is_root() {
-        println!("not root, so no systemd can be booted: this shows nothing");
+        println!("skipped: booting systemd needs root");
         return;
     }
     let directory = test_support::tempdir();
@@ -71,10 +71,10 @@ fn run_under_systemd(test: &str, temporary: &str) {
     fs::write(shared.join("program"), program).unwrap();
     assert!(Command::new("chmod").arg("755").arg(shared.join("program")).status().unwrap().success());
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/systemd-host.sh");
-    let programs = Path::new(crate::stage::IDUNN).parent().unwrap();
+    let programs = Path::new(crate::test_env::IDUNN).parent().unwrap();
     let booted = Command::new(script).arg(shared).env("PROGRAMS", programs).status().unwrap();
     let read = |name| fs::read_to_string(shared.join(name)).unwrap_or_default();
     let (output, console) = (read("output"), read("console"));
     println!("{output}");
-    assert_eq!(read("status").trim(), "0", "{booted}; systemd said:\n{console}\nthe test said:\n{output}");
+    assert_eq!(read("status").trim(), "0", "{booted}; systemd console:\n{console}\ntest output:\n{output}");
 }

@@ -1,6 +1,6 @@
-//! A client that writes and reads without end, and remembers what it was promised.
+//! A client that continuously writes and reads, and records every acknowledged write.
 
-use crate::wait::{PATIENCE, until};
+use crate::wait::{WAIT_TIMEOUT, until};
 use anyhow::{Result, ensure};
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,17 +12,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Longest that one request may take.
-const ANSWER: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Longest that writes may be refused while a new release takes over. Far more than it takes, because only a failing
-/// story or a very busy host uses it up.
-const MOST_REFUSAL: Duration = Duration::from_secs(30);
+/// The longest allowed write pause during a deployment. It is generous, to tolerate a busy host.
+const MAX_WRITE_PAUSE: Duration = Duration::from_secs(30);
 
-/// One HTTP request: the status and the body.
+/// Sends an HTTP request and returns the status and body.
 pub(super) fn http(address: SocketAddr, method: &str, path: &str, body: &str) -> io::Result<(u16, String)> {
     let mut connection = TcpStream::connect(address)?;
-    connection.set_read_timeout(Some(ANSWER))?;
+    connection.set_read_timeout(Some(REQUEST_TIMEOUT))?;
     let length = body.len();
     write!(
         connection,
@@ -35,35 +33,35 @@ pub(super) fn http(address: SocketAddr, method: &str, path: &str, body: &str) ->
     Ok((status.ok_or(ErrorKind::InvalidData)?, body.to_owned()))
 }
 
-/// What happened since somebody asked last.
+/// Statistics since the last call of [`Client::take_stats`].
 #[derive(Clone, Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct Stats {
     /// Writes that were acknowledged.
     pub(super) written: u32,
-    /// Writes that were refused with "try again".
+    /// Writes that the service rejected with 503.
     pub(super) refused: u32,
-    /// Reads that brought what was written.
+    /// Reads that returned the written value.
     pub(super) read: u32,
     /// The longest time between two acknowledged writes.
     pub(super) pause: Duration,
-    /// Everything else that came.
+    /// All other responses and errors.
     pub(super) failures: Vec<String>,
 }
 
 #[derive(Debug)]
 struct Shared {
-    end: AtomicBool,
-    memory: Mutex<Memory>,
+    stop: AtomicBool,
+    state: Mutex<State>,
 }
 
 #[derive(Debug)]
-struct Memory {
-    seen: Seen,
+struct State {
+    stats: Stats,
     last: Instant,
     acknowledged: BTreeMap<usize, String>,
 }
 
-/// The client; it ends when this is dropped.
+/// A running client. Dropping it stops its threads.
 #[derive(Debug)]
 pub(super) struct Client {
     shared: Arc<Shared>,
@@ -71,19 +69,19 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Starts it. It pauses between requests of one kind, so that the host has time for others.
+    /// Starts a writer and a reader thread. Each sleeps for `pause` between requests.
     pub(super) fn start(address: SocketAddr, pause: Duration) -> Self {
-        let memory = Memory { seen: Seen::default(), last: Instant::now(), acknowledged: BTreeMap::new() };
-        let shared = Arc::new(Shared { end: AtomicBool::new(false), memory: Mutex::new(memory) });
-        let acts: [fn(&Shared, SocketAddr, usize); 2] = [write_entry, read_entry];
-        let threads = acts.map(|act| {
+        let state = State { stats: Stats::default(), last: Instant::now(), acknowledged: BTreeMap::new() };
+        let shared = Arc::new(Shared { stop: AtomicBool::new(false), state: Mutex::new(state) });
+        let operations: [fn(&Shared, SocketAddr, usize); 2] = [write_entry, read_entry];
+        let threads = operations.map(|operation| {
             let shared = Arc::clone(&shared);
             std::thread::spawn(move || {
                 for round in 0.. {
-                    if shared.end.load(Ordering::Relaxed) {
+                    if shared.stop.load(Ordering::Relaxed) {
                         return;
                     }
-                    act(&shared, address, round);
+                    operation(&shared, address, round);
                     std::thread::sleep(pause);
                 }
             })
@@ -91,22 +89,22 @@ impl Client {
         Self { shared, threads: threads.into() }
     }
 
-    /// What happened since this was called last.
-    pub(super) fn seen(&self) -> Seen {
-        let mut memory = self.shared.memory();
-        // A pause that still lasts counts too.
-        let waited = memory.last.elapsed();
-        let mut seen = std::mem::take(&mut memory.seen);
-        seen.pause = seen.pause.max(waited);
-        seen
+    /// Returns and resets the statistics.
+    pub(super) fn take_stats(&self) -> Stats {
+        let mut state = self.shared.state();
+        // Include the current pause.
+        let waited = state.last.elapsed();
+        let mut stats = std::mem::take(&mut state.stats);
+        stats.pause = stats.pause.max(waited);
+        stats
     }
 
-    /// Makes sure that it lost nothing and saw no failure since it was asked last, and tells in words what it did.
-    pub(super) fn unharmed(&self, journal: &Path) -> Result<String> {
-        // It goes on writing before it is asked.
-        let mut all = self.seen();
-        until("another write", PATIENCE, || {
-            let more = self.seen();
+    /// Checks that no write was lost and no request failed since the last reset. Returns a summary.
+    pub(super) fn check_no_loss(&self, journal: &Path) -> Result<String> {
+        // Wait for one more write, to show that the service still accepts them.
+        let mut all = self.take_stats();
+        until("another write", WAIT_TIMEOUT, || {
+            let more = self.take_stats();
             all.written += more.written;
             all.refused += more.refused;
             all.read += more.read;
@@ -114,9 +112,9 @@ impl Client {
             all.failures.extend(more.failures);
             Ok(more.written > 0)
         })?;
-        let Seen { written, refused, read, pause, failures } = all;
+        let Stats { written, refused, read, pause, failures } = all;
         ensure!(failures.is_empty(), "the client saw {} failures, first {}", failures.len(), failures[0]);
-        ensure!(pause < MOST_REFUSAL, "nothing could be written for {pause:?}");
+        ensure!(pause < MAX_WRITE_PAUSE, "nothing could be written for {pause:?}");
         self.verify(journal)?;
         Ok(format!(
             "the client: {written} writes acknowledged and kept, {read} reads, no failure; {refused} writes refused with \
@@ -125,9 +123,9 @@ impl Client {
         ))
     }
 
-    /// Compares every acknowledged write with the journal, and says how many there are.
+    /// Checks every acknowledged write against the journal, and returns their number.
     pub(super) fn verify(&self, journal: &Path) -> Result<usize> {
-        let acknowledged = self.shared.memory().acknowledged.clone();
+        let acknowledged = self.shared.state().acknowledged.clone();
         let journal = fs::read_to_string(journal)?;
         let lines: Vec<&str> = journal.lines().collect();
         for (number, entry) in &acknowledged {
@@ -140,47 +138,47 @@ impl Client {
 
 impl Drop for Client {
     fn drop(&mut self) {
-        self.shared.end.store(true, Ordering::Relaxed);
+        self.shared.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
-            // One that panicked has said so.
+            // A thread that panicked has already printed its message.
             let _ = thread.join();
         }
     }
 }
 
 impl Shared {
-    fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 fn write_entry(shared: &Shared, address: SocketAddr, round: usize) {
     let entry = format!("entry of round {round}");
     let answer = http(address, "POST", "/entries", &entry);
-    let mut memory = shared.memory();
+    let mut state = shared.state();
     match answer {
         Ok((201, number)) if number.trim().parse::<usize>().is_ok() => {
-            memory.seen.written += 1;
-            memory.seen.pause = memory.seen.pause.max(memory.last.elapsed());
-            memory.last = Instant::now();
-            memory.acknowledged.insert(number.trim().parse().unwrap_or_default(), entry);
+            state.stats.written += 1;
+            state.stats.pause = state.stats.pause.max(state.last.elapsed());
+            state.last = Instant::now();
+            state.acknowledged.insert(number.trim().parse().unwrap_or_default(), entry);
         }
-        Ok((503, text)) if !text.contains("nginx") => memory.seen.refused += 1,
-        other => memory.seen.failures.push(format!("write: {other:?}")),
+        Ok((503, text)) if !text.contains("nginx") => state.stats.refused += 1,
+        other => state.stats.failures.push(format!("write: {other:?}")),
     }
 }
 
 fn read_entry(shared: &Shared, address: SocketAddr, round: usize) {
     let wanted = {
-        let memory = shared.memory();
-        let index = round % memory.acknowledged.len().max(1);
-        memory.acknowledged.iter().nth(index).map(|(number, entry)| (*number, entry.clone()))
+        let state = shared.state();
+        let index = round % state.acknowledged.len().max(1);
+        state.acknowledged.iter().nth(index).map(|(number, entry)| (*number, entry.clone()))
     };
     let Some((number, entry)) = wanted else { return };
     let answer = http(address, "GET", &format!("/entries/{number}"), "");
-    let mut memory = shared.memory();
+    let mut state = shared.state();
     match answer {
-        Ok((200, text)) if text.trim_end() == entry => memory.seen.read += 1,
-        other => memory.seen.failures.push(format!("read of {number}, which is {entry:?}: {other:?}")),
+        Ok((200, text)) if text.trim_end() == entry => state.stats.read += 1,
+        other => state.stats.failures.push(format!("read of {number}, which is {entry:?}: {other:?}")),
     }
 }

@@ -1,10 +1,9 @@
-//! A promotion on a Debian where systemd runs everything: the daemon, nginx, and the service as a unit. All of it is where
-//! Idunn expects it when nobody says else.
+//! A deployment scenario on Debian with Idunn's default paths. The daemon, nginx and the service run as systemd units.
 
 use super::client::{Client, http};
 use super::repository::Repository;
 use crate::program;
-use crate::wait::{PATIENCE, until};
+use crate::wait::{WAIT_TIMEOUT, until};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::fs;
@@ -37,44 +36,43 @@ private_port_end = 18083
 drain_seconds = 2
 "#;
 
-/// What Idunn asks of its operator.
+/// The line that an operator must add to nginx's configuration.
 const ROUTES: &str = "include /etc/nginx/idunn-routes/http/*.conf;\n";
 
 const SERVICE: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 8080);
 const JOURNAL: &str = "/srv/ledger/state/journal";
 
-/// What the service says at first, and in each edition. The program does not get longer.
+/// A string in the executable, and its replacement in each release. All must have the same length.
 const ORIGINAL: &str = "there is";
 const FIRST: &str = "1st: see";
 const SECOND: &str = "2nd: see";
 
-/// Users that systemd makes up for the time that something runs.
+/// systemd's UID range for `DynamicUser`.
 const DYNAMIC: std::ops::RangeInclusive<u32> = 61184..=65519;
 
-/// Between the requests of a client. An emulated machine has enough to do with the rest.
-const PAUSE: Duration = Duration::from_millis(250);
+/// The delay between client requests. It is long because the machine is emulated.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Longest that a short command may take in an emulated machine.
-const COMMAND: Duration = Duration::from_secs(120);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Has this host, which must be there for nothing else, deploy the example service twice and lose it and the daemon once.
-/// `ledger` is the service's program; the daemon's unit and programs are installed.
+/// Deploys the example service twice, then kills the daemon and the service. `ledger` is the service's executable. The
+/// host must be disposable, with Idunn and its unit installed.
 ///
 /// # Errors
-/// When anything is not as it should be.
+/// Fails if any step or check fails.
 pub fn promotion(ledger: &Path) -> Result<()> {
-    let told = tell(ledger);
-    if told.is_err() {
+    let result = run_steps(ledger);
+    if result.is_err() {
         for arguments in [&["logs", "ledger"][..], &["status", "ledger"]] {
-            // Whatever can be had.
+            // Print diagnostics on a best-effort basis.
             let _ = run("idunn", arguments);
         }
         let _ = run("journalctl", &["--no-pager", "--lines=60", "--output=cat", "--unit=idunn", "--unit=nginx"]);
     }
-    told
+    result
 }
 
-fn tell(ledger: &Path) -> Result<()> {
+fn run_steps(ledger: &Path) -> Result<()> {
     println!("\nA repository, its binding, and the daemon as a unit");
     let edition = format!("s/{ORIGINAL}/{FIRST}/");
     let repository = Repository::prebuilt_ledger("/srv/git/ledger".into(), ledger, &edition)?;
@@ -83,69 +81,72 @@ fn tell(ledger: &Path) -> Result<()> {
     fs::write("/etc/nginx/conf.d/idunn.conf", ROUTES)?;
     run("idunn-provision", &["target", "ledger", "--yes"])?;
     run("systemctl", &["enable", "--now", "idunn"])?;
-    served()?;
+    wait_for_daemon()?;
     run("idunn", &["doctor"])?;
 
     println!("\nThe first release starts as a unit and gets the route");
     run("idunn", &["up", "ledger"])?;
-    says(FIRST)?;
-    let first = Standing::now()?;
-    first.has_walls()?;
-    let client = Client::start(SERVICE.into(), PAUSE);
-    until("the client's first writes", PATIENCE, || Ok(client.seen().written > 0))?;
+    check_response(FIRST)?;
+    let first = Admitted::now()?;
+    first.check_sandbox()?;
+    let client = Client::start(SERVICE.into(), REQUEST_INTERVAL);
+    until("the client's first writes", WAIT_TIMEOUT, || Ok(client.take_stats().written > 0))?;
 
-    println!("\nThe second takes over, with the right to write, while a client writes and reads without end");
-    repository.change("edition", FIRST, SECOND, "Tell the edition")?;
+    println!("\nThe second release takes over the route and the write lease under load");
+    repository.change("edition", FIRST, SECOND, "Change the greeting")?;
     run("idunn", &["up", "ledger"])?;
-    says(SECOND)?;
-    let second = Standing::now()?;
+    check_response(SECOND)?;
+    let second = Admitted::now()?;
     ensure!(second.instance != first.instance, "the first release still serves");
     ensure!(second.epoch > first.epoch, "the write lease did not move: {first:?}, {second:?}");
     println!("lease {} of {} became lease {} of {}", first.epoch, first.unit(), second.epoch, second.unit());
-    second.has_walls()?;
-    until("the end of the first unit", PATIENCE, || Ok(units()?.trim() == second.unit()))?;
-    println!("{}", client.unharmed(Path::new(JOURNAL))?);
+    second.check_sandbox()?;
+    until("the first unit to stop", WAIT_TIMEOUT, || Ok(units()?.trim() == second.unit()))?;
+    println!("{}", client.check_no_loss(Path::new(JOURNAL))?);
 
-    println!("\nkill -9 of the daemon: systemd starts the next, which takes the service over as it runs");
+    println!("\nkill -9 of the daemon: systemd restarts it, and it adopts the running service");
     let daemon = property("idunn", "MainPID")?;
     run("systemctl", &["kill", "--signal=KILL", "idunn"])?;
-    until("the next daemon", PATIENCE, || Ok(!["0", &daemon].contains(&&*property("idunn", "MainPID")?)))?;
-    served()?;
-    ensure!(Standing::now()? == second, "the service did not outlive the daemon");
-    println!("{}", client.unharmed(Path::new(JOURNAL))?);
+    until("the next daemon", WAIT_TIMEOUT, || Ok(!["0", &daemon].contains(&&*property("idunn", "MainPID")?)))?;
+    wait_for_daemon()?;
+    ensure!(Admitted::now()? == second, "the service did not outlive the daemon");
+    println!("{}", client.check_no_loss(Path::new(JOURNAL))?);
 
     println!("\nkill -9 of the service: it is started again, from the same release");
     let killed = Instant::now();
     run("systemctl", &["kill", "--signal=KILL", &second.unit()])?;
-    until("another process that writes", PATIENCE, || {
+    until("another process that writes", WAIT_TIMEOUT, || {
         let answer = http(SERVICE.into(), "POST", "/entries", "is anyone there?");
-        // Until it is admitted, nobody stands there.
-        Ok(matches!(answer, Ok((201, _))) && Standing::now().is_ok_and(|now| now.instance != second.instance))
+        // `Admitted::now` fails until the new process is admitted.
+        Ok(matches!(answer, Ok((201, _))) && Admitted::now().is_ok_and(|now| now.instance != second.instance))
     })?;
     println!("it writes again after {:.1} s", killed.elapsed().as_secs_f32());
-    says(SECOND)?;
+    check_response(SECOND)?;
     println!("all {} writes that were ever acknowledged are in the journal", client.verify(Path::new(JOURNAL))?);
     drop(client);
     run("idunn", &["status", "ledger"])?;
-    let log = ask("journalctl", &["--no-pager", "--output=cat", "--unit=idunn"])?;
-    println!("\nWhat the daemon warned of meanwhile:");
+    let log = output_of("journalctl", &["--no-pager", "--output=cat", "--unit=idunn"])?;
+    println!("\nWarnings in the daemon's log:");
     log.lines().filter(|line| line.contains("WARN")).for_each(|line| println!("    {line}"));
     Ok(())
 }
 
-/// The process of the service that clients reach, and its right to write.
+/// The admitted instance and the epoch of its write lease.
 #[derive(Debug, PartialEq, Eq)]
-struct Standing {
+struct Admitted {
     instance: String,
     epoch: u64,
 }
 
-impl Standing {
+impl Admitted {
     fn now() -> Result<Self> {
         let mut state = status()?["targets"][0]["state"].take();
         let instance = state["admitted"]["member"]["instance"].take();
-        ensure!(instance.is_string() && instance == state["lease"]["holder"], "who serves does not write: {state:#}");
-        let epoch = state["lease"]["epoch"].as_u64().context("a lease has no number")?;
+        ensure!(
+            instance.is_string() && instance == state["lease"]["holder"],
+            "the admitted instance does not hold the lease: {state:#}"
+        );
+        let epoch = state["lease"]["epoch"].as_u64().context("the lease has no epoch")?;
         Ok(Self { instance: instance.as_str().unwrap_or_default().to_owned(), epoch })
     }
 
@@ -153,8 +154,8 @@ impl Standing {
         format!("ledger-{}.service", self.instance.trim_start_matches("sha256-"))
     }
 
-    /// Makes sure that systemd and the kernel keep the service to what it may do.
-    fn has_walls(&self) -> Result<()> {
+    /// Checks that the unit is unprivileged and isolated.
+    fn check_sandbox(&self) -> Result<()> {
         let unit = self.unit();
         for (name, wanted) in [("DynamicUser", "yes"), ("ProtectSystem", "strict"), ("PrivateTmp", "yes")] {
             let found = property(&unit, name)?;
@@ -174,41 +175,41 @@ impl Standing {
         ensure!(field("NoNewPrivs") == "1", "{unit} may gain privileges");
         let mounts = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/mnt"));
         ensure!(mounts(&pid)? != mounts("self")?, "{unit} sees the host's mounts");
-        println!("{unit} runs as the user {user}, without capabilities, and sees mounts of its own");
+        println!("{unit} runs as user {user}, without capabilities, in its own mount namespace");
         Ok(())
     }
 }
 
-/// What clients are told.
-fn says(edition: &str) -> Result<()> {
-    let (_, said) = http(SERVICE.into(), "GET", "/", "")?;
-    ensure!(said.starts_with(edition), "the service is not the one that was deployed: {said}");
-    println!("clients are told {:?}", said.trim());
+/// Checks which release responds.
+fn check_response(edition: &str) -> Result<()> {
+    let (_, output) = http(SERVICE.into(), "GET", "/", "")?;
+    ensure!(output.starts_with(edition), "the service is not the one that was deployed: {output}");
+    println!("the service responds with {:?}", output.trim());
     Ok(())
 }
 
 fn status() -> Result<Value> {
-    Ok(serde_json::from_str(&ask("idunn", &["status", "--output", "json"])?)?)
+    Ok(serde_json::from_str(&output_of("idunn", &["status", "--output", "json"])?)?)
 }
 
-fn served() -> Result<()> {
-    until("the daemon", PATIENCE, || Ok(status()?["served"] == true))
+fn wait_for_daemon() -> Result<()> {
+    until("the daemon", WAIT_TIMEOUT, || Ok(status()?["served"] == true))
 }
 
 fn units() -> Result<String> {
-    let all = ask("systemctl", &["list-units", "--all", "--plain", "--no-legend", "ledger-*.service"])?;
+    let all = output_of("systemctl", &["list-units", "--all", "--plain", "--no-legend", "ledger-*.service"])?;
     Ok(all.lines().filter_map(|line| line.split_whitespace().next()).collect::<Vec<_>>().join(" "))
 }
 
 fn property(unit: &str, name: &str) -> Result<String> {
-    Ok(ask("systemctl", &["show", "--value", "--property", name, unit])?.trim().to_owned())
+    Ok(output_of("systemctl", &["show", "--value", "--property", name, unit])?.trim().to_owned())
 }
 
-fn ask(program: &str, arguments: &[&str]) -> Result<String> {
-    program::run(Command::new(program).args(arguments), b"", COMMAND)?.ok()
+fn output_of(program: &str, arguments: &[&str]) -> Result<String> {
+    program::run(Command::new(program).args(arguments), b"", COMMAND_TIMEOUT)?.ok()
 }
 
-/// Runs a program as an operator does, and shows what it says.
+/// Runs a command and prints its output.
 fn run(program: &str, arguments: &[&str]) -> Result<()> {
     let mut command = Command::new(program);
     command.args(arguments);

@@ -1,4 +1,4 @@
-//! The host: its own directory with everything in it, and its own nginx and daemon.
+//! An Idunn host in a temporary directory, with its own nginx and daemon.
 
 use super::repository::Repository;
 use crate::program;
@@ -17,47 +17,46 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-const START: Duration = Duration::from_secs(60);
-const END: Duration = Duration::from_secs(60);
-/// Longest that a command may take that follows nothing.
-const COMMAND: Duration = Duration::from_secs(60);
-/// Private ports of a service.
-const PRIVATE: u16 = 4;
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout of commands that do not wait for a deployment.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+const PRIVATE_PORTS: u16 = 4;
 
-/// Within this, Ctrl-C is noticed by whoever waits for it.
-const NOTICE: Duration = Duration::from_millis(200);
+/// The time that the signal thread may need to notice Ctrl-C.
+const INTERRUPT_DELAY: Duration = Duration::from_millis(200);
 
 const VARIABLE: &str = "E2E_IDUNN";
 
-/// Where `idunn` and what belongs to it are.
+/// The directory of the Idunn executables.
 #[derive(Clone, Debug)]
 pub struct Programs(PathBuf);
 
 impl Programs {
-    /// Those in a directory.
+    /// Uses the executables in `directory`.
     #[must_use]
     pub fn in_directory(directory: PathBuf) -> Self {
         Self(directory)
     }
 
-    /// What the environment says.
+    /// Reads the directory from the environment.
     ///
     /// # Errors
-    /// When it says nothing, as outside `cargo xtask e2e`.
+    /// Fails if the variable is not set, as outside `cargo xtask e2e`.
     pub fn from_environment() -> Result<Self> {
         let directory = std::env::var_os(VARIABLE);
         let directory = directory.with_context(|| format!("{VARIABLE} is not set: run `cargo xtask e2e idunn`"))?;
         Ok(Self(directory.into()))
     }
 
-    /// As the variable that [`Self::from_environment`] reads.
+    /// Returns the name and value of the variable that [`Self::from_environment`] reads.
     #[must_use]
     pub fn to_variable(&self) -> (&'static str, &Path) {
         (VARIABLE, &self.0)
     }
 }
 
-/// A host. Everything on it ends and goes when this is dropped.
+/// A test host. Dropping it kills its processes and removes its directory.
 #[derive(Debug)]
 pub struct Host {
     programs: Programs,
@@ -68,25 +67,25 @@ pub struct Host {
 }
 
 impl Host {
-    /// An empty host with an nginx.
+    /// Creates an empty host and starts its nginx.
     ///
     /// # Errors
-    /// When nginx does not come up.
+    /// Fails if nginx does not come up.
     pub fn set(programs: Programs) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("idunn-").tempdir()?;
-        // Builds and services run as others.
+        // Builds and services run as other users.
         fs::set_permissions(directory.path(), Permissions::from_mode(0o755))?;
-        let host = Self { programs, daemon: Mutex::default(), port: free_ports(2 + PRIVATE)?, directory };
+        let host = Self { programs, daemon: Mutex::default(), port: free_ports(2 + PRIVATE_PORTS)?, directory };
         host.start_nginx()?;
         Ok(host)
     }
 
-    /// Ends everything, and says so if something stays.
+    /// Stops all processes and removes the directory.
     ///
     /// # Errors
-    /// When it does.
+    /// Fails if a process or the directory remains.
     pub fn strike(self) -> Result<()> {
-        clear(self.path())?;
+        clean_up(self.path())?;
         let path = self.path().to_owned();
         drop(self);
         ensure!(!path.exists(), "{} cannot be removed", path.display());
@@ -97,12 +96,12 @@ impl Host {
         self.directory.path()
     }
 
-    /// Where clients find the service.
+    /// The service's stable endpoint.
     pub(super) fn service(&self) -> SocketAddr {
         ([127, 0, 0, 1], self.port).into()
     }
 
-    /// Where browsers find the site.
+    /// The address of the static site.
     pub(super) fn site(&self) -> SocketAddr {
         ([127, 0, 0, 1], self.port + 1).into()
     }
@@ -123,8 +122,8 @@ impl Host {
         );
         let configuration = path.join("nginx.conf");
         fs::write(&configuration, text)?;
-        program::run(Command::new("/usr/sbin/nginx").arg("-c").arg(configuration), b"", START)?.ok()?;
-        until("nginx", START, || Ok(TcpStream::connect(self.site()).is_ok()))
+        program::run(Command::new("/usr/sbin/nginx").arg("-c").arg(configuration), b"", START_TIMEOUT)?.ok()?;
+        until("nginx", START_TIMEOUT, || Ok(TcpStream::connect(self.site()).is_ok()))
     }
 
     /// Starts the daemon and waits until it serves.
@@ -133,7 +132,7 @@ impl Host {
         let mut command = self.command("idunn");
         let child = command.arg("serve").stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?;
         *self.daemon() = Some(child);
-        until("the daemon", START, || {
+        until("the daemon", START_TIMEOUT, || {
             let ended = self.daemon().as_mut().map_or(Ok(None), Child::try_wait)?;
             ensure!(ended.is_none(), "`idunn serve` ended: {}", self.log());
             Ok(self.status(None)?["served"] == true)
@@ -152,22 +151,22 @@ impl Host {
         self.daemon.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// Ends everything that runs on this host.
-    pub(super) fn abandon(&self) -> Result<()> {
-        clear(self.path())
+    /// Kills all processes of this host.
+    pub(super) fn kill_all(&self) -> Result<()> {
+        clean_up(self.path())
     }
 
-    /// The last that the daemon logged.
+    /// Returns the end of the daemon's log.
     pub(super) fn log(&self) -> String {
         let log = fs::read_to_string(self.path().join("serve.log")).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(40)..].join("\n")
     }
 
-    /// One of our programs, for this host.
+    /// Builds an Idunn command for this host.
     pub(super) fn command(&self, program: &str) -> Command {
         let mut command = Command::new(self.programs.0.join(program));
-        // As an argument, so that it is found when everything ends.
+        // Pass the root as an argument, because cleanup finds processes by their command line.
         command.arg("--root").arg(self.path());
         let nginx = self.path().join("nginx");
         command.env("IDUNN_NGINX_CONFIGURATION", nginx.join("nginx.conf"));
@@ -175,26 +174,27 @@ impl Host {
         command
     }
 
-    /// Runs one of our programs and passes each line on as it comes. What follows a deployment bounds itself.
-    pub(super) fn run(&self, program: &str, arguments: &[&str], hear: impl FnMut(&str)) -> Result<ExitStatus> {
+    /// Runs an Idunn command and streams its output. Sets no timeout, because `idunn up` has its own.
+    pub(super) fn run(&self, program: &str, arguments: &[&str], on_line: impl FnMut(&str)) -> Result<ExitStatus> {
         let mut command = self.command(program);
         command.args(arguments);
-        program::follow(command, hear)
+        program::follow(command, on_line)
     }
 
-    /// What `idunn status` tells programs.
+    /// Returns the JSON output of `idunn status`.
     pub(super) fn status(&self, target: Option<&str>) -> Result<Value> {
         let mut command = self.command("idunn");
-        let said = program::run(command.arg("status").args(target).args(["-o", "json"]), b"", COMMAND)?.ok()?;
-        let mut told: Value = serde_json::from_str(&said)?;
-        Ok(if target.is_some() { told["targets"][0].take() } else { told })
+        let output =
+            program::run(command.arg("status").args(target).args(["-o", "json"]), b"", COMMAND_TIMEOUT)?.ok()?;
+        let mut json: Value = serde_json::from_str(&output)?;
+        Ok(if target.is_some() { json["targets"][0].take() } else { json })
     }
 
-    /// The process of the service that clients reach.
+    /// Returns the ID of the service's admitted instance.
     pub(super) fn instance(&self) -> Result<String> {
-        let told = self.status(Some("ledger"))?;
-        let instance = told["state"]["admitted"]["member"]["instance"].as_str();
-        instance.map(str::to_owned).with_context(|| format!("no process is admitted: {told}"))
+        let status = self.status(Some("ledger"))?;
+        let instance = status["state"]["admitted"]["member"]["instance"].as_str();
+        instance.map(str::to_owned).with_context(|| format!("no process is admitted: {status}"))
     }
 
     /// The running processes of the service.
@@ -205,10 +205,10 @@ impl Host {
         found.filter_map(|(pid, _)| open(pid).transpose()).collect()
     }
 
-    /// The binding of the service.
+    /// Writes the binding of the service.
     pub(super) fn bind_ledger(&self, repository: &Repository, toolchain: &Path) -> Result<()> {
         let group = if is_root() { "state_group = \"nogroup\"\n" } else { "" };
-        // nginx is tried in a mount namespace, which takes root.
+        // The nginx driver tests its configuration in a mount namespace, which needs root.
         let route = match is_root() {
             true => {
                 format!("driver = \"nginx-http\"\nconfig_path = \"{}/nginx/routes/ledger.conf\"", self.path().display())
@@ -251,23 +251,23 @@ drain_seconds = 2
                 path = self.path().display(),
                 service = self.service(),
                 first = self.port + 2,
-                last = self.port + 1 + PRIVATE,
+                last = self.port + 1 + PRIVATE_PORTS,
             ),
         )
     }
 
-    /// The binding of the site.
+    /// Writes the binding of the site.
     pub(super) fn bind_pages(&self, repository: &Repository) -> Result<()> {
         let path = self.path().display();
-        let places = format!("release_root = \"{path}/pages/releases\"\ncurrent_link = \"{path}/pages/current\"\n");
-        self.bind("pages", repository, &format!("\n[workload]\ndriver = \"static-release\"\n{places}"))
+        let paths = format!("release_root = \"{path}/pages/releases\"\ncurrent_link = \"{path}/pages/current\"\n");
+        self.bind("pages", repository, &format!("\n[workload]\ndriver = \"static-release\"\n{paths}"))
     }
 
-    fn bind(&self, target: &str, repository: &Repository, more: &str) -> Result<()> {
+    fn bind(&self, target: &str, repository: &Repository, extra: &str) -> Result<()> {
         let text = format!(
             "schema = \"gamecult.idunn.operator_binding.v2\"\ntarget = \"{target}\"\n\n[repository]\norigin = {:?}\n\
              minimum_revision = {:?}\n\n[brakes]\ndeployment_store = \"{path}/stops/{target}-deployment.cc\"\n\
-             lifecycle_store = \"{path}/stops/{target}-lifecycle.cc\"\n{more}",
+             lifecycle_store = \"{path}/stops/{target}-lifecycle.cc\"\n{extra}",
             repository.path(),
             repository.head()?,
             path = self.path().display(),
@@ -280,77 +280,77 @@ drain_seconds = 2
 
 impl Drop for Host {
     fn drop(&mut self) {
-        if let Err(error) = clear(self.path()) {
-            eprintln!("{} is not cleared away: {error:#}", self.path().display());
+        if let Err(error) = clean_up(self.path()) {
+            eprintln!("cannot clean up {}: {error:#}", self.path().display());
         }
         if let Some(mut daemon) = self.daemon().take() {
-            // It was killed a moment ago.
+            // Reap the daemon, which `clean_up` has killed.
             let _ = daemon.wait();
         }
     }
 }
 
-/// Whether Ctrl-C came.
+/// Set on Ctrl-C.
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
-/// To be called when something failed. Ctrl-C ends what this process started, too: then nothing is to be told of it, and
-/// this does not return, because whoever clears the host away ends this process.
+/// Call this before reporting a failure. If Ctrl-C caused it by killing a child, this blocks until the signal thread
+/// has cleaned up and exited the process.
 pub(super) fn yield_to_interruption() {
-    let begin = Instant::now();
-    while INTERRUPTED.load(Ordering::Relaxed) || begin.elapsed() < NOTICE {
+    let started = Instant::now();
+    while INTERRUPTED.load(Ordering::Relaxed) || started.elapsed() < INTERRUPT_DELAY {
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
-/// Ctrl-C, which clears a host away before it ends this process.
+/// A Ctrl-C handler that cleans up a host before exiting.
 pub struct Interruption(Termination);
 
 impl Interruption {
-    /// Keeps Ctrl-C for later. Call it before the first thread starts.
+    /// Blocks Ctrl-C until it can be handled. Must be called before any thread is spawned.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// Fails if the signal cannot be blocked.
     pub fn catch() -> Result<Self> {
         Ok(Self(Termination::catch()?))
     }
 
-    /// From now on, it clears this host away.
+    /// Starts the thread that cleans up `host` on Ctrl-C.
     pub fn clears(self, host: &Host) {
         let path = host.path().to_owned();
         std::thread::spawn(move || {
             self.0.wait();
             INTERRUPTED.store(true, Ordering::Relaxed);
-            eprintln!("\ninterrupted: clearing {} away", path.display());
-            let cleared = clear(&path).and_then(|()| Ok(fs::remove_dir_all(&path)?));
+            eprintln!("\ninterrupted: cleaning up {}", path.display());
+            let cleared = clean_up(&path).and_then(|()| Ok(fs::remove_dir_all(&path)?));
             if let Err(error) = cleared {
-                eprintln!("{} is not cleared away: {error:#}", path.display());
+                eprintln!("cannot clean up {}: {error:#}", path.display());
             }
             std::process::exit(130);
         });
     }
 }
 
-/// Ends every process that has to do with a directory, and makes it removable.
-fn clear(directory: &Path) -> Result<()> {
+/// Kills every process whose command line contains `directory`, and makes the directory removable.
+fn clean_up(directory: &Path) -> Result<()> {
     let name = directory.to_string_lossy().into_owned();
-    until(&format!("the end of everything in {name}"), END, || {
-        let mut left = false;
+    until(&format!("the processes of {name} to exit"), STOP_TIMEOUT, || {
+        let mut remaining = false;
         for (pid, arguments) in processes()? {
             if pid == std::process::id() || !arguments.contains(&name) {
                 continue;
             }
-            left = true;
+            remaining = true;
             match open(pid)? {
-                // Killed, it would leave its workers.
+                // SIGKILL would leave nginx's workers running.
                 Some(nginx) if arguments.starts_with("nginx: master process") => nginx.terminate()?,
                 Some(other) => other.kill()?,
                 None => {}
             }
         }
-        Ok(!left)
+        Ok(!remaining)
     })?;
     if !is_root() {
-        // Releases are read-only, also for whoever owns them.
+        // Releases are read-only, even for their owner.
         for releases in ["ledger/releases", "pages/releases", "var/lib/idunn/builds"] {
             let _ = Command::new("chmod")
                 .args(["-R", "u+rwX"])
@@ -362,12 +362,12 @@ fn clear(directory: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Every process that shows what it is, with its arguments as one text.
+/// Returns the PID and command line of every process.
 fn processes() -> Result<Vec<(u32, String)>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")? {
         let Some(pid) = entry?.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
-        // One that ended meanwhile has none.
+        // The process may have exited since the listing.
         let Ok(arguments) = fs::read(format!("/proc/{pid}/cmdline")) else { continue };
         found.push((pid, String::from_utf8_lossy(&arguments).replace('\0', " ")));
     }
@@ -379,12 +379,12 @@ fn open(pid: u32) -> Result<Option<Process>> {
     Ok(Process::open(ProcessId { pid, start_ticks })?)
 }
 
-/// The first of so many free ports in a row, below those that the kernel gives away by itself.
+/// Returns the first of `count` consecutive free ports below the ephemeral range.
 fn free_ports(count: u16) -> Result<u16> {
     let begin = 12_000 + u16::try_from(std::process::id() % 1000)? * 16;
     let free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
     let found = (begin..32_000).find(|first| (*first..first + count).all(free));
-    found.context("no ports are free in a row")
+    found.context("no range of free ports was found")
 }
 
 fn is_root() -> bool {

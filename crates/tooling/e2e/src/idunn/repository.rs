@@ -1,4 +1,4 @@
-//! Git repositories with something to deploy, and the compiler that builds it without a network.
+//! Git repositories to deploy, and a Rust toolchain for building them offline.
 
 use crate::program;
 use anyhow::{Context, Result};
@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(300);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The crates that the service is made of, beside those that others publish.
+/// The workspace crates that the service depends on.
 const CRATES: [&str; 3] = ["idunn/cultcache", "idunn/idunn-runtime", "common/os-linux"];
 
 const LEDGER: &str = r#"[package]
@@ -28,7 +28,7 @@ idunn-runtime.workspace = true
 const LEDGER_RECIPE: &str = r#"schema = "gamecult.idunn.target_declaration.v1"
 target = "ledger"
 
-# Cargo builds again what is newer than its last build, and a vendored crate never changes.
+# Reset the mtimes of vendored crates, so that Cargo does not rebuild them.
 [[steps]]
 id = "settle"
 phase = "prepare"
@@ -55,7 +55,7 @@ destination = "ledger"
 executable = true
 "#;
 
-/// The recipe for the same program when it was built elsewhere: its one step writes the edition into it.
+/// The recipe for a prebuilt executable. Its only step patches a string in the executable.
 const PREBUILT_RECIPE: &str = r#"schema = "gamecult.idunn.target_declaration.v1"
 target = "ledger"
 
@@ -107,7 +107,7 @@ destination = "www"
 artifact = "pages"
 "#;
 
-/// Has cargo take crates from the repository itself.
+/// Makes Cargo use the vendored crates.
 const VENDORED: &str = r#"[source.crates-io]
 replace-with = "vendored-sources"
 
@@ -115,7 +115,7 @@ replace-with = "vendored-sources"
 directory = "vendor"
 "#;
 
-/// Where a repository has its recipe, unless a binding says else.
+/// The default path of a recipe.
 const RECIPE: &str = "deployment/idunn/recipe.toml";
 
 /// A repository on this host.
@@ -123,7 +123,7 @@ const RECIPE: &str = "deployment/idunn/recipe.toml";
 pub(super) struct Repository(PathBuf);
 
 impl Repository {
-    /// The example service with state, from the sources of this workspace and with those of everything it needs.
+    /// Creates a repository with the source of the stateful example service and all its dependencies.
     pub(super) fn ledger(path: PathBuf) -> Result<Self> {
         let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
         for name in CRATES {
@@ -149,7 +149,7 @@ impl Repository {
         Self::new(path, &[LEDGER_RECIPE, LEDGER_SERVICE].concat())
     }
 
-    /// The same service as a program that was built elsewhere. `edition` is a command for `sed` that changes it.
+    /// Creates a repository with the prebuilt service. `edition` is the `sed` script that patches it.
     pub(super) fn prebuilt_ledger(path: PathBuf, program: &Path, edition: &str) -> Result<Self> {
         fs::create_dir_all(&path)?;
         fs::copy(program, path.join("ledger"))?;
@@ -157,7 +157,7 @@ impl Repository {
         Self::new(path, &[PREBUILT_RECIPE, LEDGER_SERVICE].concat())
     }
 
-    /// A site of one page.
+    /// Creates a repository with a one-page site.
     pub(super) fn pages(path: PathBuf, text: &str) -> Result<Self> {
         fs::create_dir_all(path.join("public"))?;
         fs::write(path.join("public/index.html"), text)?;
@@ -166,11 +166,11 @@ impl Repository {
 
     fn new(path: PathBuf, recipe: &str) -> Result<Self> {
         let file = path.join(RECIPE);
-        fs::create_dir_all(file.parent().context("a file is in a directory")?)?;
+        fs::create_dir_all(file.parent().context("the recipe path has no parent")?)?;
         fs::write(file, recipe)?;
         let repository = Self(path);
         repository.git(&["init", "--quiet", "--initial-branch=main"])?;
-        // It is read once, so to compress it saves nothing.
+        // The repository is read only once, so compression would only cost time.
         repository.git(&["config", "core.compression", "0"])?;
         repository.commit("Begin")?;
         Ok(repository)
@@ -180,7 +180,7 @@ impl Repository {
         &self.0
     }
 
-    /// Replaces a text in a file, which must be there, and commits that.
+    /// Replaces `from`, which must occur in the file, and commits the change.
     pub(super) fn change(&self, file: &str, from: &str, to: &str, message: &str) -> Result<()> {
         let path = self.0.join(file);
         let text = fs::read_to_string(&path)?;
@@ -203,16 +203,16 @@ impl Repository {
         let mut command = Command::new("git");
         command.args(["-c", "user.name=Ada", "-c", "user.email=ada@example.org", "-c", "commit.gpgsign=false"]);
         command.args(arguments).current_dir(&self.0).env("GIT_CONFIG_GLOBAL", "/dev/null");
-        program::run(&mut command, b"", PATIENCE)?.ok()
+        program::run(&mut command, b"", COMMAND_TIMEOUT)?.ok()
     }
 }
 
-/// Brings the sources of every crate that the repository needs into it.
+/// Vendors all dependencies into the repository.
 fn vendor(path: &Path) -> Result<()> {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.args(["vendor", "--quiet", "--versioned-dirs", "vendor"]).current_dir(path);
-    program::run(&mut command, b"", PATIENCE)?.ok()?;
-    // Cargo wants to know crates for other systems, but never builds them here.
+    program::run(&mut command, b"", COMMAND_TIMEOUT)?.ok()?;
+    // Cargo needs the manifests of Windows crates, but never builds them here.
     for entry in fs::read_dir(path.join("vendor"))? {
         let entry = entry?;
         if entry.file_name().to_string_lossy().starts_with("windows") {
@@ -225,7 +225,7 @@ fn vendor(path: &Path) -> Result<()> {
     Ok(fs::write(path.join(".cargo/config.toml"), VENDORED)?)
 }
 
-/// A manifest without what only tests need.
+/// Removes `[dev-dependencies]` from a manifest.
 fn without_tests(manifest: &str) -> String {
     let mut keep = true;
     let lines = manifest.lines().filter(|line| {
@@ -251,30 +251,30 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The directory of a Rust compiler that everybody on this host can run. The one in use is often in somebody's home, so
-/// the same files get second names in `place`.
-pub(super) fn toolchain(place: PathBuf) -> Result<PathBuf> {
+/// Returns a Rust toolchain that every user can run. One outside `/usr`, often in a home directory, is hard-linked into
+/// `destination`.
+pub(super) fn toolchain(destination: PathBuf) -> Result<PathBuf> {
     let mut command = Command::new("rustc");
-    let root = program::run(command.args(["--print", "sysroot"]), b"", PATIENCE)?.ok()?;
+    let root = program::run(command.args(["--print", "sysroot"]), b"", COMMAND_TIMEOUT)?.ok()?;
     let root = PathBuf::from(root.trim());
     if root.starts_with("/usr") {
         return Ok(root);
     }
     for name in ["cargo", "rustc"] {
-        share(&root.join("bin").join(name), &place.join("bin").join(name))?;
+        link_or_copy(&root.join("bin").join(name), &destination.join("bin").join(name))?;
     }
-    share(&root.join("lib"), &place.join("lib"))?;
-    Ok(place)
+    link_or_copy(&root.join("lib"), &destination.join("lib"))?;
+    Ok(destination)
 }
 
-fn share(from: &Path, to: &Path) -> Result<()> {
+fn link_or_copy(from: &Path, to: &Path) -> Result<()> {
     if from.is_dir() {
         fs::create_dir_all(to)?;
         for entry in fs::read_dir(from)? {
             let entry = entry?;
-            // The library's own source is long and not needed.
+            // The standard library's source is large and not needed.
             if entry.file_name() != "src" {
-                share(&entry.path(), &to.join(entry.file_name()))?;
+                link_or_copy(&entry.path(), &to.join(entry.file_name()))?;
             }
         }
         return Ok(());

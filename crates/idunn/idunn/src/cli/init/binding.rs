@@ -1,11 +1,11 @@
 //! Generates a binding for a recipe. It uses dotted keys, so that any setting can be appended as one line.
 
 use super::{CommandError, Init, Result, array, git, quote};
-use crate::binding::{Binding, PRESENCE_IDENTITY};
-use crate::command::is_root;
-use crate::declaration::{Recipe, Transport};
-use crate::document::Document;
-use crate::document::text::{Origin, Program};
+use crate::config::binding::{Binding, PRESENCE_IDENTITY};
+use crate::config::document::Document;
+use crate::config::document::text::{Origin, Program};
+use crate::config::recipe::{Recipe, Transport};
+use crate::system::command::is_root;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener};
 use std::path::Path;
@@ -68,7 +68,10 @@ impl Lines {
                 ))
             })?;
         self.text("repository.origin", origin);
-        self.text("repository.minimum_revision", git(tree, &["rev-parse", "--verify", "HEAD"], "make a commit first")?);
+        self.text(
+            "repository.minimum_revision",
+            git(tree, &["rev-parse", "--verify", "HEAD"], "create a commit first")?,
+        );
         if std::fs::read_to_string(tree.join(".gitattributes")).is_ok_and(|text| text.contains("filter=lfs")) {
             self.set("repository.lfs", true);
         }
@@ -111,7 +114,7 @@ impl Lines {
 
     /// Lets Odin run this executable and read the projection, even from directories that services do not see.
     fn odin(&mut self, root: &Path) -> Result<()> {
-        let (program, mut projection) = (std::env::current_exe()?, crate::paths::Paths::below(root).topology());
+        let (program, mut projection) = (std::env::current_exe()?, crate::system::paths::Paths::below(root).topology());
         projection.pop();
         self.set("workload.read_only_paths", array([program.display(), projection.display()]));
         self.text("workload.environment.PATH", program.parent().unwrap_or(&program).display());

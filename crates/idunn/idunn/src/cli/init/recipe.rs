@@ -124,7 +124,8 @@ fn node(tree: &Path) -> Result<Detected> {
 fn node_command(script: &str) -> Option<Vec<String>> {
     let words: Vec<&str> = script.split_whitespace().collect();
     let [variables @ .., "node", entry] = &words[..] else { return None };
-    let needs_no_shell = script.chars().all(|one| one.is_ascii_alphanumeric() || "-_./= ".contains(one));
+    let needs_no_shell =
+        script.chars().all(|character| character.is_ascii_alphanumeric() || "-_./= ".contains(character));
     let env = (!variables.is_empty()).then_some(&"env");
     let command = env.into_iter().chain(variables).chain(&["node"]).map(ToString::to_string).chain([in_app(entry)]);
     (needs_no_shell && variables.iter().all(|word| word.contains('='))).then(|| command.collect())
@@ -149,7 +150,7 @@ fn manifest<E: ToString>(path: &Path, parse: impl Fn(&str) -> std::result::Resul
     if !path.exists() {
         return Ok(Value::Null);
     }
-    let bytes = crate::document::contents(path).map_err(|error| error.to_string());
+    let bytes = crate::config::document::contents(path).map_err(|error| error.to_string());
     bytes
         .and_then(|bytes| {
             parse(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}')).map_err(|error| error.to_string())

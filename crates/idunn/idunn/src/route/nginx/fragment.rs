@@ -1,20 +1,20 @@
-//! The text that makes nginx serve one route.
+//! Generates the nginx configuration for one route.
 
 use crate::route::{Membership, VirtualHost};
 use idunn_runtime::{Digest, Name};
 use std::path::{Path, PathBuf};
 
-/// What nginx does with connections.
+/// The proxy mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// It passes bytes on, whatever they mean. Needs nginx's stream module.
+    /// Forwards TCP. Needs nginx's stream module.
     Stream,
-    /// It passes HTTP requests on, WebSockets too, and tells the service who asks.
+    /// Forwards HTTP and WebSockets, and sets the `X-Forwarded-*` headers.
     Http,
 }
 
 impl Kind {
-    /// The block of nginx's configuration that fragments are part of.
+    /// Returns the configuration block that includes the fragments.
     pub(super) const fn block(self) -> &'static str {
         match self {
             Self::Stream => "stream",
@@ -23,7 +23,7 @@ impl Kind {
     }
 }
 
-/// The fragment of one membership, with the file that workers hold open while they use it.
+/// A route's configuration, and the marker file that workers hold open while they use it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Fragment {
     pub(super) membership: Membership,
@@ -41,10 +41,10 @@ impl Fragment {
         error_log: &Path,
     ) -> Self {
         let Membership { route, stable, instance, backend } = membership;
-        let mut marker_text = serde_json::to_string(membership).expect("names, addresses and digests are JSON");
+        let mut marker_text = serde_json::to_string(membership).expect("a membership is serializable");
         marker_text.push('\n');
         let marker = state.join(format!("{}{}", marker_prefix(route), short(&Digest::of(&marker_text))));
-        // Names may have characters that nginx gives a meaning.
+        // Hash the name, which may contain characters that are special to nginx.
         let name = format!("idunn_{}", short(&Digest::of(route.as_str())));
         let serve = match kind {
             Kind::Stream => format!("    proxy_connect_timeout 5s;\n    proxy_timeout 1d;\n    proxy_pass {name};\n"),
@@ -93,7 +93,7 @@ fn virtual_host(host: &VirtualHost, error_log: &Path, serve: &str) -> String {
     format!("server {{\n    {}\n{serve}}}\n", lines.join("\n    "))
 }
 
-/// Whether a file is the marker of some membership of the route.
+/// Whether `path` is one of the route's marker files.
 pub(super) fn is_marker(path: &Path, route: &Name) -> bool {
     path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.starts_with(&marker_prefix(route)))
 }
@@ -106,14 +106,13 @@ fn short(digest: &Digest) -> String {
     digest.hex()[..16].to_owned()
 }
 
-/// A path as nginx reads it, whatever is in it.
+/// Quotes a path for nginx's configuration.
 fn quoted(path: &Path) -> String {
     format!("\"{}\"", path.display().to_string().replace('\\', "\\\\").replace('"', "\\\""))
 }
 
 #[cfg(test)]
 mod tests {
-    //! What nginx is told.
     #![allow(clippy::unwrap_used)]
 
     use super::*;
@@ -129,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fragment_says_what_it_holds_and_where_it_leads() {
+    fn fragment_contains_its_digest_addresses_and_marker() {
         for kind in [Kind::Stream, Kind::Http] {
             let one = fragment(kind, 18840);
             let body: Vec<&str> = one.text.splitn(3, '\n').collect();

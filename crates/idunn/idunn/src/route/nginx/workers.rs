@@ -1,6 +1,6 @@
-//! The processes of a running nginx, and by the files that they hold open, which routes they serve.
+//! Determines which routes the nginx workers serve, from the marker files that they hold open.
 
-use crate::route::{Error, Membership, Tried};
+use crate::route::{Error, IoContext, Membership};
 use idunn_runtime::Name;
 use os_linux::process::{Process, ProcessId, start_ticks};
 use std::collections::HashMap;
@@ -9,56 +9,55 @@ use std::io::{self, Read};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Bytes of the file that tells a membership.
-const MOST_MARKER: u64 = 4096;
+const MAX_MARKER_BYTES: u64 = 4096;
 
 type Served = Arc<Vec<Membership>>;
 
-/// What the workers serve, read once for each, because a worker never changes.
+/// Inspects the workers. Results are cached per process, because a worker's configuration never changes.
 #[derive(Debug)]
 pub(super) struct Workers {
     pid_file: PathBuf,
     state: PathBuf,
-    known: Mutex<HashMap<(u32, u64), Served>>,
+    cache: Mutex<HashMap<(u32, u64), Served>>,
 }
 
 impl Workers {
     pub(super) fn new(pid_file: PathBuf, state: PathBuf) -> Self {
-        Self { pid_file, state, known: Mutex::default() }
+        Self { pid_file, state, cache: Mutex::default() }
     }
 
-    /// The process that reads the configuration and makes the workers.
+    /// Finds the master process.
     fn master(&self) -> io::Result<Option<Process>> {
         let pid = match fs::read_to_string(&self.pid_file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             result => result?,
         };
-        // nginx tests its configuration with an empty file.
+        // `nginx -t` can leave an empty PID file.
         let Ok(pid) = pid.trim().parse() else { return Ok(None) };
         let Some(start_ticks) = start_ticks(pid)? else { return Ok(None) };
         let Some(process) = Process::open(ProcessId { pid, start_ticks })? else { return Ok(None) };
-        // Looked at while the process is held: after a crash of nginx the id may be another's.
+        // Check the title after opening the pidfd, because the PID may have been reused after a crash.
         Ok(title(pid)?.starts_with("nginx: master process").then_some(process))
     }
 
-    /// The running nginx.
+    /// Returns the master process, or an error if nginx is not running.
     pub(super) fn running(&self) -> Result<Process, Error> {
-        let found = self.master().tried(|| "look for nginx".to_owned())?;
-        // Not for ever: it may just be started anew.
-        let gone = || {
+        let found = self.master().context(|| "look for nginx".to_owned())?;
+        // The error is retryable, because nginx may be restarting.
+        let not_running = || {
             let file = self.pid_file.display();
             io::Error::new(
                 io::ErrorKind::NotConnected,
-                format!("it does not run (no process of {file}); start it, as with `systemctl start nginx`"),
+                format!("it is not running (no process matches {file}); run `systemctl start nginx`"),
             )
         };
-        found.ok_or_else(gone).tried(|| "use nginx".to_owned())
+        found.ok_or_else(not_running).context(|| "use nginx".to_owned())
     }
 
     /// Whether nginx has a TCP socket on this port, which a virtual host can then share.
     pub(super) fn listens_on(&self, port: u16) -> Result<bool, Error> {
         let pid = self.running()?.id().pid;
-        let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).tried(|| "list the sockets of nginx".to_owned())?;
+        let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).context(|| "list the sockets of nginx".to_owned())?;
         let open: Vec<PathBuf> = descriptors.flatten().filter_map(|entry| fs::read_link(entry.path()).ok()).collect();
         // A host without IPv6 has no second table.
         let tables =
@@ -72,35 +71,35 @@ impl Workers {
     }
 
     pub(super) fn reload(&self) -> Result<(), Error> {
-        self.running()?.hang_up().tried(|| "reload nginx".to_owned())
+        self.running()?.hang_up().context(|| "reload nginx".to_owned())
     }
 
-    /// What each worker serves that takes new connections. `None` while one is being made.
+    /// Returns the routes of each worker that accepts connections, or `None` while a worker is starting.
     fn serving(&self) -> io::Result<Option<Vec<Served>>> {
         let Some(master) = self.master()? else { return Ok(Some(Vec::new())) };
         let pid = master.id().pid;
         let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         let (mut serving, mut now) = (Vec::new(), HashMap::new());
         for pid in children.split_ascii_whitespace().filter_map(|pid| pid.parse::<u32>().ok()) {
             let Some(started) = start_ticks(pid)? else { continue };
             match title(pid)?.as_str() {
                 "nginx: worker process" => {
                     let id = (pid, started);
-                    let served = match known.get(&id) {
+                    let served = match cache.get(&id) {
                         Some(served) => Arc::clone(served),
                         None => Arc::new(self.served(pid)?),
                     };
                     now.insert(id, Arc::clone(&served));
                     serving.push(served);
                 }
-                // It has not yet said what it is.
+                // A newly forked child has not set its title yet.
                 title if title.starts_with("nginx: master process") => return Ok(None),
-                // Those that stop, and those that look after caches.
+                // Ignore exiting workers and cache processes.
                 _ => {}
             }
         }
-        *known = now;
+        *cache = now;
         Ok(Some(serving))
     }
 
@@ -113,43 +112,43 @@ impl Workers {
         };
         for entry in entries {
             let path = entry?.path();
-            // A descriptor that is closed meanwhile is a connection's.
+            // A descriptor that closes during the scan was a connection, not a marker.
             if !fs::read_link(&path).is_ok_and(|target| target.starts_with(&self.state)) {
                 continue;
             }
             let mut text = String::new();
-            fs::File::open(&path)?.take(MOST_MARKER).read_to_string(&mut text)?;
+            fs::File::open(&path)?.take(MAX_MARKER_BYTES).read_to_string(&mut text)?;
             served.push(serde_json::from_str(text.lines().next().unwrap_or_default())?);
         }
         Ok(served)
     }
 
-    /// Where the workers lead a route, if they agree.
+    /// Returns the route's backend. Fails if the workers disagree.
     pub(super) fn membership(&self, route: &Name) -> Result<Option<Membership>, Error> {
-        let unsettled = || Error::Unsettled(route.clone(), "is being taken over by new workers of nginx".to_owned());
-        let serving = self.serving().tried(|| "look at the workers of nginx".to_owned())?.ok_or_else(unsettled)?;
+        let unsettled = || Error::Unsettled(route.clone(), "is being reloaded by nginx".to_owned());
+        let serving = self.serving().context(|| "inspect the nginx workers".to_owned())?.ok_or_else(unsettled)?;
         let mut found = serving.iter().map(|served| served.iter().find(|membership| membership.route == *route));
         let first = found.next().flatten();
         if found.all(|other| other == first) { Ok(first.cloned()) } else { Err(unsettled()) }
     }
 
     /// Whether some worker may use this membership.
-    pub(super) fn hold(&self, membership: &Membership) -> bool {
+    pub(super) fn may_use(&self, membership: &Membership) -> bool {
         match self.serving() {
             Ok(Some(serving)) => serving.iter().any(|served| served.contains(membership)),
-            // Nobody knows.
+            // Assume so if the state is unknown.
             _ => true,
         }
     }
 
     /// Every route that some worker serves.
     pub(super) fn routes(&self) -> Result<Vec<Name>, Error> {
-        let serving = self.serving().tried(|| "look at the workers of nginx".to_owned())?.unwrap_or_default();
+        let serving = self.serving().context(|| "inspect the nginx workers".to_owned())?.unwrap_or_default();
         Ok(serving.iter().flat_map(|served| served.iter().map(|membership| membership.route.clone())).collect())
     }
 }
 
-/// What a process calls itself; empty when it has ended.
+/// Returns the title of a process, or an empty string if it has exited.
 fn title(pid: u32) -> io::Result<String> {
     match fs::read(format!("/proc/{pid}/cmdline")) {
         Ok(text) => Ok(String::from_utf8_lossy(&text).trim_end_matches(['\0', ' ']).to_owned()),

@@ -1,12 +1,12 @@
-//! The daemon's side of the process driver: starts keepers and reads what they and the kernel say.
+//! The daemon's side of the process driver. It starts keepers and reads their records.
 
 use super::keeper::{CHECK, KEEPER, Request};
-use super::records::{Asked, Directory, Kept, Owner};
-use super::{output, walls};
-use crate::cgroup::Cgroups;
-use crate::helper;
-use crate::workload::facts::Facts;
-use crate::workload::{Ending, Error, Launch, Observed, StartOptions, Tried, Workload, users};
+use super::records::{Directory, Owner, ProcessRecord, StopRequest};
+use super::{output, sandbox};
+use crate::system::cgroup::Cgroups;
+use crate::system::helper;
+use crate::workload::facts::ProcessInspector;
+use crate::workload::{Ending, Error, IoContext, Launch, Observed, StartOptions, Workload, users};
 use idunn_runtime::Digest;
 use os_linux::process::{Process, find_by_argument};
 use rustix::time::{ClockId, clock_gettime};
@@ -18,28 +18,28 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// What begins the name of an instance's directory that is being removed.
-const REMOVED: &str = ".removed-";
+/// The name prefix of an instance directory that is being removed.
+const REMOVED_PREFIX: &str = ".removed-";
 
-/// How services are run.
+/// The settings of the driver.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Directory of the instances, for this driver alone. Must outlive the daemon.
+    /// A dedicated directory for instance records. It must persist across restarts of the daemon.
     pub state: PathBuf,
     /// Program that calls [`super::keep`] when its first argument is [`KEEPER`].
     pub keeper: PathBuf,
-    /// Where the host's cgroups of version 2 are.
+    /// The mount point of cgroup v2.
     pub cgroups: PathBuf,
-    /// Most that is kept of a service's output.
+    /// The maximum amount of output kept per instance.
     pub most_output_bytes: u64,
-    /// Most that each of a service's own temporary directories holds.
+    /// The size limit of each private tmpfs.
     pub most_temporary_bytes: u64,
-    /// Longest that a start may take until the service is its program.
+    /// The timeout for starting a service, up to its `exec`.
     pub start_timeout: Duration,
 }
 
 impl Options {
-    /// The usual bounds.
+    /// Returns options with the default limits.
     #[must_use]
     pub fn new(state: impl Into<PathBuf>, keeper: impl Into<PathBuf>) -> Self {
         Self {
@@ -53,59 +53,59 @@ impl Options {
     }
 }
 
-/// Runs services as processes that this program's keepers watch.
+/// The workload driver that runs each service under a keeper process.
 #[derive(Debug)]
 pub struct Processes {
     options: Options,
-    facts: Facts,
-    /// Held while a user is chosen, so that two instances never choose the same.
-    choosing: Mutex<()>,
+    facts: ProcessInspector,
+    /// Held while a UID is allocated, so that two instances never get the same one.
+    uid_lock: Mutex<()>,
     cgroups: Result<Cgroups, String>,
     root: bool,
 }
 
 impl Processes {
-    /// A driver for the instances in the options' directory, which is made when there is none.
+    /// Opens the driver, creating its directory if necessary.
     ///
     /// # Errors
-    /// When the directory cannot be used.
+    /// Fails if the directory cannot be used.
     pub fn open(options: Options) -> Result<Self, Error> {
         let state = &options.state;
         let prepare = || -> io::Result<()> {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(state)?;
             for entry in fs::read_dir(state)? {
                 let entry = entry?;
-                if entry.file_name().as_encoded_bytes().starts_with(REMOVED.as_bytes()) {
+                if entry.file_name().as_encoded_bytes().starts_with(REMOVED_PREFIX.as_bytes()) {
                     os_linux::tree::remove(&entry.path())?;
                 }
             }
             Ok(())
         };
-        prepare().tried(|| format!("use the directory of instances {}", state.display()))?;
+        prepare().context(|| format!("use the directory of instances {}", state.display()))?;
         let root = rustix::process::geteuid().is_root();
         let cgroups = Cgroups::open(&options.cgroups, "idunn").map_err(|error| error.to_string());
-        Ok(Self { options, facts: Facts::default(), choosing: Mutex::new(()), cgroups, root })
+        Ok(Self { options, facts: ProcessInspector::default(), uid_lock: Mutex::new(()), cgroups, root })
     }
 
     fn directory(&self, instance: &Digest) -> Directory {
         Directory::of(&self.options.state, instance)
     }
 
-    /// Makes the instance's directory, with who it will be.
+    /// Creates the instance's directory and assigns its user.
     fn prepare(&self, launch: &Launch, directory: &Directory) -> Result<Owner, Error> {
         let path = directory.path();
         let unusable = || format!("use {}", path.display());
         match fs::DirBuilder::new().mode(0o700).create(path) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error).tried(unusable),
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error).context(unusable),
             _ => {}
         }
-        let _choosing = self.choosing.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(owner) = directory.owner().tried(unusable)? {
+        let _guard = self.uid_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(owner) = directory.owner().context(unusable)? {
             return Ok(owner);
         }
         let (uid, gid) = self.user(launch)?;
         let owner = Owner { target: launch.target.clone(), uid, gid };
-        directory.set_owner(&owner).tried(unusable)?;
+        directory.set_owner(&owner).context(unusable)?;
         Ok(owner)
     }
 
@@ -122,15 +122,15 @@ impl Processes {
         let (uid, gid) = match named {
             Some(named) => named,
             None => {
-                let mut taken = users::taken().tried(|| "read the users of this host".to_owned())?;
+                let mut taken = users::taken().context(|| "read the users of this host".to_owned())?;
                 for instance in self.instances()? {
                     let owner = self.directory(&instance).owner();
                     taken.extend(
-                        owner.tried(|| format!("read whose user instance {instance} has"))?.map(|owner| owner.uid),
+                        owner.context(|| format!("read the user of instance {instance}"))?.map(|owner| owner.uid),
                     );
                 }
                 let free = users::free(&launch.instance, &taken);
-                let uid = free.ok_or_else(|| refused("every user for services is taken".to_owned()))?;
+                let uid = free.ok_or_else(|| refused("all dynamic UIDs are in use".to_owned()))?;
                 (uid, uid)
             }
         };
@@ -141,13 +141,13 @@ impl Processes {
         Ok((uid, gid))
     }
 
-    /// What a keeper says, which is empty when all went well.
+    /// Runs a keeper and returns its error message, which is empty on success.
     fn keeper(&self, argument: &OsStr, request: &[u8]) -> io::Result<String> {
         helper::run(&self.options.keeper, KEEPER, argument, request, self.options.start_timeout)
     }
 
-    /// Ends keepers that are still starting an instance.
-    fn abandon(directory: &Directory) -> io::Result<()> {
+    /// Kills any keeper that is still starting this instance.
+    fn kill_starting_keepers(directory: &Directory) -> io::Result<()> {
         let keepers = find_by_argument(KEEPER)?;
         for id in find_by_argument(&directory.path().to_string_lossy())? {
             if let Some(keeper) = Process::open(id)?.filter(|_| keepers.contains(&id)) {
@@ -157,45 +157,48 @@ impl Processes {
         Ok(())
     }
 
-    fn observe_kept(&self, instance: &Digest, directory: &Directory, kept: &Kept) -> Result<Observed, Error> {
+    fn observe_recorded(
+        &self,
+        instance: &Digest,
+        directory: &Directory,
+        record: &ProcessRecord,
+    ) -> Result<Observed, Error> {
         let unreadable = || format!("read {}", directory.path().display());
-        if kept.boot_id != self.facts.boot_id()? {
+        if record.boot_id != self.facts.boot_id()? {
             return Ok(Observed::LostToReboot);
         }
-        if let Some(ending) = directory.ended().tried(unreadable)? {
+        if let Some(ending) = directory.exit_status().context(unreadable)? {
             return Ok(Observed::Exited(ending));
         }
-        let keeper = Process::open(kept.keeper.into()).tried(|| format!("look for the keeper of {instance}"))?;
+        let keeper = Process::open(record.keeper.into()).context(|| format!("look for the keeper of {instance}"))?;
         if keeper.is_none() {
-            // The last that a keeper does is to write down the end, so now it is there or never will be.
-            let ending = directory.ended().tried(unreadable)?;
+            // A keeper records the exit status before it exits, so this second read is final.
+            let ending = directory.exit_status().context(unreadable)?;
             return Ok(Observed::Exited(ending.unwrap_or(Ending::Unseen)));
         }
-        if !kept.begun {
+        if !record.begun {
             return Err(Error::Unsettled(*instance, "is being started"));
         }
-        match self.facts.process(kept.service.into())? {
+        match self.facts.process(record.service.into())? {
             Some(process) => Ok(Observed::Running(process)),
-            None => Err(Error::Unsettled(*instance, "is ending")),
+            None => Err(Error::Unsettled(*instance, "is exiting")),
         }
     }
 }
 
 impl Workload for Processes {
     fn check(&self) -> Result<Vec<String>, Error> {
-        let message = self.keeper(CHECK.as_ref(), &[]).tried(|| "try the walls of services".to_owned())?;
+        let message = self.keeper(CHECK.as_ref(), &[]).context(|| "test the service sandbox".to_owned())?;
         if !message.is_empty() {
             return Err(Error::Refused(format!("no service can run on this host: {message}")));
         }
         let mut missing = Vec::new();
         if !self.root {
-            missing.push(
-                "services run as the daemon's own user and can read what it can; run the daemon as root".to_owned(),
-            );
+            missing.push("services run as the daemon's user and can read its files; run the daemon as root".to_owned());
         }
         if let Err(error) = &self.cgroups {
             missing.push(format!(
-                "processor time is not limited, and memory only for each process alone: no cgroups to use ({error})"
+                "no cgroups are available, so CPU is not limited and memory is limited only per process ({error})"
             ));
         }
         Ok(missing)
@@ -208,14 +211,16 @@ impl Workload for Processes {
     fn start_with(&self, launch: &Launch, options: &StartOptions) -> Result<(), Error> {
         launch.check()?;
         let directory = self.directory(&launch.instance);
-        if !matches!(directory.kept(), Ok(None)) {
+        if !matches!(directory.record(), Ok(None)) {
             return Ok(());
         }
-        self.facts.expect(&launch.executable, &launch.executable_digest)?;
+        self.facts.verify_executable(&launch.executable, &launch.executable_digest)?;
         let Owner { uid, gid, .. } = self.prepare(launch, &directory)?;
         let cgroup = match &self.cgroups {
             Ok(cgroups) => Some(
-                cgroups.make(&launch.instance.hex(), &launch.limits).tried(|| format!("limit {}", launch.instance))?,
+                cgroups
+                    .make(&launch.instance.hex(), &launch.limits)
+                    .context(|| format!("limit {}", launch.instance))?,
             ),
             Err(_) => None,
         };
@@ -226,7 +231,7 @@ impl Workload for Processes {
                 .iter()
                 .map(|(name, secret)| (name.clone(), secret.reveal().to_vec()))
                 .collect(),
-            variables: launch.variables(Path::new(walls::CREDENTIALS)),
+            variables: launch.variables(Path::new(sandbox::CREDENTIALS)),
             uid,
             gid,
             cgroup,
@@ -234,12 +239,13 @@ impl Workload for Processes {
             most_output_bytes: self.options.most_output_bytes,
             most_temporary_bytes: self.options.most_temporary_bytes,
         };
-        let request = serde_json::to_vec(&request).tried(|| format!("describe {}", launch.instance))?;
+        let request =
+            serde_json::to_vec(&request).context(|| format!("serialize the launch of {}", launch.instance))?;
         let outcome = self.keeper(directory.path().as_os_str(), &request);
         if outcome.is_err() {
-            Self::abandon(&directory).tried(|| format!("end the keeper of {}", launch.instance))?;
+            Self::kill_starting_keepers(&directory).context(|| format!("kill the keeper of {}", launch.instance))?;
         }
-        match outcome.tried(|| format!("start {} as {}", launch.target, launch.instance))? {
+        match outcome.context(|| format!("start {} as {}", launch.target, launch.instance))? {
             message if message.is_empty() => Ok(()),
             message => Err(Error::Refused(format!("{} did not start: {message}", launch.target))),
         }
@@ -248,26 +254,26 @@ impl Workload for Processes {
     fn observe(&self, instance: &Digest) -> Result<Observed, Error> {
         let directory = self.directory(instance);
         let unreadable = || format!("read {}", directory.path().display());
-        let kept = match directory.kept() {
-            Ok(Some(kept)) => return self.observe_kept(instance, &directory, &kept),
+        let record = match directory.record() {
+            Ok(Some(record)) => return self.observe_recorded(instance, &directory, &record),
             other => other,
         };
-        // Nobody is written down. If nobody holds the lock either, nothing runs.
+        // No process is recorded. If the lock is also free, nothing is running.
         match directory.lock() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Observed::Absent),
-            Err(error) => Err(error).tried(unreadable),
+            Err(error) => Err(error).context(unreadable),
             Ok(None) => Err(Error::Unsettled(*instance, "is being started")),
-            Ok(Some(_lock)) => match kept {
-                // Written by now, before the lock was free.
-                Ok(_) => match directory.kept().tried(unreadable)? {
-                    Some(kept) => self.observe_kept(instance, &directory, &kept),
+            Ok(Some(_lock)) => match record {
+                // A keeper may have written the record just before it released the lock.
+                Ok(_) => match directory.record().context(unreadable)? {
+                    Some(record) => self.observe_recorded(instance, &directory, &record),
                     None => Ok(Observed::Absent),
                 },
-                // A power cut is what leaves half a file.
+                // Only a power failure leaves a truncated record.
                 Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) => {
                     Ok(Observed::LostToReboot)
                 }
-                Err(error) => Err(error).tried(unreadable),
+                Err(error) => Err(error).context(unreadable),
             },
         }
     }
@@ -276,24 +282,24 @@ impl Workload for Processes {
         let directory = self.directory(instance);
         let failed = || format!("stop {instance}");
         let Observed::Running(running) = (match self.observe(instance) {
-            Err(Error::Unsettled(..)) if !directory.kept().tried(failed)?.is_some_and(|kept| kept.begun) => {
-                return Self::abandon(&directory).tried(failed);
+            Err(Error::Unsettled(..)) if !directory.record().context(failed)?.is_some_and(|record| record.begun) => {
+                return Self::kill_starting_keepers(&directory).context(failed);
             }
             Err(Error::Unsettled(..)) => return Ok(()),
             other => other?,
         }) else {
             return Ok(());
         };
-        let Some(process) = Process::open(running.id).tried(failed)? else { return Ok(()) };
+        let Some(process) = Process::open(running.id).context(failed)? else { return Ok(()) };
         let now = clock_gettime(ClockId::Monotonic).tv_sec;
-        let asked = directory.asked().tried(failed)?;
-        let waited = asked.map_or(0, |asked| u64::try_from(now - asked.seconds).unwrap_or(0));
-        if grace.is_zero() || (asked.is_some() && waited >= grace.as_secs()) {
-            return process.kill().tried(failed);
+        let stop_request = directory.stop_request().context(failed)?;
+        let waited = stop_request.map_or(0, |stop_request| u64::try_from(now - stop_request.seconds).unwrap_or(0));
+        if grace.is_zero() || (stop_request.is_some() && waited >= grace.as_secs()) {
+            return process.kill().context(failed);
         }
-        if asked.is_none() {
-            process.terminate().tried(failed)?;
-            directory.set_asked(Asked { seconds: now }).tried(failed)?;
+        if stop_request.is_none() {
+            process.terminate().context(failed)?;
+            directory.set_stop_request(StopRequest { seconds: now }).context(failed)?;
         }
         Ok(())
     }
@@ -309,7 +315,7 @@ impl Workload for Processes {
             found.sort();
             Ok(found)
         };
-        list().tried(|| format!("list the instances in {}", self.options.state.display()))
+        list().context(|| format!("list the instances in {}", self.options.state.display()))
     }
 
     fn remove(&self, instance: &Digest) -> Result<(), Error> {
@@ -320,18 +326,18 @@ impl Workload for Processes {
             if let Ok(cgroups) = &self.cgroups {
                 cgroups.remove(&instance.hex())?;
             }
-            // At once for everybody who looks, and finished after a crash when the driver is opened.
-            let removed = self.options.state.join(format!("{REMOVED}{}", instance.hex()));
+            // The rename is atomic for readers. After a crash, `open` completes the removal.
+            let removed = self.options.state.join(format!("{REMOVED_PREFIX}{}", instance.hex()));
             match fs::rename(self.directory(instance).path(), &removed) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
                 result => result?,
             }
             os_linux::tree::remove(&removed)
         };
-        remove().tried(|| format!("remove {instance}"))
+        remove().context(|| format!("remove {instance}"))
     }
 
-    fn logs(&self, instance: &Digest, most_bytes: usize) -> Result<Vec<u8>, Error> {
-        output::tail(&self.directory(instance).output(), most_bytes).tried(|| format!("read the output of {instance}"))
+    fn logs(&self, instance: &Digest, max_bytes: usize) -> Result<Vec<u8>, Error> {
+        output::tail(&self.directory(instance).output(), max_bytes).context(|| format!("read the output of {instance}"))
     }
 }

@@ -1,15 +1,14 @@
-//! The keeper: starts one service, takes its output, sees its end and writes it down.
+//! The keeper process, which starts one service, captures its output and records its exit status.
 //!
-//! It reads what to start, secrets among it, from its standard input, and says on its standard output why it could not;
-//! the end of that without a word means that the service runs. By then the process that was started has ended, and the
-//! keeper belongs to the host's first process.
+//! It reads the launch, including secrets, from stdin and forks into the background. It reports a start error on
+//! stdout. Closing stdout without output means that the service is running.
 
 use super::output::Output;
-use super::records::{Directory, Kept};
-use super::walls;
-use crate::cgroup::Group;
-use crate::helper;
-use crate::workload::{Ending, Error, Launch, Tried};
+use super::records::{Directory, ProcessRecord};
+use super::sandbox;
+use crate::system::cgroup::Group;
+use crate::system::helper;
+use crate::workload::{Ending, Error, IoContext, Launch};
 use os_linux::isolation::{Fork, fork};
 use os_linux::process::{ProcessId, boot_id, start_ticks};
 use rustix::io::Errno;
@@ -27,20 +26,20 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-/// First argument of a program that is to be the keeper; the rest is for [`keep`].
+/// The subcommand of `idunn-keeper` that runs [`keep`].
 pub const KEEPER: &str = "keep-instance";
 
-/// Instead of a directory: only tries whether walls can be made.
+/// An argument, in place of a directory, that only tests whether a sandbox can be created.
 pub(super) const CHECK: &str = "check";
 
-/// Exit code of a service that could not become its program, as shells have it.
+/// The exit code when `exec` fails, as in shells.
 const NOT_STARTED: i32 = 127;
 
-/// How often the lock is tried: whoever only looks holds it for a moment.
-const LOCK_TRIES: u32 = 20;
-const LOCK_PAUSE: Duration = Duration::from_millis(5);
+/// The lock is retried, because observers hold it briefly.
+const LOCK_ATTEMPTS: u32 = 20;
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
-/// What to start, and as whom.
+/// The start request, read from stdin.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Request {
     pub(super) launch: Launch,
@@ -54,36 +53,36 @@ pub(super) struct Request {
     pub(super) most_temporary_bytes: u64,
 }
 
-/// The keeper's whole life; `arguments` are those after [`KEEPER`]. The process must have no other thread.
+/// Runs the keeper with the arguments that follow [`KEEPER`]. The process must be single-threaded.
 #[must_use]
 pub fn keep(arguments: &[String]) -> ExitCode {
     let result = match arguments {
-        [check] if check == CHECK => walls::check(),
-        [directory] => begin(&Directory::at(Path::new(directory))),
+        [check] if check == CHECK => sandbox::check(),
+        [directory] => start(&Directory::at(Path::new(directory))),
         _ => Err(Error::Refused("this program is started by idunn only".to_owned())),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Whoever started this may have gone.
+            // The daemon may have exited.
             let _ = writeln!(io::stdout(), "{}", runtime::error_chain(&error));
             ExitCode::FAILURE
         }
     }
 }
 
-fn begin(directory: &Directory) -> Result<(), Error> {
-    let request = helper::request().tried(|| "read what to start".to_owned())?;
-    let request: Request = serde_json::from_slice(&request).tried(|| "understand what to start".to_owned())?;
-    let Some(lock) = lock(directory).tried(|| format!("lock {}", directory.path().display()))? else {
-        return Ok(()); // Somebody else starts or keeps it.
+fn start(directory: &Directory) -> Result<(), Error> {
+    let request = helper::request().context(|| "read the start request".to_owned())?;
+    let request: Request = serde_json::from_slice(&request).context(|| "parse the start request".to_owned())?;
+    let Some(lock) = lock(directory).context(|| format!("lock {}", directory.path().display()))? else {
+        return Ok(()); // Another keeper owns this instance.
     };
-    if directory.kept().tried(|| "read who keeps the instance".to_owned())?.is_some() {
+    if directory.record().context(|| "read the instance's process record".to_owned())?.is_some() {
         return Ok(());
     }
-    helper::detach().tried(|| "leave the daemon's session".to_owned())?;
-    walls::new_processes()?;
-    match fork().tried(|| "make the keeper".to_owned())? {
+    helper::detach().context(|| "leave the daemon's session".to_owned())?;
+    sandbox::unshare_pid_namespace()?;
+    match fork().context(|| "fork the keeper".to_owned())? {
         Fork::Parent(_) => Ok(()),
         Fork::Child => {
             let result = serve(directory, &request);
@@ -94,54 +93,54 @@ fn begin(directory: &Directory) -> Result<(), Error> {
 }
 
 fn lock(directory: &Directory) -> io::Result<Option<File>> {
-    for _ in 0..LOCK_TRIES {
+    for _ in 0..LOCK_ATTEMPTS {
         if let Some(lock) = directory.lock()? {
             return Ok(Some(lock));
         }
-        std::thread::sleep(LOCK_PAUSE);
+        std::thread::sleep(LOCK_RETRY_INTERVAL);
     }
     Ok(None)
 }
 
-/// From here on this is the first process of its namespace: when it ends, all others there are killed.
+/// Runs as PID 1 of the new namespace. When it exits, the kernel kills all other processes there.
 fn serve(directory: &Directory, request: &Request) -> Result<(), Error> {
-    let failed = || "make the service's process".to_owned();
-    let keeper = own_id().tried(failed)?;
-    let (output, its_output) = pipe_with(PipeFlags::CLOEXEC).tried(failed)?;
-    let (mut gate, its_gate) = UnixStream::pair().tried(failed)?;
-    let service = match fork().tried(failed)? {
+    let failed = || "fork the service".to_owned();
+    let keeper = own_id().context(failed)?;
+    let (output, child_output) = pipe_with(PipeFlags::CLOEXEC).context(failed)?;
+    let (mut gate, child_gate) = UnixStream::pair().context(failed)?;
+    let service = match fork().context(failed)? {
         Fork::Parent(pid) => pid,
         Fork::Child => {
             drop((gate, output));
-            become_service(request, its_gate, &its_output)
+            exec_service(request, child_gate, &child_output)
         }
     };
-    drop((its_gate, its_output));
+    drop((child_gate, child_output));
     let output_file =
-        Output::open(&directory.output(), request.most_output_bytes).tried(|| "open its log".to_owned())?;
-    // The service waits at the gate until it is written down who it is, so that none runs that nobody knows.
-    let id = receive_id(&mut gate).tried(failed)?;
-    let boot_id = boot_id().tried(|| "read the id of this boot".to_owned())?;
-    let mut kept = Kept { boot_id, keeper: keeper.into(), service: id.into(), begun: false };
-    let unwritten = || format!("write into {}", directory.path().display());
-    directory.set_kept(&kept).tried(unwritten)?;
-    gate.write_all(&[1]).tried(failed)?;
-    // Its side of the gate closes when it becomes its program, or ends.
-    gate.read_to_end(&mut Vec::new()).tried(failed)?;
-    kept.begun = true;
-    directory.set_kept(&kept).tried(unwritten)?;
-    // The standard output was the daemon's to wait for; only the service's own copy is left, until it is its program.
-    helper::silence().tried(failed)?;
-    // Where both are the same user, the service must not reach into its keeper.
-    rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable).tried(failed)?;
+        Output::open(&directory.output(), request.most_output_bytes).context(|| "open its log".to_owned())?;
+    // The service blocks on `gate` until its PID is recorded, so that no untracked service can run.
+    let id = receive_id(&mut gate).context(failed)?;
+    let boot_id = boot_id().context(|| "read the id of this boot".to_owned())?;
+    let mut record = ProcessRecord { boot_id, keeper: keeper.into(), service: id.into(), begun: false };
+    let write_failed = || format!("write into {}", directory.path().display());
+    directory.set_record(&record).context(write_failed)?;
+    gate.write_all(&[1]).context(failed)?;
+    // The service's end of `gate` closes on `exec` or exit.
+    gate.read_to_end(&mut Vec::new()).context(failed)?;
+    record.begun = true;
+    directory.set_record(&record).context(write_failed)?;
+    // Close stdout, on which the daemon is waiting. The service's copy closes on `exec`.
+    helper::close_stdio().context(failed)?;
+    // Prevent a service with the same UID from tracing its keeper.
+    rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable).context(failed)?;
     let copier = std::thread::spawn(move || output_file.copy(File::from(output)));
-    let ending = wait(service).tried(|| "wait for the service".to_owned())?;
-    end_the_rest().tried(|| "end what the service left".to_owned())?;
+    let ending = wait(service).context(|| "wait for the service".to_owned())?;
+    kill_remaining().context(|| "kill the service's remaining processes".to_owned())?;
     let _ = copier.join();
-    directory.set_ended(ending).tried(unwritten)
+    directory.set_exit_status(ending).context(write_failed)
 }
 
-/// Waits for the service, and collects whatever else ends meanwhile, as the first process must.
+/// Waits for the service to exit. Also reaps orphans, as PID 1 must.
 fn wait(service: Pid) -> io::Result<Ending> {
     loop {
         match rustix::process::wait(WaitOptions::empty()) {
@@ -155,10 +154,10 @@ fn wait(service: Pid) -> io::Result<Ending> {
     }
 }
 
-fn end_the_rest() -> io::Result<()> {
-    // The group of process 1 is the kernel's word for every process of the namespace but process 1. That must be ours.
+fn kill_remaining() -> io::Result<()> {
+    // This is `kill(-1)`, which signals every other process in the PID namespace. It is safe only in a private one.
     if !rustix::process::getpid().is_init() {
-        return Err(io::Error::other("this keeper has no process namespace of its own, and would end everybody's"));
+        return Err(io::Error::other("refusing to kill all processes: the keeper is not in its own PID namespace"));
     }
     match rustix::process::kill_process_group(Pid::INIT, Signal::KILL) {
         Ok(()) | Err(Errno::SRCH) => {}
@@ -173,34 +172,34 @@ fn end_the_rest() -> io::Result<()> {
     }
 }
 
-/// Becomes the service's program, or says to the daemon and to the service's log why not.
-fn become_service(request: &Request, mut gate: UnixStream, output: &OwnedFd) -> ! {
+/// Enters the sandbox and executes the service. Reports a failure to the daemon and in the service's log.
+fn exec_service(request: &Request, mut gate: UnixStream, output: &OwnedFd) -> ! {
     let status = rustix::io::fcntl_dupfd_cloexec(io::stdout(), 3);
     let mut attempt = || -> Result<Infallible, Error> {
         let failed = || "prepare the service's process".to_owned();
-        helper::silence().tried(failed)?;
-        rustix::stdio::dup2_stdout(output).tried(failed)?;
-        rustix::stdio::dup2_stderr(output).tried(failed)?;
-        let id = own_id().tried(failed)?;
-        gate.write_all(&id.pid.to_be_bytes()).tried(failed)?;
-        gate.read_exact(&mut [0]).tried(failed)?;
-        walls::enter(request)?;
+        helper::close_stdio().context(failed)?;
+        rustix::stdio::dup2_stdout(output).context(failed)?;
+        rustix::stdio::dup2_stderr(output).context(failed)?;
+        let id = own_id().context(failed)?;
+        gate.write_all(&id.pid.to_be_bytes()).context(failed)?;
+        gate.read_exact(&mut [0]).context(failed)?;
+        sandbox::enter(request)?;
         let launch = &request.launch;
         rustix::process::chdir(&launch.working_directory)
-            .tried(|| format!("enter the working directory {}", launch.working_directory.display()))?;
+            .context(|| format!("enter the working directory {}", launch.working_directory.display()))?;
         let mut command = Command::new(&launch.executable);
         Err(command.args(&launch.arguments).env_clear().envs(&request.variables).exec())
-            .tried(|| format!("run {}", launch.executable.display()))
+            .context(|| format!("run {}", launch.executable.display()))
     };
     let Err(error) = attempt();
     let message = runtime::error_chain(&error);
-    // What nobody reads is lost; the exit code says the rest.
+    // If these writes fail, the exit code still reports the failure.
     let _ = writeln!(io::stderr(), "idunn: {message}");
     let _ = status.map(|status| File::from(status).write_all(message.as_bytes()));
     std::process::exit(NOT_STARTED)
 }
 
-/// This process as the host counts: `/proc` is still the host's, whatever namespace this process is in.
+/// Returns this process's ID on the host. `/proc` is still the host's mount, despite the new PID namespace.
 fn own_id() -> io::Result<ProcessId> {
     let link = std::fs::read_link("/proc/self")?;
     let pid = link.to_str().and_then(|pid| pid.parse().ok()).ok_or(io::ErrorKind::InvalidData)?;

@@ -1,26 +1,26 @@
-//! What a service prints, in two files that together never grow beyond their bound.
+//! A service's output log, rotated between two files of bounded total size.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
-/// Writes to one file until it is full, then keeps that as the older one and begins anew.
+/// A log writer that rotates its file when it is full.
 pub(super) struct Output {
     path: PathBuf,
     file: File,
     length: u64,
-    most: u64,
+    limit: u64,
 }
 
 impl Output {
-    /// Appends at `path`; both files together stay within `most_bytes`.
-    pub(super) fn open(path: &Path, most_bytes: u64) -> io::Result<Self> {
+    /// Opens `path` for appending. Both files together stay within `max_bytes`.
+    pub(super) fn open(path: &Path, max_bytes: u64) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         let length = file.metadata()?.len();
-        Ok(Self { path: path.to_owned(), file, length, most: (most_bytes / 2).max(1) })
+        Ok(Self { path: path.to_owned(), file, length, limit: (max_bytes / 2).max(1) })
     }
 
-    /// Copies all that comes. What cannot be written, as on a full disk, is lost: the service must not wait for it.
+    /// Copies until EOF. Drops output that cannot be written, as on a full disk, so that the service never blocks.
     pub(super) fn copy(mut self, mut from: impl Read) {
         let mut buffer = vec![0; 1 << 14];
         loop {
@@ -35,47 +35,46 @@ impl Output {
 
     fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            if self.length >= self.most {
-                fs::rename(&self.path, older(&self.path))?;
-                *self = Self::open(&self.path, self.most * 2)?;
+            if self.length >= self.limit {
+                fs::rename(&self.path, rotated_path(&self.path))?;
+                *self = Self::open(&self.path, self.limit * 2)?;
             }
-            let room = usize::try_from(self.most - self.length).unwrap_or(usize::MAX).min(bytes.len());
-            self.file.write_all(&bytes[..room])?;
-            self.length += room as u64;
-            bytes = &bytes[room..];
+            let count = usize::try_from(self.limit - self.length).unwrap_or(usize::MAX).min(bytes.len());
+            self.file.write_all(&bytes[..count])?;
+            self.length += count as u64;
+            bytes = &bytes[count..];
         }
         Ok(())
     }
 }
 
-fn older(path: &Path) -> PathBuf {
+fn rotated_path(path: &Path) -> PathBuf {
     path.with_extension("1")
 }
 
-/// The last bytes of what was printed, at most `most`.
-pub(super) fn tail(path: &Path, most: usize) -> io::Result<Vec<u8>> {
-    let newest = tail_of(path, most)?;
-    let mut text = tail_of(&older(path), most - newest.len())?;
+/// Returns the last `limit` bytes of the log.
+pub(super) fn tail(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
+    let newest = tail_of(path, limit)?;
+    let mut text = tail_of(&rotated_path(path), limit - newest.len())?;
     text.extend(newest);
     Ok(text)
 }
 
-fn tail_of(path: &Path, most: usize) -> io::Result<Vec<u8>> {
+fn tail_of(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
     let mut file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
     let length = file.metadata()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(most as u64)))?;
+    file.seek(SeekFrom::Start(length.saturating_sub(limit as u64)))?;
     let mut text = Vec::new();
-    file.take(most as u64).read_to_end(&mut text)?;
+    file.take(limit as u64).read_to_end(&mut text)?;
     Ok(text)
 }
 
 #[cfg(test)]
 mod tests {
-    //! What is kept of a long output.
     #![allow(clippy::unwrap_used)]
 
     use super::*;
@@ -84,10 +83,10 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn the_end_of_the_output_is_kept_within_the_bound(
+        fn keeps_the_latest_output_within_the_limit(
             pieces in proptest::collection::vec(0usize..40, 0..20),
-            most in 2u64..64,
-            asked in 0usize..80,
+            limit in 2u64..64,
+            requested in 0usize..80,
         ) {
             let directory = test_support::tempdir();
             let path = directory.path().join("output");
@@ -95,15 +94,15 @@ mod tests {
             let mut rest = all.as_slice();
             for length in pieces {
                 let (piece, after) = rest.split_at(length);
-                // Opened anew each time, as after a restart.
-                Output::open(&path, most).unwrap().copy(piece);
+                // Reopen each time, as after a restart.
+                Output::open(&path, limit).unwrap().copy(piece);
                 rest = after;
             }
             let kept = tail(&path, usize::MAX).unwrap();
-            prop_assert!(kept.len() as u64 <= most);
-            prop_assert!(kept.len() as u64 >= (all.len() as u64).min(most / 2));
+            prop_assert!(kept.len() as u64 <= limit);
+            prop_assert!(kept.len() as u64 >= (all.len() as u64).min(limit / 2));
             prop_assert!(all.ends_with(&kept));
-            prop_assert!(kept.ends_with(&tail(&path, asked).unwrap()));
+            prop_assert!(kept.ends_with(&tail(&path, requested).unwrap()));
         }
     }
 }

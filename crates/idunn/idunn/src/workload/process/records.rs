@@ -1,4 +1,4 @@
-//! The directory of an instance: who keeps it, how it ended, whose user it has. Only the daemon's user can read it.
+//! The records in an instance's directory: its processes, user and exit status. Only the daemon's user can read them.
 
 use idunn_runtime::{Digest, Name};
 use os_linux::process::ProcessId;
@@ -12,17 +12,17 @@ use std::path::{Path, PathBuf};
 
 use crate::workload::Ending;
 
-/// The processes of an instance, written before its program may begin.
+/// The processes of an instance. Written before the service may call `exec`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Kept {
+pub(super) struct ProcessRecord {
     pub(super) boot_id: String,
     pub(super) keeper: Id,
     pub(super) service: Id,
-    /// Whether the service is its own program by now, or has failed to be.
+    /// Whether the service's `exec` has succeeded or failed.
     pub(super) begun: bool,
 }
 
-/// Process id and start.
+/// A PID and its start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Id(u32, u64);
 
@@ -38,7 +38,7 @@ impl From<Id> for ProcessId {
     }
 }
 
-/// Whose instance it is, and who it is on this host.
+/// The target of an instance, and the user that it runs as.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Owner {
     pub(super) target: Name,
@@ -46,9 +46,9 @@ pub(super) struct Owner {
     pub(super) gid: u32,
 }
 
-/// When an instance was asked to end, by the clock that only a boot resets.
+/// When SIGTERM was sent, on the monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Asked {
+pub(super) struct StopRequest {
     pub(super) seconds: i64,
 }
 
@@ -73,7 +73,7 @@ impl Directory {
         self.0.join("output")
     }
 
-    /// Held by the keeper for its whole life. `None` when somebody holds it.
+    /// Tries to take the lock that a keeper holds while it runs. Returns `None` if it is held.
     pub(super) fn lock(&self) -> io::Result<Option<File>> {
         let directory = File::open(&self.0)?;
         match flock(&directory, FlockOperation::NonBlockingLockExclusive) {
@@ -83,19 +83,19 @@ impl Directory {
         }
     }
 
-    pub(super) fn kept(&self) -> io::Result<Option<Kept>> {
+    pub(super) fn record(&self) -> io::Result<Option<ProcessRecord>> {
         self.read("kept")
     }
 
-    pub(super) fn set_kept(&self, kept: &Kept) -> io::Result<()> {
-        self.write("kept", kept)
+    pub(super) fn set_record(&self, record: &ProcessRecord) -> io::Result<()> {
+        self.write("kept", record)
     }
 
-    pub(super) fn ended(&self) -> io::Result<Option<Ending>> {
+    pub(super) fn exit_status(&self) -> io::Result<Option<Ending>> {
         self.read("ended")
     }
 
-    pub(super) fn set_ended(&self, ending: Ending) -> io::Result<()> {
+    pub(super) fn set_exit_status(&self, ending: Ending) -> io::Result<()> {
         self.write("ended", &ending)
     }
 
@@ -107,12 +107,12 @@ impl Directory {
         self.write("owner", owner)
     }
 
-    pub(super) fn asked(&self) -> io::Result<Option<Asked>> {
+    pub(super) fn stop_request(&self) -> io::Result<Option<StopRequest>> {
         self.read("asked")
     }
 
-    pub(super) fn set_asked(&self, asked: Asked) -> io::Result<()> {
-        self.write("asked", &asked)
+    pub(super) fn set_stop_request(&self, stop_request: StopRequest) -> io::Result<()> {
+        self.write("asked", &stop_request)
     }
 
     fn read<T: DeserializeOwned>(&self, name: &str) -> io::Result<Option<T>> {
@@ -123,7 +123,7 @@ impl Directory {
         }
     }
 
-    /// Not forced to the device: these files are about processes, which do not outlive a power cut either.
+    /// No fsync is needed, because the recorded processes do not survive a power failure either.
     fn write<T: Serialize>(&self, name: &str, value: &T) -> io::Result<()> {
         let staged = self.0.join(format!("{name}.new"));
         fs::write(&staged, serde_json::to_vec(value)?)?;

@@ -1,4 +1,4 @@
-//! What is asked of systemd over D-Bus, and what it answers.
+//! A minimal D-Bus client for systemd.
 
 use super::super::{Ending, Error};
 use rustix::time::{ClockId, clock_gettime};
@@ -14,21 +14,21 @@ const MANAGER: &str = "org.freedesktop.systemd1.Manager";
 const PROPERTIES: &str = "org.freedesktop.DBus.Properties";
 const ROOT: &str = "/org/freedesktop/systemd1";
 
-/// A connection that is made when it is needed, and again when it broke.
+/// Connects on first use, and reconnects after an I/O error.
 #[derive(Debug)]
 pub(super) struct Bus {
     timeout: Duration,
     connection: Mutex<Option<Connection>>,
 }
 
-/// A unit as systemd sees it.
+/// The state of a unit.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct State {
     pub(super) active: String,
     pub(super) main_pid: u32,
     /// Differs each time that a unit of this name is started.
     pub(super) invocation: Vec<u8>,
-    /// As in `waitid`: 1 exited, 2 killed, 3 dumped; 0 while nothing has ended.
+    /// As in `waitid`: 1 exited, 2 killed, 3 dumped core. 0 while the process is running.
     end_code: i32,
     end_status: i32,
     /// When it stopped being active, in microseconds of the monotonic clock.
@@ -44,7 +44,7 @@ impl State {
         }
     }
 
-    /// How long it has been asked to end.
+    /// Returns how long the unit has been deactivating.
     pub(super) fn stopping_for(&self) -> Option<Duration> {
         let now = Duration::try_from(clock_gettime(ClockId::Monotonic)).ok()?;
         (self.active == "deactivating").then(|| now.saturating_sub(Duration::from_micros(self.inactive_since)))
@@ -102,12 +102,12 @@ impl Bus {
         digits.parse().map_err(|_| Error::Refused(format!("systemd has the unknown version {text:?}")))
     }
 
-    /// Asks for a new transient unit.
+    /// Starts a transient unit.
     pub(super) fn start(&self, unit: &str, properties: Vec<(&str, Value<'_>)>) -> Result<(), Error> {
         let others: Vec<(&str, Vec<(&str, Value<'_>)>)> = Vec::new();
         match self.manage("StartTransientUnit", &(unit, "fail", properties, others)) {
             Ok(OwnedObjectPath { .. }) => Ok(()),
-            // An answer, which will be the same next time.
+            // systemd rejected the request, so a retry would fail too.
             Err(zbus::Error::MethodError(name, text, _)) => {
                 Err(Error::Refused(format!("systemd refuses {unit}: {}", text.unwrap_or_else(|| name.to_string()))))
             }
@@ -122,15 +122,15 @@ impl Bus {
             Err(error) if is_unknown(&error) => return Ok(None),
             result => result.map_err(|error| failed(action(), error))?,
         };
-        // Empty names all interfaces.
+        // An empty interface name selects all interfaces.
         let all: HashMap<String, OwnedValue> = match self.call(path.as_str(), PROPERTIES, "GetAll", &"") {
             Err(error) if is_unknown(&error) => return Ok(None),
             result => result.map_err(|error| failed(action(), error))?,
         };
-        let mut all = Answers(all);
+        let mut all = Properties(all);
         let mut active: String = all.take("ActiveState");
         if active == "inactive" && all.has_job() {
-            // Taken, but not begun.
+            // The start job is queued but has not run yet.
             "activating".clone_into(&mut active);
         }
         Ok(Some(State {
@@ -144,21 +144,21 @@ impl Bus {
     }
 
     pub(super) fn stop(&self, unit: &str) -> Result<(), Error> {
-        let asked: zbus::Result<OwnedObjectPath> = self.manage("StopUnit", &(unit, "replace"));
-        unless_unknown(asked.map(drop), || format!("stop {unit}"))
+        let job: zbus::Result<OwnedObjectPath> = self.manage("StopUnit", &(unit, "replace"));
+        unless_unknown(job.map(drop), || format!("stop {unit}"))
     }
 
-    /// Ends every process of a unit at once.
+    /// Sends SIGKILL to every process of a unit.
     pub(super) fn kill(&self, unit: &str) -> Result<(), Error> {
         unless_unknown(self.manage("KillUnit", &(unit, "all", 9i32)), || format!("kill {unit}"))
     }
 
-    /// Lets systemd forget how a unit ended.
-    pub(super) fn forget(&self, unit: &str) -> Result<(), Error> {
+    /// Resets a failed unit, so that systemd unloads it.
+    pub(super) fn reset_failed(&self, unit: &str) -> Result<(), Error> {
         unless_unknown(self.manage("ResetFailedUnit", &unit), || format!("reset {unit}"))
     }
 
-    /// Names of the units that systemd has.
+    /// Lists the loaded units that match `pattern`.
     pub(super) fn units(&self, pattern: &str) -> Result<Vec<String>, Error> {
         type Unit = (String, String, String, String, String, String, OwnedObjectPath, u32, String, OwnedObjectPath);
         let no_states: [&str; 0] = [];
@@ -169,11 +169,11 @@ impl Bus {
     }
 }
 
-/// Properties by name; one that is missing or of another type is as if nothing had happened yet.
-struct Answers(HashMap<String, OwnedValue>);
+/// A unit's properties. One that is missing or has an unexpected type reads as its default.
+struct Properties(HashMap<String, OwnedValue>);
 
-impl Answers {
-    /// Whether something is to be done with the unit: a job has a number that is not zero.
+impl Properties {
+    /// Whether the unit has a pending job, that is, a nonzero job ID.
     fn has_job(&self) -> bool {
         match self.0.get("Job").map(|job| &**job) {
             Some(Value::Structure(job)) => !matches!(job.fields().first(), Some(Value::U32(0))),

@@ -1,35 +1,35 @@
-//! A launch as the properties of a transient unit.
+//! Converts a launch to the properties of a transient unit.
 
 use crate::workload::{Launch, Network, OPEN_FILES, StartOptions};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use zbus::zvariant::Value;
 
-/// The first version with all that is asked for.
-pub(super) const OLDEST: u32 = 250;
+/// The first systemd version that supports all the properties used here.
+pub(super) const MIN_VERSION: u32 = 250;
 
-/// Places that a unit has of its own, or that are hidden from it. What a launch shows there is bound into them.
+/// Directories that are private or hidden in a unit. Paths below them need bind mounts.
 const HIDDEN: [&str; 5] = ["/tmp", "/var/tmp", "/home", "/root", "/run/user"];
 
-/// A bind mount takes along what is mounted below.
+/// `MS_REC`: the bind mount includes submounts.
 const RECURSIVE: u64 = 0x4000;
 
 /// Whether systemd can limit the memory of a unit as a whole.
-pub(super) fn memory_is_counted() -> bool {
+pub(super) fn has_memory_controller() -> bool {
     std::fs::read_to_string("/sys/fs/cgroup/cgroup.controllers")
         .is_ok_and(|controllers| controllers.split_whitespace().any(|controller| controller == "memory"))
 }
 
-/// Everything that a unit is. No secret is in it, because everybody may read it.
+/// Returns the unit's properties. They are world-readable, so they contain no secrets.
 ///
-/// `PrivatePIDs` is left out: it would make the service process 1, which the kernel shields from signals that it does
-/// not handle, and most services do not expect that.
+/// `PrivatePIDs` is not set. It would make the service PID 1, which ignores signals that it has no handler for, and
+/// most services do not expect that.
 pub(super) fn properties(
     launch: &Launch,
     unit: &str,
     secrets: &Path,
-    most_grace: Duration,
-    memory_is_counted: bool,
+    stop_timeout: Duration,
+    has_memory_controller: bool,
 ) -> Vec<(&'static str, Value<'static>)> {
     let text = |path: &Path| path.display().to_string();
     let (mut hidden_read_only, read_only) = split(&launch.read_only);
@@ -55,16 +55,16 @@ pub(super) fn properties(
     let mut properties = vec![
         ("Description", Value::from(format!("Idunn {} {}", launch.target, launch.instance))),
         ("Type", "exec".into()),
-        // As it is written: systemd replaces no `$NAME` in it.
+        // Pass the arguments literally, without expanding `$NAME`.
         ("ExecStartEx", vec![(program, command, vec!["no-env-expand".to_owned()])].into()),
         ("Environment", environment.into()),
         ("WorkingDirectory", text(&launch.working_directory).into()),
         ("LoadCredential", load.into()),
-        // How it ends.
+        // Stopping.
         ("Restart", "no".into()),
         ("KillMode", "mixed".into()),
-        ("TimeoutStopUSec", microseconds(most_grace).into()),
-        // Who it is.
+        ("TimeoutStopUSec", microseconds(stop_timeout).into()),
+        // User and privileges.
         ("DynamicUser", launch.user.is_none().into()),
         ("SupplementaryGroups", Vec::<String>::new().into()),
         ("CapabilityBoundingSet", 0u64.into()),
@@ -73,7 +73,7 @@ pub(super) fn properties(
         ("RestrictSUIDSGID", true.into()),
         ("LockPersonality", true.into()),
         ("UMask", 0o007u32.into()),
-        // What it sees and may write.
+        // File system and network isolation.
         ("ProtectSystem", "strict".into()),
         ("ProtectHome", "tmpfs".into()),
         ("ProtectProc", "invisible".into()),
@@ -90,13 +90,13 @@ pub(super) fn properties(
         ("BindReadOnlyPaths", bind(hidden_read_only).into()),
         ("BindPaths", bind(hidden_read_write).into()),
         ("PrivateNetwork", (launch.network == Network::None).into()),
-        // What it may use up.
+        // Resource limits.
         ("MemoryMax", limits.memory_bytes.into()),
         ("CPUQuotaPerSecUSec", (u64::from(limits.cpu_percent) * 10_000).into()),
         ("TasksMax", u64::from(limits.tasks).into()),
         ("LimitCORE", 0u64.into()),
     ];
-    if !memory_is_counted {
+    if !has_memory_controller {
         properties.push(("LimitDATA", limits.memory_bytes.into()));
     }
     properties.extend(launch.user.clone().map(|user| ("User", user.into())));
@@ -124,7 +124,7 @@ pub(super) fn optional_properties(options: &StartOptions) -> Vec<(&'static str, 
     properties
 }
 
-/// Those in hidden places, and the others.
+/// Splits paths into those below a [`HIDDEN`] directory and the rest.
 fn split(paths: &[PathBuf]) -> (Vec<PathBuf>, Vec<PathBuf>) {
     paths.iter().cloned().partition(|path| HIDDEN.iter().any(|hidden| path.starts_with(hidden)))
 }

@@ -1,4 +1,4 @@
-//! What systemd is asked for.
+//! Tests of the generated unit properties.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -27,18 +27,18 @@ fn launch() -> Launch {
     }
 }
 
-fn shown(launch: &Launch, memory_is_counted: bool) -> BTreeMap<&'static str, String> {
+fn rendered(launch: &Launch, has_memory_controller: bool) -> BTreeMap<&'static str, String> {
     let secrets = Path::new("/run/idunn/secrets/x");
-    let properties = properties(launch, "idunn-x.service", secrets, Duration::from_secs(300), memory_is_counted);
+    let properties = properties(launch, "idunn-x.service", secrets, Duration::from_secs(300), has_memory_controller);
     let count = properties.len();
-    let shown: BTreeMap<_, _> = properties.into_iter().map(|(name, value)| (name, value.to_string())).collect();
-    assert_eq!(shown.len(), count, "a property is there twice");
-    shown
+    let rendered: BTreeMap<_, _> = properties.into_iter().map(|(name, value)| (name, value.to_string())).collect();
+    assert_eq!(rendered.len(), count, "duplicate property");
+    rendered
 }
 
 #[test]
-fn a_launch_becomes_a_unit() {
-    let shown = shown(&launch(), true);
+fn converts_a_launch_to_unit_properties() {
+    let rendered = rendered(&launch(), true);
     let program = "/srv/lantern/releases/one/lanternd";
     for (name, expected) in [
         ("ExecStartEx", format!(r#"[("{program}", ["{program}", "--price", "$5 %n"], ["no-env-expand"])]"#)),
@@ -57,27 +57,27 @@ fn a_launch_becomes_a_unit() {
         ("MemoryMax", "uint64 536870912".to_owned()),
         ("TimeoutStopUSec", "uint64 300000000".to_owned()),
     ] {
-        assert_eq!(shown.get(name), Some(&expected), "{name}");
+        assert_eq!(rendered.get(name), Some(&expected), "{name}");
     }
-    let environment = &shown["Environment"];
+    let environment = &rendered["Environment"];
     for variable in
         ["LEVEL=info", "KEY=/run/credentials/idunn-x.service/KEY", "GAMECULT_IDUNN_CANDIDATE_BIND=127.0.0.1:18840"]
     {
         assert!(environment.contains(variable), "{variable} is missing in {environment}");
     }
-    assert!(!shown.contains_key("User") && !shown.contains_key("LimitDATA"));
-    assert!(shown.values().all(|value| !value.contains("hidden")), "a secret is shown");
+    assert!(!rendered.contains_key("User") && !rendered.contains_key("LimitDATA"));
+    assert!(rendered.values().all(|value| !value.contains("hidden")), "a secret is shown");
 }
 
 #[test]
-fn what_the_operator_grants_is_in_the_unit_and_nothing_else() {
+fn applies_user_device_and_network_settings() {
     let granted = Launch {
         user: Some("lantern".to_owned()),
         devices: vec!["/dev/dri/card0".into()],
         network: Network::None,
         ..launch()
     };
-    let shown = shown(&granted, false);
+    let rendered = rendered(&granted, false);
     for (name, expected) in [
         ("DynamicUser", "false"),
         ("User", r#""lantern""#),
@@ -86,7 +86,7 @@ fn what_the_operator_grants_is_in_the_unit_and_nothing_else() {
         ("PrivateNetwork", "true"),
         ("LimitDATA", "uint64 536870912"),
     ] {
-        assert_eq!(shown.get(name).map(String::as_str), Some(expected), "{name}");
+        assert_eq!(rendered.get(name).map(String::as_str), Some(expected), "{name}");
     }
-    assert!(!shown.contains_key("PrivateDevices"));
+    assert!(!rendered.contains_key("PrivateDevices"));
 }

@@ -1,0 +1,133 @@
+//! Downloads external build inputs as an unprivileged user and verifies their digests.
+
+#[cfg(test)]
+mod tests;
+
+use crate::config::recipe::ExternalInput;
+use crate::system::command::{Bounds, Running, lock, run_as};
+use os_linux::child::ChildLimits;
+use ring::digest::{Context, SHA256};
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+/// A cache of inputs, named by digest. An operator may also add files to it manually.
+#[derive(Clone, Debug)]
+pub struct Inputs {
+    /// The cache directory.
+    pub root: PathBuf,
+    /// The maximum size of a download.
+    pub maximum_bytes: u64,
+    /// A CA bundle for HTTPS. Defaults to the host's trust store.
+    pub authorities: Option<PathBuf>,
+}
+
+/// An error from fetching an input.
+#[derive(Debug, thiserror::Error)]
+pub enum InputError {
+    /// The download failed or has the wrong digest.
+    #[error("input {input}: {problem}")]
+    Refused {
+        /// The ID of the input.
+        input: String,
+        /// The description of the problem.
+        problem: String,
+    },
+    /// A local I/O error, a timeout or a cancellation.
+    #[error("cannot store input {input}")]
+    Io {
+        /// The ID of the input.
+        input: String,
+        /// The underlying error.
+        source: io::Error,
+    },
+}
+
+impl Inputs {
+    /// Returns the path of a cached input. If necessary, downloads it with the UID and GID in `fetcher`.
+    ///
+    /// # Errors
+    /// Fails if the download fails or has the wrong digest.
+    pub fn get(&self, input: &ExternalInput, fetcher: (u32, u32), bounds: &Bounds) -> Result<PathBuf, InputError> {
+        let path = self.root.join(input.sha256.as_str());
+        let failed = |source| InputError::Io { input: input.id.to_string(), source };
+        let is_cached = || match File::open(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            file => Ok(digest(file?, &mut io::sink())? == input.sha256.as_str()),
+        };
+        if is_cached().map_err(failed)? {
+            return Ok(path);
+        }
+        fs::create_dir_all(&self.root).map_err(failed)?;
+        let staged = path.with_extension("new");
+        let mut file = lock(&staged, bounds).map_err(failed)?;
+        // The previous holder of the lock may have downloaded it.
+        if is_cached().map_err(failed)? {
+            return Ok(path);
+        }
+        let fetched = file.set_len(0).map_err(failed).and_then(|()| self.fetch(input, fetcher, &mut file, bounds));
+        let result = fetched.and_then(|()| fs::rename(&staged, &path).map_err(failed));
+        // Truncate the file but keep it, because other builds may be waiting for its lock.
+        result.inspect_err(|_| _ = file.set_len(0)).map(|()| path)
+    }
+
+    fn fetch(
+        &self,
+        input: &ExternalInput,
+        fetcher: (u32, u32),
+        file: &mut File,
+        bounds: &Bounds,
+    ) -> Result<(), InputError> {
+        let failed = |source| InputError::Io { input: input.id.to_string(), source };
+        let refused = |problem| InputError::Refused { input: input.id.to_string(), problem };
+        let mut command = Command::new("curl");
+        command.env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin").stdin(Stdio::null()).current_dir("/");
+        command.envs(crate::system::command::proxy_variables());
+        // `--disable` skips `.curlrc`, and must be the first argument.
+        command.args(["--disable", "--fail", "--silent", "--show-error", "--location", "--max-redirs", "5"]);
+        command.args([
+            "--proto",
+            "=https",
+            "--proto-redir",
+            "=https",
+            "--max-filesize",
+            &self.maximum_bytes.to_string(),
+        ]);
+        if let Some(authorities) = &self.authorities {
+            command.arg("--cacert").arg(authorities);
+        }
+        command.args(["--url", input.url.as_str()]);
+        run_as(&mut command, fetcher);
+        let mut running = Running::start(&mut command, ChildLimits::default(), bounds).map_err(failed)?;
+        let found = digest(running.by_ref().take(self.maximum_bytes + 1), file).map_err(failed)?;
+        if file.metadata().map_err(failed)?.len() > self.maximum_bytes {
+            return Err(refused(format!("{} is longer than {} bytes", input.url, self.maximum_bytes)));
+        }
+        let (status, stderr) = running.finish().map_err(failed)?;
+        if !status.success() {
+            return Err(refused(format!("{} cannot be fetched: {stderr}", input.url)));
+        }
+        if found != input.sha256.as_str() {
+            return Err(refused(format!(
+                "{} has the SHA-256 {found}, and the recipe expects {}",
+                input.url, input.sha256
+            )));
+        }
+        file.sync_all().map_err(failed)
+    }
+}
+
+fn digest(mut from: impl Read, to: &mut impl Write) -> io::Result<String> {
+    let mut context = Context::new(&SHA256);
+    let mut buffer = vec![0; 64 * 1024];
+    loop {
+        let count = from.read(&mut buffer)?;
+        if count == 0 {
+            break;
+        }
+        context.update(&buffer[..count]);
+        to.write_all(&buffer[..count])?;
+    }
+    Ok(context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect())
+}

@@ -1,0 +1,68 @@
+//! Cancels a step that exceeds its disk limit.
+
+use super::StepPaths;
+use crate::config::binding::Runner;
+use crate::system::command::Cancel;
+use crate::system::disk::{LOW_SPACE_MESSAGE, is_low_on_space};
+use std::io;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::{Duration, Instant};
+
+/// The interval for checking free space.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Measuring a large tree is slow, so scans are spaced by this multiple of their duration.
+const SCAN_BACKOFF_FACTOR: u32 = 20;
+
+/// A step whose tree changes too fast to be measured this many times in a row counts as over its limit.
+const MAX_SCAN_FAILURES: u32 = 10;
+
+/// Runs `work` and cancels it if it uses too much disk space. Returns its result and the reason for any cancellation.
+pub(super) fn with_limit<T>(
+    runner: &Runner,
+    paths: StepPaths<'_>,
+    cancel: &Cancel,
+    work: impl FnOnce(&Cancel) -> T,
+) -> (T, Option<String>) {
+    let child = cancel.child();
+    let (watched, (done_tx, done_rx)) = (child.clone(), channel::<()>());
+    std::thread::scope(|scope| {
+        let watch = scope.spawn(move || {
+            let (mut next, mut failed) = (Instant::now(), 0);
+            loop {
+                let last = done_rx.recv_timeout(CHECK_INTERVAL) != Err(RecvTimeoutError::Timeout);
+                let started = Instant::now();
+                let mut violation =
+                    is_low_on_space(paths.workspace).unwrap_or_default().then(|| LOW_SPACE_MESSAGE.to_owned());
+                if violation.is_none() && (last || started >= next) {
+                    let counted = check_usage(runner, paths);
+                    failed = if counted.is_ok() { 0 } else { failed + 1 };
+                    let reason = || "its disk usage cannot be measured, because its files change too fast".to_owned();
+                    violation = counted.unwrap_or_else(|_| (failed >= MAX_SCAN_FAILURES).then(reason));
+                    next = started + started.elapsed() * SCAN_BACKOFF_FACTOR;
+                }
+                if violation.is_some() {
+                    watched.cancel();
+                }
+                if last || violation.is_some() {
+                    return violation;
+                }
+            }
+        });
+        let result = work(&child);
+        drop(done_tx);
+        (result, watch.join().unwrap_or_default())
+    })
+}
+
+/// Measures the step's disk usage, and returns a message if it exceeds the limit.
+fn check_usage(runner: &Runner, paths: StepPaths<'_>) -> io::Result<Option<String>> {
+    let limit = runner.disk_mebibytes;
+    let cache = if paths.cache.exists() { os_linux::tree::size(paths.cache)? } else { 0 };
+    let used = os_linux::tree::size(paths.workspace)? + cache;
+    let reason = || {
+        let used = used >> 20;
+        format!("its workspace and cache use {used} MiB, but `disk_mebibytes` is {limit}")
+    };
+    Ok((used > u64::from(limit) << 20).then(reason))
+}

@@ -1,0 +1,197 @@
+//! The conformance suite for runner drivers, and tests of the container engines' command line.
+
+use super::log::Log;
+use super::{Driver, StepError, StepPaths, check, engine, job, run};
+use crate::config::binding::Runner;
+use crate::config::recipe::Step;
+use crate::system::cgroup::Cgroups;
+use crate::system::command::Cancel;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use tempfile::TempDir;
+
+/// A workspace and a runner's TOML configuration.
+struct Fixture {
+    directory: TempDir,
+    runner: String,
+}
+
+impl Fixture {
+    fn new(runner: &str) -> Self {
+        let directory = test_support::tempdir();
+        fs::set_permissions(directory.path(), Permissions::from_mode(0o711)).unwrap();
+        let fixture = Self { directory, runner: format!("allowed_programs = [\"sh\"]\n{runner}") };
+        for name in ["workspace", "scratch"] {
+            fs::create_dir(fixture.path(name)).unwrap();
+        }
+        super::set_owner(&fixture.path("workspace"), fixture.runner().user.ids()).unwrap();
+        fixture
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    fn runner(&self) -> Runner {
+        toml::from_str(&self.runner).unwrap()
+    }
+
+    /// Runs a script and returns its result and log.
+    fn run(&self, script: &str, cancel: &Cancel) -> (Result<(), StepError>, String) {
+        let environment: Vec<String> =
+            self.runner().environment.keys().map(|name| format!("{:?}", name.as_str())).collect();
+        let secrets: Vec<String> =
+            self.runner().secret_files.keys().map(|name| format!("{:?}", name.as_str())).collect();
+        let names = [environment, secrets].concat().join(",");
+        let mut step: Step = toml::from_str(&format!(
+            "id = \"a\"\nrunner = \"b\"\nargv = [\"sh\", \"-c\", \"\"]\nrequired_environment = [{names}]"
+        ))
+        .unwrap();
+        step.argv[2] = script.parse().unwrap();
+        let mut log = Log::create(&self.path("log")).unwrap();
+        let (workspace, cache, scratch) = (&*self.path("workspace"), &*self.path("cache"), &*self.path("scratch"));
+        let paths = StepPaths { name: "idunn-test", workspace, cache, scratch };
+        // Without cgroup v2, the runner falls back to rlimits.
+        let cgroups = Cgroups::open("/sys/fs/cgroup".as_ref(), "idunn-test-steps").ok();
+        let result = run(&self.runner(), &step, None, paths, cgroups.as_ref(), &mut log, cancel);
+        (result, fs::read_to_string(self.path("log")).unwrap())
+    }
+
+    fn output_of(&self, script: &str) -> String {
+        let (result, output) = self.run(script, &Cancel::default());
+        assert!(result.is_ok(), "{result:?}: {output}");
+        output.trim().to_owned()
+    }
+
+    fn error_of(&self, script: &str) -> String {
+        let (result, output) = self.run(script, &Cancel::default());
+        assert!(
+            matches!(result, Err(StepError::Failed(_) | StepError::TookTooMuch(_) | StepError::TimedOut(_))),
+            "{result:?}: {output}"
+        );
+        result.unwrap_err().to_string()
+    }
+}
+
+/// Checks isolation and limits. `driver` is the TOML that selects the driver.
+fn conformance(driver: &str) {
+    let fixture = Fixture::new(driver);
+    // A step is unprivileged, and has no network and its own PID namespace.
+    assert_ne!(fixture.output_of("id -u"), "0");
+    assert_eq!(fixture.output_of("wc -l < /proc/net/route"), "1");
+    assert!(fixture.output_of("ls /proc | grep -c '^[0-9]'").parse::<u32>().unwrap() < 8);
+    assert!(
+        fixture
+            .output_of("grep CapEff /proc/self/status; grep NoNewPrivs /proc/self/status")
+            .contains("0000000000000000\nNoNewPrivs:\t1")
+    );
+    // Only the workspace and `/tmp` are writable.
+    assert_eq!(fixture.output_of("pwd; echo made > file; cat file; echo x > /tmp/x"), "/workspace\nmade");
+    for path in ["/x", "/usr/x", "/etc/x", "/cache/x", "/var/x"] {
+        fixture.error_of(&format!("echo x > {path}"));
+    }
+    assert_eq!(fs::read_to_string(fixture.path("workspace/file")).unwrap(), "made\n");
+    // No variables are inherited.
+    assert_eq!(
+        fixture.output_of("env | cut -d= -f1 | grep -v '^HOSTNAME$' | sort | tr '\\n' ' '"),
+        "HOME LANG PATH PWD"
+    );
+    // The exit status is reported.
+    assert_eq!(fixture.error_of("exit 7"), "it exited with code 7");
+    assert!(fixture.error_of("kill -9 $$").contains("was killed"));
+
+    let reader = Fixture::new(&format!("{driver}\naffordances = [\"source-read\"]"));
+    fs::write(reader.path("workspace/file"), "source").unwrap();
+    assert_eq!(reader.output_of("cat file"), "source");
+    reader.error_of("echo x > file");
+
+    let cached = Fixture::new(&format!("{driver}\naffordances = [\"source-read\", \"build-cache\"]"));
+    cached.output_of("echo kept > /cache/file");
+    assert_eq!(cached.output_of("cat /cache/file"), "kept");
+
+    let secret = Fixture::new("");
+    fs::write(secret.path("secret"), "hidden").unwrap();
+    fs::set_permissions(secret.path("secret"), Permissions::from_mode(0o600)).unwrap();
+    let secret = Fixture {
+        runner: format!(
+            "allowed_programs = [\"sh\"]\n{driver}\naffordances = [\"source-read\", \"secret-read\"]\nenvironment = {{ A = \"b c\" }}\nsecret_files = {{ KEY = {:?} }}",
+            secret.path("secret")
+        ),
+        ..secret
+    };
+    assert_eq!(secret.output_of("cat $KEY; echo \" $A\""), "hidden b c");
+    assert!(!secret.path("scratch/KEY").exists());
+
+    let small = Fixture::new(&format!(
+        "{driver}\nmemory_mebibytes = 64\ntmpfs_mebibytes = 1\npids_limit = 40\nlog_mebibytes = 1"
+    ));
+    small.error_of("head -c 2000000 /dev/zero > /tmp/x");
+    small.error_of("x=$(head -c 100000000 /dev/zero | tr '\\0' x); echo ${#x}");
+    let output = small.output_of("head -c 3000000 /dev/zero | tr '\\0' x");
+    assert!(
+        output.len() < 1_100_000 && output.ends_with("==> 1951424 more bytes of output were dropped"),
+        "{}",
+        output.len()
+    );
+    // Test this last, because killed processes count against the limit for a moment longer.
+    if crate::system::command::is_root() {
+        small.error_of("for i in $(seq 60); do sleep 1000 & done; test $(ls /proc | grep -c '^[0-9]') -gt 55");
+    }
+
+    let small_disk = Fixture::new(&format!("{driver}\ndisk_mebibytes = 8"));
+    small_disk.output_of("head -c 6000000 /dev/zero > file");
+    let excess = "its workspace and cache use 11 MiB, but `disk_mebibytes` is 8";
+    assert_eq!(small_disk.error_of("head -c 6000000 /dev/zero > other"), excess);
+    assert_eq!(small_disk.error_of("sleep 1000"), excess);
+
+    let short_timeout = Fixture::new(&format!("{driver}\ntimeout_seconds = 1"));
+    assert_eq!(short_timeout.error_of("(setsid sleep 1000 &); sleep 1000"), "it exceeded the runner's timeout of 1 s");
+
+    let cancel = Cancel::default();
+    let (result, _) = std::thread::scope(|scope| {
+        let step = scope.spawn(|| fixture.run("echo on > begun; sleep 1000", &cancel));
+        test_support::eventually_blocking("the step", || fs::metadata(fixture.path("workspace/begun")));
+        cancel.cancel();
+        step.join().unwrap()
+    });
+    assert!(matches!(result, Err(StepError::Cancelled)));
+}
+
+#[test]
+fn bubblewrap_passes_the_conformance_suite() {
+    check(&Fixture::new("").runner()).unwrap();
+    conformance("");
+}
+
+#[test]
+fn engine_command_has_all_limits_and_no_variable_values() {
+    let fixture = Fixture::new(&format!(
+        "driver = \"docker\"\nimage = \"rust@sha256:{}\"\nenvironment = {{ MODE = \"quiet\" }}\ncpu_quota_percent = 150",
+        "0".repeat(64)
+    ));
+    let runner = fixture.runner();
+    let step: Step =
+        toml::from_str("id = \"a\"\nrunner = \"b\"\nargv = [\"cargo\", \"build\"]\nrequired_environment = [\"MODE\"]")
+            .unwrap();
+    let (workspace, cache, scratch) = (&*fixture.path("workspace"), &*fixture.path("cache"), &*fixture.path("scratch"));
+    let job = job(&runner, &step, None, StepPaths { name: "idunn-1", workspace, cache, scratch }).unwrap();
+    let command = engine::Engine("docker").command(&job).unwrap();
+    let arguments: Vec<&str> = command.get_args().map(|argument| argument.to_str().unwrap()).collect();
+    let arguments = arguments.join(" ").replace(fixture.directory.path().to_str().unwrap(), "");
+    let expected = "run --rm --init --pull missing --name idunn-1 --network none --user 65532:65532 --cap-drop ALL \
+        --security-opt no-new-privileges --read-only --log-driver none --memory=2048m --memory-swap=2048m --cpus=1.50 \
+        --pids-limit=1024 --tmpfs=/tmp:rw,nosuid,nodev,exec,mode=1777,size=512m \
+        --mount=type=bind,source=/workspace,target=/workspace --env-file /scratch/job.env --workdir /workspace \
+        --entrypoint cargo rust@sha256:";
+    assert!(arguments.starts_with(expected) && arguments.ends_with("0 build"), "{arguments}");
+    let client: Vec<_> =
+        command.get_envs().map(|(name, value)| (name.to_str().unwrap(), value.unwrap().to_str().unwrap())).collect();
+    assert_eq!(client, [("HOME", "/root"), ("PATH", super::DEFAULT_PATH)]);
+    assert_eq!(fs::read_to_string(scratch.join("job.env")).unwrap(), "HOME=/tmp\nLANG=C.UTF-8\nMODE=quiet\n");
+}
+
+#[test]
+fn an_old_bubblewrap_is_named_as_the_cause() {
+    assert!(super::sandbox::explain("bwrap: Unknown option --disable-userns").contains("needs bubblewrap 0.8"));
+}

@@ -1,0 +1,94 @@
+//! Diagnoses problems that a target's records do not show.
+//!
+//! The CLI checks these itself, because the daemon cannot report them if it is stopped or its disk is full.
+
+use super::Context;
+use crate::config::bindings::BindingError;
+use crate::workload::Observed;
+use idunn_promotion::{Failure, Outcome, State, Transaction};
+use idunn_runtime::{Digest, Name};
+use std::fs;
+
+/// Limits on the output of a failed candidate that `idunn up` prints.
+const OUTPUT_BYTES: usize = 16 << 10;
+const OUTPUT_LINES: usize = 20;
+
+/// Returns the reason that the admitted release is not serving. Returns `None` during a transaction, which may have
+/// stopped the release on purpose.
+pub(super) fn unavailable_reason(ctx: &Context, state: &State) -> Option<String> {
+    if state.owner().is_some() {
+        return None;
+    }
+    if let Some(admitted) = state.serving() {
+        let built = ctx.built.get(&state.target, &admitted.sealed.release).ok()?;
+        // A failed observation does not mean that the process has exited.
+        let seen = ctx.drivers.workload(built.plan.binding()).ok()?.observe(&admitted.member.instance).ok()?;
+        let runs = matches!(seen, Observed::Running(_));
+        return (!runs).then(|| "no process of the admitted release is running".to_owned());
+    }
+    let release = state.site?.shown.release;
+    let built = ctx.built.get(&state.target, &release).ok()?;
+    let binding = built.plan.binding();
+    let (link, shown) = (binding.current_link(), binding.release_root().as_path().join(release.hex()));
+    let problem = match (fs::canonicalize(link.as_path()), fs::canonicalize(shown)) {
+        (Ok(actual), Ok(shown)) if actual == shown => return None,
+        (Ok(_), _) => "does not point to the admitted release",
+        (Err(_), _) => "is missing or dangling",
+    };
+    Some(format!("{link} {problem}: `idunn up {} --again` recreates it", state.target))
+}
+
+/// Returns a suggested fix if a deployed target has no binding.
+pub(super) fn missing_binding(ctx: &Context, state: &State) -> Option<String> {
+    let target = &state.target;
+    // Most bindings are named after their target, which avoids loading all of them.
+    let default_path = ctx.paths.bindings().join(format!("{target}.toml"));
+    if state.is_removed()
+        || default_path.exists()
+        || !matches!(ctx.bindings.of(target), Err(BindingError::Unknown { .. }))
+    {
+        return None;
+    }
+    Some(format!(
+        "its binding is missing, but it is still deployed: restore the binding; to remove the target, then run \
+         `idunn down {target}` and `idunn-provision remove {target}`"
+    ))
+}
+
+/// Describes a deployment whose candidate crashed with the write lease, and how to resolve it.
+pub(super) fn crash_with_lease(state: &State) -> Option<String> {
+    let (target, id) = (&state.target, &state.deployment.as_ref().filter(|tx| tx.crashed_with_lease())?.id);
+    Some(format!(
+        "{id} exited after taking the write lease and is being retried (see `idunn logs {target}`); \
+         `idunn expire {id} --accept-writes` abandons it, restores the previous release and lets queued deployments run"
+    ))
+}
+
+/// Warns about a release whose processes can write state without the lease.
+pub(super) fn unenforced_lease(ctx: &Context, target: &Name, release: &Digest) -> Option<String> {
+    let plan = &ctx.built.get(target, release).ok()?.plan;
+    (plan.recipe().needs_write_lease() && !plan.enforces_lease()).then(|| {
+        format!("{target} can write without the lease: set `workload.enforce_lease = true` in its binding and deploy")
+    })
+}
+
+/// Formats the last output of a candidate that exited or reported itself failed.
+pub(super) fn last_output(ctx: &Context, target: &Name, tx: &Transaction) -> Option<String> {
+    let Some(Outcome::FailedBeforeFencing(failure) | Outcome::FailedAfterFencing(failure)) = &tx.outcome else {
+        return None;
+    };
+    let sealed = tx.sealed.filter(|_| matches!(failure, Failure::Exited(_) | Failure::Unhealthy))?;
+    let from_driver = ctx
+        .built
+        .get(target, &sealed.release)
+        .ok()
+        .and_then(|built| ctx.drivers.workload(built.plan.binding()).ok()?.logs(&tx.instance, OUTPUT_BYTES).ok());
+    // The daemon saves the output before it removes the instance.
+    let output = from_driver.filter(|output| !output.is_empty()).or_else(|| {
+        let saved = fs::read(ctx.paths.exit_log(target)).ok()?;
+        Some(crate::store::exit_log::find(&String::from_utf8_lossy(&saved), &tx.instance)?.into())
+    })?;
+    let output = String::from_utf8_lossy(&output);
+    let lines = output.lines().skip(output.lines().count().saturating_sub(OUTPUT_LINES));
+    Some(lines.map(|line| format!("          | {}\n", crate::store::brakes::sanitize(line))).collect())
+}

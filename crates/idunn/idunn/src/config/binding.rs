@@ -1,0 +1,497 @@
+//! The operator binding: a root-owned file that grants one target its resources and permissions on a host.
+
+mod paths;
+mod rules;
+mod runner;
+#[cfg(test)]
+mod tests;
+
+use crate::config::document::text::{
+    AbsolutePath, Branch, Endpoint, EnvironmentName, FirewallSet, GroupName, IpAddress, LeafName, Login, NameText,
+    Origin, PublicUrl, RelativePath, Revision, Sha256, TagPattern, UrlPath, UserAndGroup, Word,
+};
+use idunn_runtime::Name;
+pub(crate) use rules::PRESENCE_IDENTITY;
+pub use rules::check_together;
+pub use runner::{Affordance, Runner, RunnerDriver};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The version of the binding format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum BindingSchema {
+    /// Version 2.
+    #[serde(rename = "gamecult.idunn.operator_binding.v2")]
+    V2,
+}
+
+/// The host's configuration of one target. It contains no secrets; `secret_files` refers to them by path.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Binding {
+    /// The format version of this file.
+    pub schema: BindingSchema,
+    /// The name of the target.
+    #[schemars(with = "NameText")]
+    pub target: Name,
+    /// The profiles that include this target, for `idunn up profile:NAME`.
+    #[serde(default)]
+    #[schemars(with = "Vec<NameText>")]
+    pub profiles: Vec<Name>,
+    /// The source repository and the rules for selecting a commit.
+    pub repository: Repository,
+    /// The build sandboxes, by name.
+    #[serde(default)]
+    #[schemars(with = "BTreeMap<NameText, Runner>")]
+    pub runners: BTreeMap<Name, Runner>,
+    /// The workload driver, paths and resource limits.
+    pub workload: Workload,
+    /// The identity of the running service.
+    #[serde(default)]
+    pub runtime_identity: RuntimeIdentity,
+    /// The route through which clients reach the service.
+    pub route: Option<Route>,
+    /// The location of the write lease, which lets one process at a time write state.
+    pub process_write_lease: Option<ProcessWriteLease>,
+    /// The brakes that pause deployments and restarts.
+    #[serde(default)]
+    pub brakes: Brakes,
+    /// Settings for replacing the running release.
+    #[serde(default)]
+    pub rollout: Rollout,
+    /// The timeout of each deployment phase.
+    #[serde(default)]
+    pub deadlines: Deadlines,
+    /// The host that runs the target, if several hosts share the same bindings.
+    pub placement: Option<Placement>,
+    /// Providers that Idunn does not manage, for dependencies of kind `external-operator-binding`.
+    #[serde(default)]
+    pub external_capabilities: Vec<ExternalCapability>,
+    /// The destinations of incident notifications.
+    pub incidents: Option<Incidents>,
+}
+
+/// The source repository and the rules for selecting a commit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Repository {
+    /// The URL or local path of the repository.
+    pub origin: Origin,
+    /// The branch that must contain every deployed commit.
+    #[serde(default = "main_branch")]
+    pub admitted_ref: Branch,
+    /// Every deployed commit must be this commit or descend from it.
+    pub minimum_revision: Revision,
+    /// The policy for selecting the commit to deploy.
+    #[serde(default)]
+    pub selection: Selection,
+    /// The commit, for `pinned-object`.
+    pub pinned_revision: Option<Revision>,
+    /// The keys that may sign release tags, for `signed-release`: a file with lines `<name> ssh-ed25519 <key>`.
+    pub release_authority_store: Option<AbsolutePath>,
+    /// The pattern of release tags, for `signed-release`. The highest version is deployed.
+    #[serde(default = "version_tags")]
+    pub release_tags: TagPattern,
+    /// The path of the recipe in the repository.
+    #[serde(default = "recipe_path")]
+    pub recipe_path: RelativePath,
+    /// The submodules, by their paths. They must be exactly those that the recipe requires.
+    #[serde(default)]
+    pub gitlinks: BTreeMap<RelativePath, Gitlink>,
+    /// A file with `user:password` or `user:token` for HTTPS origins. Only root needs to be able to read it.
+    pub credentials_file: Option<AbsolutePath>,
+    /// The private key for SSH origins, without a passphrase. Only root needs to be able to read it.
+    pub ssh_key_file: Option<AbsolutePath>,
+    /// The host keys of SSH origins, in addition to `/etc/ssh/ssh_known_hosts`. Unknown hosts are refused.
+    pub ssh_known_hosts_file: Option<AbsolutePath>,
+    /// Whether to fetch the files that Git LFS stores. Requires `git-lfs`.
+    #[serde(default)]
+    pub lfs: bool,
+    /// How often the daemon checks for a newly selected commit and deploys it. Never, if absent.
+    #[schemars(range(min = 1))]
+    pub poll_seconds: Option<u32>,
+    /// The `uid:gid` that Git runs as.
+    #[serde(default = "unprivileged")]
+    pub user: UserAndGroup,
+    /// The timeout for fetching and for unpacking the source, in seconds.
+    #[serde(default = "ten_minutes")]
+    pub timeout_seconds: u32,
+    /// The maximum size of the unpacked source, in MiB.
+    #[serde(default = "two_gibibytes")]
+    pub maximum_mebibytes: u32,
+}
+
+/// The policy for selecting the commit to deploy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Selection {
+    /// The commit in `pinned_revision`.
+    PinnedObject,
+    /// The head of `admitted_ref` at the time of the deployment.
+    #[default]
+    RefHead,
+    /// The release tag with the highest version, which the release authority must have signed.
+    SignedRelease,
+}
+
+/// The source of a submodule.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Gitlink {
+    /// The submodule's repository. `.gitmodules` is ignored.
+    pub origin: Origin,
+}
+
+/// How and where a target runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Workload {
+    /// The driver that runs the target.
+    pub driver: WorkloadDriver,
+    /// The prefix of unit names, for `systemd-transient`. Defaults to the target's name.
+    #[schemars(with = "Option<NameText>")]
+    pub unit_prefix: Option<Name>,
+    /// The directory of installed releases. Defaults to `/srv/<target>/releases`.
+    pub release_root: Option<AbsolutePath>,
+    /// The directory of runtime files, such as the write lease. Defaults to `/srv/<target>/runtime`.
+    pub runtime_root: Option<AbsolutePath>,
+    /// The service's state directory. Defaults to `/srv/<target>/state`.
+    pub state_root: Option<AbsolutePath>,
+    /// The state directory of the previous generation, when `state_root` is a new directory. Setting it allows the
+    /// recipe's migration, which gets read-only access to it.
+    pub previous_state_root: Option<AbsolutePath>,
+    /// The group that may write state. Without it, the state belongs to the process's own group.
+    pub state_group: Option<GroupName>,
+    /// Mounts the state read-only until the process is granted the write lease. Always on for a `[program]`.
+    #[serde(default)]
+    pub enforce_lease: bool,
+    /// The limit on open files. If absent, the soft limit is 65536 or the host's hard limit, whichever is lower.
+    #[schemars(range(min = 64, max = 1_048_576))]
+    pub open_files: Option<u32>,
+    /// The network access of the process.
+    #[serde(default)]
+    pub network: Network,
+    /// Additional paths that the process may read.
+    #[serde(default)]
+    pub read_only_paths: Vec<AbsolutePath>,
+    /// Additional paths that the process may write.
+    #[serde(default)]
+    pub read_write_paths: Vec<AbsolutePath>,
+    /// Devices that the process may use.
+    #[serde(default)]
+    pub devices: Vec<AbsolutePath>,
+    /// The memory limit, in MiB.
+    #[serde(default = "half_gibibyte")]
+    #[schemars(range(min = 1))]
+    pub memory_mebibytes: u32,
+    /// The CPU limit, in percent of one CPU.
+    #[serde(default = "one_cpu")]
+    #[schemars(range(min = 1, max = 100_000))]
+    pub cpu_quota_percent: u32,
+    /// Environment variables of the process.
+    #[serde(default)]
+    pub environment: BTreeMap<EnvironmentName, Word>,
+    /// Secret files, by variable name. Each variable holds the path of a copy that the process can read.
+    /// `GAMECULT_RUNTIME_PRESENCE_IDENTITY` is the service's signing key and defaults to
+    /// `/etc/gamecult/<target>/presence.cc`.
+    #[serde(default)]
+    pub secret_files: BTreeMap<EnvironmentName, AbsolutePath>,
+    /// Values for the recipe's arguments of kind `binding`.
+    #[serde(default)]
+    #[schemars(with = "BTreeMap<NameText, Word>")]
+    pub argument_bindings: BTreeMap<Name, Word>,
+    /// The symlink to the current release, for `static-release`. Defaults to `/srv/<target>/current`.
+    pub current_link: Option<AbsolutePath>,
+    /// A host-specific file to copy into each static release.
+    pub carry: Option<Carry>,
+}
+
+/// The driver that runs a target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum WorkloadDriver {
+    /// Idunn's built-in process manager.
+    Process,
+    /// Transient systemd units.
+    SystemdTransient,
+    /// No process. A symlink points to the release that a web server serves.
+    StaticRelease,
+}
+
+/// The network access of a process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Network {
+    /// The host's network. The process listens on its private address.
+    #[default]
+    HostPrivate,
+    /// No network access.
+    None,
+}
+
+/// A host-specific file that is copied into a static release when it is published.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Carry {
+    /// The path of the file on the host.
+    pub source: AbsolutePath,
+    /// The file name in the release directory.
+    pub destination: LeafName,
+}
+
+/// The identity of the running service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RuntimeIdentity {
+    /// The name of the service, unique across hosts. Defaults to the target's name.
+    #[schemars(with = "Option<NameText>")]
+    pub runtime_id: Option<Name>,
+    /// The ID of the key that must sign presence responses. Defaults to the trust anchor's key.
+    pub expected_signer_identity_id: Option<Sha256>,
+    /// The file with the service's public key. Defaults to `/etc/gamecult/idunn/anchors/<target>.cc`.
+    pub trust_anchor_store: Option<AbsolutePath>,
+}
+
+/// The route through which clients reach a service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Route {
+    /// The proxy that forwards client traffic.
+    #[serde(default)]
+    pub driver: RouteDriver,
+    /// The name of the route on this host. Defaults to the target's name.
+    #[schemars(with = "Option<NameText>")]
+    pub route_id: Option<Name>,
+    /// The address that clients connect to.
+    pub stable_endpoint: Endpoint,
+    /// The first port of the loopback range that is assigned to instances.
+    #[schemars(range(min = 1024))]
+    pub private_port_start: u16,
+    /// The last port of that range. It needs at least two ports, because the old and new instances run concurrently.
+    #[schemars(range(min = 1024))]
+    pub private_port_end: u16,
+    /// The configuration fragment that nginx includes. Defaults to `/etc/nginx/idunn-routes/<stream or
+    /// http>/<route>.conf`.
+    pub config_path: Option<AbsolutePath>,
+    /// An nftables set to which Idunn adds the stable endpoint, as `address . protocol . port`, while the route is
+    /// active. If omitted, Idunn does not change the firewall.
+    pub firewall_set: Option<FirewallSet>,
+    /// A virtual host that serves the route in addition to `stable_endpoint`, for `nginx-http`. Routes can share its port.
+    pub public_url: Option<PublicUrl>,
+    /// The addresses on which `public_url` listens; `0.0.0.0` if empty.
+    #[serde(default)]
+    pub public_addresses: Vec<IpAddress>,
+    /// The PEM certificate chain for an `https://` `public_url`.
+    pub tls_certificate_file: Option<AbsolutePath>,
+    /// The PEM private key for an `https://` `public_url`.
+    pub tls_key_file: Option<AbsolutePath>,
+}
+
+/// The proxy that forwards client traffic.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum RouteDriver {
+    /// nginx as a TCP proxy.
+    NginxStreamTcp,
+    /// nginx as an HTTP proxy.
+    NginxHttp,
+    /// Idunn's built-in TCP and UDP proxy.
+    #[default]
+    L4,
+}
+
+/// The location of the write lease, which lets one process at a time write state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ProcessWriteLease {
+    /// The path of the lease record. Its lock file has the same path with the suffix `.lock`.
+    pub record_path: AbsolutePath,
+}
+
+/// The brakes that pause deployments and restarts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Brakes {
+    /// The file that pauses deployments. Defaults to `/var/lib/gamecult/idunn-authority/<target>-deployment.cc`.
+    pub deployment_store: Option<AbsolutePath>,
+    /// The file that pauses restarts. Defaults to `/var/lib/gamecult/idunn-authority/<target>-lifecycle.cc`.
+    pub lifecycle_store: Option<AbsolutePath>,
+    /// A non-root user who may also pause deployments.
+    pub steward: Option<Steward>,
+}
+
+/// A non-root user who may pause the deployments of a target.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Steward {
+    /// The steward's login name.
+    pub user: Login,
+    /// The steward's brake file, in a dedicated directory that the steward owns.
+    pub store: AbsolutePath,
+}
+
+/// Settings for replacing the running release.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct Rollout {
+    /// The order in which instances start and stop.
+    pub strategy: Strategy,
+    /// Whether the old and new instances may serve concurrently. Only for services without a write lease.
+    pub overlap: bool,
+    /// How long the old instance may keep serving existing connections after the route has moved.
+    #[schemars(range(max = 86_400))]
+    pub drain_seconds: u32,
+    /// How many releases stay installed.
+    #[schemars(range(min = 2, max = 100))]
+    pub retain_releases: u32,
+}
+
+/// The order in which instances start and stop.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Strategy {
+    /// Start and verify the new instance, then stop the old one.
+    #[default]
+    CandidateThenPromote,
+    /// Stop the old instance first, for services that cannot run twice. This causes downtime, so it is only allowed
+    /// without a route.
+    StopThenStart,
+}
+
+/// The timeout of each deployment phase, in seconds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct Deadlines {
+    /// The timeout for installing the built release.
+    #[schemars(range(min = 1))]
+    pub installing: u32,
+    /// The timeout for starting the new process, or for switching the symlink of a static release.
+    #[schemars(range(min = 1))]
+    pub starting: u32,
+    /// The timeout for the new process to prove its identity.
+    #[schemars(range(min = 1))]
+    pub warming: u32,
+    /// The time that the old process has to release the write lease before it is stopped.
+    #[schemars(range(min = 1))]
+    pub letting_go: u32,
+    /// The timeout for revoking write access from all processes.
+    #[schemars(range(min = 1))]
+    pub fencing: u32,
+    /// The timeout of the state migration, during which writes are paused.
+    #[schemars(range(min = 1))]
+    pub migrating: u32,
+    /// The timeout for the new process to become ready.
+    #[schemars(range(min = 1))]
+    pub ready: u32,
+    /// The timeout for moving the route to the new process.
+    #[schemars(range(min = 1))]
+    pub routing: u32,
+    /// The timeout for cleaning up after a failed deployment.
+    #[schemars(range(min = 1))]
+    pub aborting: u32,
+}
+
+/// The host that runs a target.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Placement {
+    /// The number of replicas. Must be 1.
+    #[serde(default = "one")]
+    #[schemars(range(min = 1, max = 1))]
+    pub desired_replicas: u32,
+    /// The name of the host. Must have exactly one entry.
+    #[schemars(with = "Vec<NameText>")]
+    pub nodes: Vec<Name>,
+}
+
+/// A capability from a provider that Idunn does not manage.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ExternalCapability {
+    /// The name of the provider.
+    #[schemars(with = "NameText")]
+    pub provider_id: Name,
+    /// The name of the capability.
+    #[schemars(with = "NameText")]
+    pub capability: Name,
+    /// The schema of its interface.
+    #[schemars(with = "NameText")]
+    pub schema: Name,
+    /// The version of the schema.
+    #[schemars(with = "NameText")]
+    pub compatibility: Name,
+    /// The provider's capacity, which is compared with a dependency's `minimum_capacity`.
+    #[serde(default = "one")]
+    pub capacity: u32,
+    /// The provider's address. It must accept connections before this target is promoted.
+    pub endpoint: Endpoint,
+    /// For `http://` endpoints, a health check path that must also return a 2xx status.
+    pub health_path: Option<UrlPath>,
+}
+
+/// The destinations to notify when an incident opens or closes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Incidents {
+    /// A file with the URL to which incidents are posted as JSON. It is a separate file because such URLs are secrets.
+    pub webhook_file: Option<AbsolutePath>,
+    /// A program and its arguments. It receives each incident as JSON on stdin.
+    #[serde(default)]
+    pub command: Vec<Word>,
+}
+
+impl Default for Rollout {
+    fn default() -> Self {
+        Self { strategy: Strategy::default(), overlap: false, drain_seconds: 15, retain_releases: 3 }
+    }
+}
+
+impl Default for Deadlines {
+    fn default() -> Self {
+        Self {
+            installing: 300,
+            starting: 120,
+            warming: 300,
+            letting_go: 10,
+            fencing: 120,
+            migrating: 600,
+            ready: 300,
+            routing: 120,
+            aborting: 300,
+        }
+    }
+}
+
+fn text<T: std::str::FromStr>(text: &str) -> T {
+    text.parse().ok().expect("the default is valid")
+}
+
+fn main_branch() -> Branch {
+    text("refs/heads/main")
+}
+
+fn version_tags() -> TagPattern {
+    text("v*")
+}
+
+fn recipe_path() -> RelativePath {
+    text("deployment/idunn/recipe.toml")
+}
+
+/// The conventional `nonroot` user of container images.
+fn unprivileged() -> UserAndGroup {
+    text("65532:65532")
+}
+
+macro_rules! numbers {
+    ($($name:ident = $value:expr;)*) => { $(fn $name() -> u32 { $value })* };
+}
+
+numbers! {
+    one = 1;
+    half_gibibyte = 512;
+    two_gibibytes = 2048;
+    one_cpu = 100;
+    ten_minutes = 600;
+}

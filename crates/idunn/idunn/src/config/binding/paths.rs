@@ -1,0 +1,117 @@
+//! The effective paths and names of a target: the binding's values, or their defaults.
+
+use super::{Binding, RouteDriver};
+use crate::config::document::text::AbsolutePath;
+use idunn_runtime::Name;
+
+const BRAKE_DIRECTORY: &str = "/var/lib/gamecult/idunn-authority";
+
+impl Binding {
+    /// The directory of installed releases.
+    #[must_use]
+    pub fn release_root(&self) -> AbsolutePath {
+        self.workload.release_root.clone().unwrap_or_else(|| self.default_path("/srv", "/releases"))
+    }
+
+    /// The directory of runtime files, such as the write lease.
+    #[must_use]
+    pub fn runtime_root(&self) -> AbsolutePath {
+        self.workload.runtime_root.clone().unwrap_or_else(|| self.default_path("/srv", "/runtime"))
+    }
+
+    /// The service's state directory.
+    #[must_use]
+    pub fn state_root(&self) -> AbsolutePath {
+        self.workload.state_root.clone().unwrap_or_else(|| self.default_path("/srv", "/state"))
+    }
+
+    /// The symlink to the current static release.
+    #[must_use]
+    pub fn current_link(&self) -> AbsolutePath {
+        self.workload.current_link.clone().unwrap_or_else(|| self.default_path("/srv", "/current"))
+    }
+
+    /// The record file of the write lease.
+    #[must_use]
+    pub fn write_lease_record(&self) -> AbsolutePath {
+        let configured = self.process_write_lease.as_ref().map(|lease| lease.record_path.clone());
+        configured.unwrap_or_else(|| self.runtime_root().below("write-lease.cc"))
+    }
+
+    /// The brake file that pauses deployments.
+    #[must_use]
+    pub fn deployment_brake(&self) -> AbsolutePath {
+        self.brakes.deployment_store.clone().unwrap_or_else(|| self.default_path(BRAKE_DIRECTORY, "-deployment.cc"))
+    }
+
+    /// The brake file that pauses restarts.
+    #[must_use]
+    pub fn lifecycle_brake(&self) -> AbsolutePath {
+        self.brakes.lifecycle_store.clone().unwrap_or_else(|| self.default_path(BRAKE_DIRECTORY, "-lifecycle.cc"))
+    }
+
+    /// The public key of the service.
+    #[must_use]
+    pub fn trust_anchor(&self) -> AbsolutePath {
+        let configured = self.runtime_identity.trust_anchor_store.clone();
+        configured.unwrap_or_else(|| self.default_path("/etc/gamecult/idunn/anchors", ".cc"))
+    }
+
+    /// The signing key of the service, when `secret_files` does not name it.
+    #[must_use]
+    pub fn presence_identity(&self) -> AbsolutePath {
+        self.default_path("/etc/gamecult", "/presence.cc")
+    }
+
+    /// The name of the service, unique across hosts.
+    #[must_use]
+    pub fn runtime_id(&self) -> &Name {
+        self.runtime_identity.runtime_id.as_ref().unwrap_or(&self.target)
+    }
+
+    /// The prefix of the target's systemd unit names.
+    #[must_use]
+    pub fn unit_prefix(&self) -> &Name {
+        self.workload.unit_prefix.as_ref().unwrap_or(&self.target)
+    }
+
+    /// The name of the target's route, if it has one.
+    #[must_use]
+    pub fn route_id(&self) -> Option<&Name> {
+        self.route.as_ref().map(|route| route.route_id.as_ref().unwrap_or(&self.target))
+    }
+
+    /// The route's nginx configuration fragment, if it uses nginx.
+    #[must_use]
+    pub fn route_config(&self) -> Option<AbsolutePath> {
+        let route = self.route.as_ref()?;
+        let kind = match route.driver {
+            RouteDriver::L4 => return None,
+            RouteDriver::NginxHttp => "http",
+            RouteDriver::NginxStreamTcp => "stream",
+        };
+        let default_path =
+            || parse_path(&format!("/etc/nginx/idunn-routes/{kind}/{}.conf", file_name(self.route_id()?)));
+        route.config_path.clone().or_else(default_path)
+    }
+
+    /// The build cache directory of a runner.
+    #[must_use]
+    pub fn runner_cache(&self, runner: &Name) -> AbsolutePath {
+        let configured = self.runners.get(runner).and_then(|runner| runner.cache_root.clone());
+        configured.unwrap_or_else(|| self.default_path("/var/cache/idunn", &format!("/{}", file_name(runner))))
+    }
+
+    fn default_path(&self, parent: &str, suffix: &str) -> AbsolutePath {
+        parse_path(&format!("{parent}/{}{suffix}", file_name(&self.target))).expect("a name is safe in a path")
+    }
+}
+
+/// Replaces colons, which are valid in names but not in an [`AbsolutePath`].
+fn file_name(name: &Name) -> String {
+    name.as_str().replace(':', "=")
+}
+
+fn parse_path(path: &str) -> Option<AbsolutePath> {
+    path.parse().ok()
+}

@@ -1,0 +1,371 @@
+//! Validates a binding, and checks the bindings of a host for conflicts.
+
+use super::{Affordance, Binding, RouteDriver, Runner, RunnerDriver, Selection, Strategy, WorkloadDriver};
+use crate::config::document::text::{AbsolutePath, EnvironmentName};
+use crate::config::document::{Document, Findings, Problems, Strict};
+use std::collections::BTreeMap;
+
+/// The prefix of variables that only Idunn may set.
+pub(crate) const RESERVED_PREFIX: &str = "GAMECULT_IDUNN_";
+/// The variable with the path of a service's signing key.
+pub(crate) const PRESENCE_IDENTITY: &str = "GAMECULT_RUNTIME_PRESENCE_IDENTITY";
+/// Suffixes of variable names that suggest a secret.
+const SECRET_SUFFIXES: [&str; 5] = ["PASSWORD", "PASSWD", "SECRET", "TOKEN", "PRIVATE_KEY"];
+
+impl Strict for Binding {
+    fn check(&self, findings: &mut Findings) {
+        self.check_repository(findings);
+        for (name, runner) in &self.runners {
+            check_runner(name.as_str(), runner, findings);
+        }
+        check_environment(&["workload"], &self.workload.environment, &self.workload.secret_files, findings);
+        if self.workload.driver == WorkloadDriver::StaticRelease {
+            self.check_static(findings);
+        } else {
+            let workload = &self.workload;
+            findings.add_if(workload.carry.is_some(), &["workload", "carry"], "requires the driver `static-release`");
+            findings.add_if(
+                workload.current_link.is_some(),
+                &["workload", "current_link"],
+                "requires the driver `static-release`",
+            );
+        }
+        let units = self.workload.driver == WorkloadDriver::SystemdTransient;
+        let prefix = self.workload.unit_prefix.is_some() && !units;
+        findings.add_if(prefix, &["workload", "unit_prefix"], "requires the driver `systemd-transient`");
+        self.check_route(findings);
+        let stops_first = self.rollout.strategy == Strategy::StopThenStart;
+        let path = ["rollout", "strategy"];
+        findings.add_if(
+            stops_first && self.route.is_some(),
+            &path,
+            "would leave clients of the route without a service",
+        );
+        findings.add_if(stops_first && self.rollout.overlap, &["rollout", "overlap"], "contradicts `stop-then-start`");
+        if let Some(placement) = &self.placement {
+            findings.add_if(placement.nodes.len() != 1, &["placement", "nodes"], "name exactly one host");
+        }
+        for (index, external) in self.external_capabilities.iter().enumerate() {
+            let invalid = external.health_path.is_some() && !external.endpoint.parts().0;
+            let path = ["external_capabilities", &index.to_string(), "health_path"];
+            findings.add_if(invalid, &path, "requires an `http://` endpoint");
+        }
+        if let Some(incidents) = &self.incidents {
+            let program = incidents.command.first().map(|word| word.as_str().parse::<AbsolutePath>());
+            let path = ["incidents", "command"];
+            findings.add_if(matches!(program, Some(Err(_))), &path, "must begin with the absolute path of a program");
+            let no_destination = program.is_none() && incidents.webhook_file.is_none();
+            findings.add_if(no_destination, &["incidents"], "set `webhook_file` or `command`");
+        }
+        self.check_paths(findings);
+    }
+}
+
+impl Binding {
+    fn check_repository(&self, findings: &mut Findings) {
+        let repository = &self.repository;
+        let pinned = repository.selection == Selection::PinnedObject;
+        let signed = repository.selection == Selection::SignedRelease;
+        for (wanted, is_set, name) in [
+            (pinned, repository.pinned_revision.is_some(), "pinned_revision"),
+            (signed, repository.release_authority_store.is_some(), "release_authority_store"),
+        ] {
+            let path = ["repository", name];
+            findings.add_if(wanted && !is_set, &path, "is missing, but this `selection` requires it");
+            findings.add_if(!wanted && is_set, &path, "is not used with this `selection`");
+        }
+        let credentials =
+            repository.credentials_file.is_some() && (repository.origin.is_local() || repository.origin.is_ssh());
+        findings.add_if(credentials, &["repository", "credentials_file"], "requires an `https://` origin");
+        let ssh = repository.origin.is_ssh() || repository.gitlinks.values().any(|link| link.origin.is_ssh());
+        let path = ["repository", "ssh_key_file"];
+        findings.add_if(ssh && repository.ssh_key_file.is_none(), &path, "is missing, but an SSH origin requires it");
+        findings.add_if(!ssh && repository.ssh_key_file.is_some(), &path, "requires an SSH origin");
+        let range = 1..=86_400;
+        findings.add_if(
+            !range.contains(&repository.timeout_seconds),
+            &["repository", "timeout_seconds"],
+            "must be from 1 to 86400",
+        );
+        findings.add_if(repository.maximum_mebibytes == 0, &["repository", "maximum_mebibytes"], "must be at least 1");
+    }
+
+    fn check_static(&self, findings: &mut Findings) {
+        for (is_set, name) in
+            [(self.route.is_some(), "route"), (self.process_write_lease.is_some(), "process_write_lease")]
+        {
+            findings.add_if(is_set, &[name], "applies only to services, not to static releases");
+        }
+        let workload = &self.workload;
+        for (is_set, name) in [
+            (workload.state_root.is_some(), "state_root"),
+            (workload.previous_state_root.is_some(), "previous_state_root"),
+            (workload.state_group.is_some(), "state_group"),
+            (workload.enforce_lease, "enforce_lease"),
+            (workload.open_files.is_some(), "open_files"),
+            (!workload.read_only_paths.is_empty(), "read_only_paths"),
+            (!workload.read_write_paths.is_empty(), "read_write_paths"),
+            (!workload.devices.is_empty(), "devices"),
+            (!workload.environment.is_empty(), "environment"),
+            (!workload.secret_files.is_empty(), "secret_files"),
+            (!workload.argument_bindings.is_empty(), "argument_bindings"),
+        ] {
+            findings.add_if(is_set, &["workload", name], "applies only to services, not to static releases");
+        }
+        let stops_first = self.rollout.strategy == Strategy::StopThenStart || self.rollout.overlap;
+        findings.add_if(
+            stops_first,
+            &["rollout"],
+            "`strategy` and `overlap` apply only to services, not to static releases",
+        );
+        let inside = overlap(&self.current_link(), &self.release_root());
+        findings.add_if(inside, &["workload", "current_link"], "must be outside `release_root`");
+    }
+
+    fn check_route(&self, findings: &mut Findings) {
+        let Some(route) = &self.route else { return };
+        let too_few = route.private_port_end <= route.private_port_start;
+        findings.add_if(
+            too_few,
+            &["route", "private_port_end"],
+            "must be greater than `private_port_start`: two instances run side by side",
+        );
+        let too_many = route.private_port_end.saturating_sub(route.private_port_start) >= 100;
+        findings.add_if(
+            too_many,
+            &["route", "private_port_end"],
+            "must be less than 100 ports from `private_port_start`",
+        );
+        let (is_http, stable) = route.stable_endpoint.parts();
+        let own = (route.private_port_start..=route.private_port_end).contains(&stable.port());
+        findings.add_if(own, &["route", "stable_endpoint"], "must have a port outside the private ones");
+        let http_only = route.driver == RouteDriver::NginxHttp && !is_http;
+        findings.add_if(
+            http_only,
+            &["route", "stable_endpoint"],
+            "must begin with `http://` for the driver `nginx-http`",
+        );
+        let is_l4 = route.driver == RouteDriver::L4;
+        let datagrams = route.stable_endpoint.takes_datagrams();
+        let path = ["route", "stable_endpoint"];
+        let message = "UDP requires the driver `l4`, because nginx drops UDP sessions on every reload";
+        findings.add_if(datagrams && !is_l4, &path, message);
+        let any = datagrams && stable.ip().is_unspecified();
+        findings.add_if(any, &path, "must be a specific address of this host, because UDP replies are sent from it");
+        let file = is_l4 && route.config_path.is_some();
+        findings.add_if(file, &["route", "config_path"], "requires an nginx driver");
+        let public = route.public_url.as_ref().map(|url| url.parts());
+        let path = ["route", "public_url"];
+        findings.add_if(
+            public.is_some() && route.driver != RouteDriver::NginxHttp,
+            &path,
+            "needs the driver `nginx-http`",
+        );
+        let clash = public.is_some_and(|(_, _, port)| route.uses_port(port));
+        findings.add_if(clash, &path, "must have a port other than the stable and private ones");
+        findings.add_if(
+            public.is_none() && !route.public_addresses.is_empty(),
+            &["route", "public_addresses"],
+            "requires `public_url`",
+        );
+        let tls = public.is_some_and(|(tls, ..)| tls);
+        for (file, field) in
+            [(&route.tls_certificate_file, "tls_certificate_file"), (&route.tls_key_file, "tls_key_file")]
+        {
+            findings.add_if(
+                tls != file.is_some(),
+                &["route", field],
+                "must be set if, and only if, `public_url` begins with `https://`",
+            );
+        }
+    }
+
+    /// Rejects authority files (brakes, keys, the lease) that the service or a runner could write and therefore forge.
+    fn check_paths(&self, findings: &mut Findings) {
+        let authority_files = self.authority_files();
+        for (index, (field, path)) in authority_files.iter().enumerate() {
+            let duplicate = authority_files[..index].iter().any(|(_, other)| other == path);
+            findings.add_if(duplicate, field, "is the path of another authority file");
+            let writable = self.writable().any(|writable| overlap(&writable, path));
+            findings.add_if(writable, field, "is writable by the service or a runner");
+        }
+        let previous = self.workload.previous_state_root.as_ref();
+        let inside = previous.is_some_and(|previous| overlap(previous, &self.state_root()));
+        findings.add_if(inside, &["workload", "previous_state_root"], "must be outside `state_root`");
+        let Some(steward) = &self.brakes.steward else { return };
+        let field = ["brakes", "steward", "store"];
+        let own = parent(&steward.store);
+        let others = authority_files.iter().filter(|(name, _)| **name != field);
+        let shared = own.is_none_or(|own| {
+            let mut directories = others.filter_map(|(_, path)| parent(path));
+            directories.any(|other| own.starts_with(other) || other.starts_with(own))
+        });
+        findings.add_if(shared, &field, "must be in a directory of its own, apart from every other authority file");
+    }
+
+    fn authority_files(&self) -> Vec<(&'static [&'static str], AbsolutePath)> {
+        let mut found: Vec<(&'static [&'static str], AbsolutePath)> = vec![
+            (&["brakes", "deployment_store"], self.deployment_brake()),
+            (&["brakes", "lifecycle_store"], self.lifecycle_brake()),
+        ];
+        if self.workload.driver != WorkloadDriver::StaticRelease {
+            found.push((&["runtime_identity", "trust_anchor_store"], self.trust_anchor()));
+            found.push((&["process_write_lease", "record_path"], self.write_lease_record()));
+        }
+        found.extend(
+            self.repository
+                .release_authority_store
+                .clone()
+                .map(|path| (&["repository", "release_authority_store"][..], path)),
+        );
+        found.extend(
+            self.brakes.steward.as_ref().map(|steward| (&["brakes", "steward", "store"][..], steward.store.clone())),
+        );
+        found.extend(self.route_config().map(|path| (&["route", "config_path"][..], path)));
+        found
+    }
+
+    fn writable(&self) -> impl Iterator<Item = AbsolutePath> {
+        let service = self.workload.driver != WorkloadDriver::StaticRelease;
+        let state = service.then(|| self.state_root());
+        let cached = self.runners.iter().filter(|(_, runner)| runner.affordances.contains(&Affordance::BuildCache));
+        let caches: Vec<AbsolutePath> = cached.map(|(name, _)| self.runner_cache(name)).collect();
+        state.into_iter().chain(caches).chain(self.workload.read_write_paths.clone())
+    }
+}
+
+impl super::Route {
+    fn uses_port(&self, port: u16) -> bool {
+        port == self.stable_endpoint.parts().1.port()
+            || (self.private_port_start..=self.private_port_end).contains(&port)
+    }
+
+    /// Whether this route's virtual host cannot be served beside `other`.
+    fn public_url_conflicts(&self, other: &Self) -> bool {
+        let Some((tls, host, port)) = self.public_url.as_ref().map(|url| url.parts()) else { return false };
+        other.uses_port(port)
+            || other.public_url.as_ref().map(|url| url.parts()).is_some_and(|(other_tls, other_host, other_port)| {
+                port == other_port && (tls != other_tls || host.eq_ignore_ascii_case(other_host))
+            })
+    }
+}
+
+fn check_runner(name: &str, runner: &Runner, findings: &mut Findings) {
+    let field = |field| ["runners", name, field];
+    let own = runner.driver == RunnerDriver::Sandbox;
+    findings.add_if(own && runner.image.is_some(), &field("image"), "requires the driver `docker` or `podman`");
+    findings.add_if(!own && runner.image.is_none(), &field("image"), "is missing, but this driver requires it");
+    findings.add_if(own && runner.root.is_empty(), &field("root"), "name the directories that hold the programs");
+    let profile = runner.network_profile.as_ref();
+    let invalid = own && profile.is_some_and(|profile| profile.as_str() != "host");
+    findings.add_if(invalid, &field("network_profile"), "must be `host` or absent for the driver `sandbox`");
+    findings.add_if(runner.allowed_programs.is_empty(), &field("allowed_programs"), "name at least one program");
+    findings.unique(&runner.affordances, |_| field("affordances").map(str::to_owned).to_vec());
+    let cache = runner.affordances.contains(&Affordance::BuildCache);
+    findings.add_if(
+        runner.cache_root.is_some() && !cache,
+        &field("cache_root"),
+        "requires the affordance `build-cache`",
+    );
+    let secrets = runner.affordances.contains(&Affordance::SecretRead);
+    findings.add_if(
+        !runner.secret_files.is_empty() && !secrets,
+        &field("secret_files"),
+        "requires the affordance `secret-read`",
+    );
+    check_environment(&["runners", name], &runner.environment, &runner.secret_files, findings);
+}
+
+fn check_environment<T>(
+    table: &[&str],
+    environment: &BTreeMap<EnvironmentName, T>,
+    secrets: &BTreeMap<EnvironmentName, AbsolutePath>,
+    findings: &mut Findings,
+) {
+    let mut add = |field: &str, name: &EnvironmentName, message: &str| {
+        findings.add(&[table, &[field, name.as_str()]].concat(), message);
+    };
+    for name in environment.keys() {
+        if secrets.contains_key(name) {
+            add("environment", name, "is in `secret_files` too");
+        }
+        if name.as_str().starts_with(RESERVED_PREFIX) || name.as_str() == PRESENCE_IDENTITY {
+            add("environment", name, "is reserved for Idunn: remove it");
+        }
+        if SECRET_SUFFIXES.iter().any(|end| name.as_str().to_ascii_uppercase().ends_with(end)) {
+            add("environment", name, "looks like a secret: put the value in a file and list it in `secret_files`");
+        }
+    }
+    for name in secrets.keys().filter(|name| name.as_str().starts_with(RESERVED_PREFIX)) {
+        add("secret_files", name, "is reserved for Idunn: remove it");
+    }
+}
+
+fn parent(path: &AbsolutePath) -> Option<&std::path::Path> {
+    path.as_path().parent()
+}
+
+/// Whether one path is the other, or inside it.
+fn overlap(one: &AbsolutePath, other: &AbsolutePath) -> bool {
+    one.as_path().starts_with(other.as_path()) || other.as_path().starts_with(one.as_path())
+}
+
+/// Checks that the bindings of a host share no target, route, address, port or authority file.
+///
+/// # Errors
+/// Reports each conflict against the later of the two bindings.
+pub fn check_together(bindings: &[&Document<Binding>]) -> Result<(), Problems> {
+    let mut problems = Vec::new();
+    for (index, binding) in bindings.iter().enumerate() {
+        let mut findings = Findings::default();
+        for other in &bindings[..index] {
+            compare(binding, other, &mut findings);
+        }
+        problems.extend(findings.in_file(binding.name(), binding.text()));
+    }
+    if problems.is_empty() { Ok(()) } else { Err(Problems(problems)) }
+}
+
+fn compare(binding: &Binding, other: &Binding, findings: &mut Findings) {
+    let other_target = format!("that of the target `{}`", other.target);
+    let mut shared = |invalid: bool, field: &[&str], description: &str| {
+        if invalid {
+            findings.add(field, format!("{description} {other_target}"));
+        }
+    };
+    shared(binding.target == other.target, &["target"], "there are two bindings for one target: the name equals");
+    if binding.workload.driver != WorkloadDriver::StaticRelease
+        && other.workload.driver != WorkloadDriver::StaticRelease
+    {
+        shared(binding.runtime_id() == other.runtime_id(), &["runtime_identity", "runtime_id"], "equals");
+        shared(overlap(&binding.state_root(), &other.state_root()), &["workload", "state_root"], "overlaps");
+    }
+    shared(overlap(&binding.release_root(), &other.release_root()), &["workload", "release_root"], "overlaps");
+    for (field, path) in binding.authority_files() {
+        shared(other.authority_files().iter().any(|(_, taken)| *taken == path), field, "equals");
+        shared(other.writable().any(|writable| overlap(&writable, &path)), field, "is in a writable directory, namely");
+    }
+    for (_, path) in other.authority_files() {
+        shared(
+            binding.writable().any(|writable| overlap(&writable, &path)),
+            &["workload"],
+            "allows writing an authority file, namely",
+        );
+    }
+    let (Some(route), Some(taken)) = (&binding.route, &other.route) else { return };
+    shared(binding.route_id() == other.route_id(), &["route", "route_id"], "equals");
+    let ((_, stable), (_, taken_stable)) = (route.stable_endpoint.parts(), taken.stable_endpoint.parts());
+    let same_address =
+        stable.ip() == taken_stable.ip() || stable.ip().is_unspecified() || taken_stable.ip().is_unspecified();
+    let same_kind = route.stable_endpoint.takes_datagrams() == taken.stable_endpoint.takes_datagrams();
+    let same = same_address && same_kind && stable.port() == taken_stable.port();
+    shared(same, &["route", "stable_endpoint"], "equals");
+    let conflict = route.public_url_conflicts(taken) || taken.public_url_conflicts(route);
+    shared(conflict, &["route", "public_url"], "its host name, port or scheme conflicts with");
+    let ports = route.private_port_start..=route.private_port_end;
+    let taken_ports = taken.private_port_start..=taken.private_port_end;
+    let common = ports.start() <= taken_ports.end() && taken_ports.start() <= ports.end();
+    shared(common, &["route", "private_port_start"], "the private ports overlap");
+    let crossed = ports.contains(&taken_stable.port()) || taken_ports.contains(&stable.port());
+    shared(crossed, &["route", "stable_endpoint"], "a stable port is in a private port range, either this target's or");
+}

@@ -1,0 +1,204 @@
+//! Loads the host's bindings. They are never cached, so an edit applies to the next deployment.
+//!
+//! Bindings control what is deployed, so only root and the current user may have write access to them.
+
+use crate::config::binding::{Binding, check_together};
+use crate::config::document::{self, Document, Problem, Problems};
+use crate::store::{Control, Releases};
+use crate::system::permissions::{UntrustedPathError, check_permissions};
+use idunn_runtime::Name;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The directory of bindings.
+#[derive(Clone, Debug)]
+pub struct Bindings {
+    directory: PathBuf,
+    node: String,
+}
+
+/// An error from loading a binding.
+#[derive(Debug, thiserror::Error)]
+pub enum BindingError {
+    /// The target has no binding.
+    #[error("{directory} has no binding for {target}; known targets: {known}")]
+    Unknown {
+        /// The requested target.
+        target: String,
+        /// The bindings directory.
+        directory: PathBuf,
+        /// The targets that have a binding.
+        known: String,
+    },
+    /// The binding is invalid or conflicts with another.
+    #[error(transparent)]
+    Wrong(#[from] Problems),
+    /// Another host runs the target.
+    #[error("{target} is placed on {node}, and this host is {this}")]
+    Elsewhere {
+        /// The target.
+        target: Name,
+        /// The host that runs it.
+        node: String,
+        /// The name of this host.
+        this: String,
+    },
+    /// Other users can write to the directory.
+    #[error("the bindings directory is not trusted: {0}")]
+    Exposed(String),
+    /// The directory cannot be read.
+    #[error("cannot read the bindings in {directory}")]
+    Io {
+        /// The directory.
+        directory: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
+}
+
+/// The result of loading a bindings directory.
+#[derive(Debug)]
+pub struct Found {
+    from: Bindings,
+    /// The valid bindings, sorted by file name.
+    pub bindings: Vec<Document<Binding>>,
+    /// Validation errors and conflicts between bindings.
+    pub problems: Vec<Problem>,
+}
+
+impl Bindings {
+    /// Creates a loader for `directory` on the host named `node`.
+    #[must_use]
+    pub fn new(directory: PathBuf, node: String) -> Self {
+        Self { directory, node }
+    }
+
+    /// Loads all bindings. A missing directory counts as empty.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be listed or other users can write to it.
+    pub fn all(&self) -> Result<Found, BindingError> {
+        let failed = |source| BindingError::Io { directory: self.directory.clone(), source };
+        let mut files = Vec::new();
+        match fs::read_dir(&self.directory) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(failed(error)),
+            Ok(entries) => {
+                check_writers(&self.directory, "directory").map_err(BindingError::Exposed)?;
+                for entry in entries {
+                    files.push(entry.map_err(failed)?.path());
+                }
+            }
+        }
+        files.retain(|file| file.extension().is_some_and(|extension| extension == "toml"));
+        files.sort();
+        let mut found = Found { from: self.clone(), bindings: Vec::new(), problems: Vec::new() };
+        for file in files {
+            match read(&file) {
+                Ok(binding) => found.bindings.push(binding),
+                Err(Problems(problems)) => found.problems.extend(problems),
+            }
+        }
+        let together: Vec<&Document<Binding>> = found.bindings.iter().collect();
+        if let Err(Problems(problems)) = check_together(&together) {
+            found.problems.extend(problems);
+        }
+        Ok(found)
+    }
+
+    /// Loads the binding of one target. See [`Found::of`].
+    ///
+    /// # Errors
+    /// Fails if the target has no valid binding for this host.
+    pub fn of(&self, target: &Name) -> Result<Document<Binding>, BindingError> {
+        self.all()?.of(target).cloned()
+    }
+}
+
+impl Found {
+    /// Returns the binding of one target. Other bindings matter only if they conflict with it.
+    ///
+    /// # Errors
+    /// Fails if the target has no valid binding for this host.
+    pub fn of(&self, target: &Name) -> Result<&Document<Binding>, BindingError> {
+        let report = |is_relevant: &dyn Fn(&Problem) -> bool| {
+            let problems: Vec<Problem> = self.problems.iter().filter(|problem| is_relevant(problem)).cloned().collect();
+            if problems.is_empty() { Ok(()) } else { Err(Problems(problems)) }
+        };
+        let Some(binding) = self.bindings.iter().find(|binding| binding.target == *target) else {
+            // The target's file may exist but be invalid.
+            let stem = |file: &str| Path::new(file).file_stem().is_some_and(|stem| *stem == *target.as_str());
+            report(&|problem| stem(&problem.file))?;
+            let known: Vec<&str> = self.bindings.iter().map(|binding| binding.target.as_str()).collect();
+            let known = if known.is_empty() { "none yet".to_owned() } else { known.join(", ") };
+            let (target, directory) = (target.to_string(), self.from.directory.clone());
+            return Err(BindingError::Unknown { target, directory, known });
+        };
+        report(&|problem| problem.file == binding.name())?;
+        // `problems` reports a conflict only for the file that sorts last, but either one may be the mistake.
+        for other in self.bindings.iter().filter(|other| other.target != *target) {
+            check_together(&[other, binding])?;
+        }
+        match binding.placement.as_ref().and_then(|placement| placement.nodes.first()) {
+            Some(node) if node.as_str() != self.from.node => {
+                let (target, node) = (target.clone(), node.to_string());
+                Err(BindingError::Elsewhere { target, node, this: self.from.node.clone() })
+            }
+            _ => Ok(binding),
+        }
+    }
+}
+
+/// Refuses a binding that claims a host name, port or directory of a running service. That service uses the binding that
+/// it was built with, whose file may have been edited or removed since.
+pub(crate) fn check_against_running(
+    binding: &Document<Binding>,
+    control: &Control,
+    releases: &Releases,
+) -> Result<(), String> {
+    let states = control.targets().map_err(|error| runtime::error_chain(&error))?.records;
+    for state in states.values().filter(|state| state.target != binding.target) {
+        if let Some(admitted) = state.serving()
+            && let Ok(other) = releases.get(&state.target, &admitted.sealed.release)
+        {
+            check_together(&[other.plan.binding(), binding]).map_err(|problems| {
+                format!("the binding conflicts with the running release of {}: {problems}", state.target)
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the host name in lower case.
+#[must_use]
+pub fn this_node() -> String {
+    rustix::system::uname().nodename().to_string_lossy().to_ascii_lowercase()
+}
+
+/// Checks that only root and the current user can write to `path`. The error suggests a fix.
+pub(crate) fn check_writers(path: &Path, kind: &str) -> Result<(), String> {
+    let owners = [0, rustix::process::geteuid().as_raw()];
+    check_permissions(path, &owners, kind).map_err(|error| match error {
+        UntrustedPathError::WrongOwner { .. } => format!("{error}: `chown root {}` if you trust it", path.display()),
+        UntrustedPathError::Invalid(reason) => reason,
+    })
+}
+
+/// Applies [`check_writers`] to a file and its directory. For a symlink, also checks the directory of its target.
+pub(crate) fn check_trusted(path: &Path) -> Result<(), String> {
+    let resolve =
+        |path: &Path| path.canonicalize().map_err(|error| format!("{} cannot be used: {error}", path.display()));
+    let file = resolve(path)?;
+    for directory in [path, &file].into_iter().filter_map(Path::parent) {
+        check_writers(&resolve(directory)?, "directory")?;
+    }
+    check_writers(&file, "file")
+}
+
+fn read(path: &Path) -> Result<Document<Binding>, Problems> {
+    let contents = || document::contents(path).map_err(|error| format!("cannot be read: {error}"));
+    let report = |reason| Problems(vec![Problem::of_file(path, reason)]);
+    let bytes = check_writers(path, "file").and_then(|()| contents()).map_err(report)?;
+    Document::read(&path.display().to_string(), &bytes)
+}

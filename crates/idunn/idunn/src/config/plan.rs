@@ -1,0 +1,133 @@
+//! The plan: an immutable pair of a recipe and the binding that admitted it.
+
+#[cfg(test)]
+mod tests;
+
+use crate::config::binding::{Binding, PRESENCE_IDENTITY};
+use crate::config::document::text::{AbsolutePath, EnvironmentName};
+use crate::config::document::{Document, Problems};
+use crate::config::recipe::{Argument, Recipe, STATE_ROOT, State};
+use idunn_runtime::{Digest, Name};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// An admitted recipe and binding. It stores the exact text of both, so later edits to the files do not affect it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "Frozen", try_from = "Frozen")]
+pub struct Plan {
+    id: Digest,
+    recipe: Document<Recipe>,
+    binding: Document<Binding>,
+}
+
+/// The serialized form of a plan.
+#[derive(Serialize, Deserialize)]
+struct Frozen {
+    recipe_name: String,
+    recipe: String,
+    binding_name: String,
+    binding: String,
+}
+
+impl Plan {
+    /// The caller must have admitted the recipe.
+    pub(crate) fn new(recipe: Document<Recipe>, binding: Document<Binding>) -> Self {
+        let mut framed = b"idunn.plan.v1\0".to_vec();
+        for text in [recipe.text(), binding.text()] {
+            framed.extend((text.len() as u64).to_be_bytes());
+            framed.extend(text.as_bytes());
+        }
+        Self { id: Digest::of(framed), recipe, binding }
+    }
+
+    /// Returns the digest of both files.
+    #[must_use]
+    pub fn id(&self) -> Digest {
+        self.id
+    }
+
+    /// Returns the name of the target.
+    #[must_use]
+    pub fn target(&self) -> &Name {
+        &self.recipe.target
+    }
+
+    /// Returns the recipe.
+    #[must_use]
+    pub fn recipe(&self) -> &Document<Recipe> {
+        &self.recipe
+    }
+
+    /// Returns the binding.
+    #[must_use]
+    pub fn binding(&self) -> &Document<Binding> {
+        &self.binding
+    }
+
+    /// Returns the file name of the service's executable, or `None` for a static release.
+    #[must_use]
+    pub fn executable(&self) -> Option<&str> {
+        let service = self.recipe.service.as_ref()?;
+        self.recipe.artifact(&service.executable_artifact).map(|artifact| artifact.destination.as_str())
+    }
+
+    /// Whether the state is mounted read-only until a process is granted the write lease.
+    #[must_use]
+    pub fn enforces_lease(&self) -> bool {
+        self.binding.enforces_lease(&self.recipe)
+    }
+
+    /// Returns the service's arguments, with bound values resolved.
+    #[must_use]
+    pub fn arguments(&self) -> Vec<String> {
+        let arguments = self.recipe.service.iter().flat_map(|service| &service.arguments);
+        let bound = |name: &Name| match name.as_str() {
+            STATE_ROOT => self.binding.state_root().to_string(),
+            _ => self.binding.workload.argument_bindings[name].to_string(),
+        };
+        let value = |argument: &Argument| match argument {
+            Argument::Literal { value } => value.to_string(),
+            Argument::Binding { name } => bound(name),
+        };
+        arguments.map(value).collect()
+    }
+
+    /// Returns the host path of each of the service's secrets, by variable name.
+    #[must_use]
+    pub fn secret_files(&self) -> BTreeMap<EnvironmentName, AbsolutePath> {
+        let mut files = self.binding.workload.secret_files.clone();
+        if self.recipe.service.is_some() {
+            let name = PRESENCE_IDENTITY.parse().expect("the constant is a valid variable name");
+            files.entry(name).or_insert_with(|| self.binding.presence_identity());
+        }
+        files
+    }
+
+    /// Returns the digest of the state declaration, if there is one. Releases with the same digest can share state.
+    #[must_use]
+    pub fn state_contract(&self) -> Option<Digest> {
+        let state = State { migration: None, ..self.recipe.state.clone()? };
+        Some(Digest::of(serde_json::to_vec(&state).expect("a state contract is JSON")))
+    }
+}
+
+impl From<Plan> for Frozen {
+    fn from(plan: Plan) -> Self {
+        Self {
+            recipe_name: plan.recipe.name().to_owned(),
+            recipe: plan.recipe.text().to_owned(),
+            binding_name: plan.binding.name().to_owned(),
+            binding: plan.binding.text().to_owned(),
+        }
+    }
+}
+
+impl TryFrom<Frozen> for Plan {
+    type Error = Problems;
+
+    fn try_from(frozen: Frozen) -> Result<Self, Problems> {
+        let recipe = Document::read_frozen(&frozen.recipe_name, frozen.recipe.as_bytes())?;
+        let binding = Document::read_frozen(&frozen.binding_name, frozen.binding.as_bytes())?;
+        Ok(Self::new(recipe, binding))
+    }
+}

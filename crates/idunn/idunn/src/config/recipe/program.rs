@@ -1,0 +1,192 @@
+//! The `[program]` table of a recipe, and its expansion into steps, artifacts, state and a service.
+
+use super::{
+    Argument, Artifact, Health, Migration, PREVIOUS_STATE_ROOT, Recipe, Recovery, STATE_ROOT, Service, SlotKind,
+    SlotStartup, SourceKind, State, StateSlot, Step, StepPhase, Transport, Writer, current_directory,
+};
+use crate::config::document::Findings;
+use crate::config::document::text::{EnvironmentName, NameText, RelativePath, UrlPath, Word};
+use idunn_runtime::Name;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// A program that does not speak Idunn's protocol. `${PORT}`, `${HOST}`, `${APP_DIRECTORY}` and `${STATE_DIRECTORY}` are
+/// replaced in `command`, `directory`, `health.command` and the values of variables.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct SupervisedProgram {
+    /// The program and its arguments. No shell is involved.
+    pub command: Vec<Word>,
+    /// Build commands, run in order by the runner `build` after any `[[steps]]`.
+    #[serde(default)]
+    pub build: Vec<Vec<Word>>,
+    /// The working directory. Defaults to the state directory if there is state, else to `${APP_DIRECTORY}`.
+    pub directory: Option<Word>,
+    /// Default values of variables. The binding overrides them.
+    #[serde(default)]
+    pub environment: BTreeMap<EnvironmentName, Word>,
+    /// Variables that the binding must set.
+    #[serde(default)]
+    pub required_environment: Vec<EnvironmentName>,
+    /// Entries of the binding's `secret_files` whose variable holds the file's content instead of its path.
+    #[serde(default)]
+    pub secret_values: Vec<EnvironmentName>,
+    /// The generation of the program's state. Setting it gives the program a state directory and a write lease.
+    #[schemars(with = "Option<NameText>")]
+    pub state: Option<Name>,
+    /// Converts the state of an earlier generation to the one in `state`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub migration: Option<ProgramMigration>,
+    /// The protocol on `PORT`: `http`, `tcp`, or `private` for a worker without a route.
+    #[serde(default = "http")]
+    pub transport: Transport,
+    /// The health check. Defaults to a TCP connection to `PORT`; a worker only has to keep running.
+    #[serde(default)]
+    pub health: HealthCheck,
+    /// Whether a new release with state must first become healthy on an empty, temporary state directory while the old
+    /// release still serves. Defaults to true, except for workers.
+    pub trial: Option<bool>,
+}
+
+/// The state migration of a supervised program.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ProgramMigration {
+    /// The generations that the script accepts.
+    #[schemars(with = "Vec<NameText>")]
+    pub from: Vec<Name>,
+    /// A script in the repository. Its arguments are the old state directory, read-only, and an empty one to fill.
+    pub script: RelativePath,
+}
+
+/// The health check of a supervised program.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct HealthCheck {
+    /// A path for which `GET` must return a status from 200 to 399.
+    pub http: Option<UrlPath>,
+    /// A command that must exit with 0. It gets the program's variables and working directory.
+    pub command: Vec<Word>,
+    /// The time that the program has to pass its first check.
+    #[schemars(range(min = 1, max = 3600))]
+    pub start_seconds: u32,
+    /// The time between checks once the program is healthy.
+    #[schemars(range(min = 1, max = 3600))]
+    pub interval_seconds: u32,
+    /// The timeout of one check.
+    #[schemars(range(min = 1, max = 60))]
+    pub timeout_seconds: u32,
+}
+
+impl Default for HealthCheck {
+    fn default() -> Self {
+        Self { http: None, command: Vec::new(), start_seconds: 60, interval_seconds: 10, timeout_seconds: 2 }
+    }
+}
+
+impl Recipe {
+    /// Fills in the fields that `[program]` stands for. Stored plans hold the recipe's text and are expanded again when
+    /// read, so the result for a given text must never change.
+    pub(super) fn expand_program(&mut self, findings: &mut Findings) {
+        let Some(program) = self.program.clone() else { return };
+        self.check_program(&program, findings);
+        for (index, argv) in program.build.into_iter().enumerate() {
+            let step = Step {
+                id: literal(&format!("build-{}", index + 1)),
+                phase: StepPhase::Build,
+                runner: literal("build"),
+                argv,
+                working_directory: current_directory(),
+                required_environment: Vec::new(),
+            };
+            let path = ["program", "build", &index.to_string()];
+            findings.add_if(
+                step.program().is_none(),
+                &path,
+                "must begin with the bare name of a program, without a path",
+            );
+            self.steps.push(step);
+        }
+        if self.artifacts.is_empty() {
+            let runner = self.steps.last().map(|step| step.runner.clone());
+            let source_kind = if runner.is_some() { SourceKind::RunnerOutput } else { SourceKind::WorktreeTree };
+            self.artifacts.push(Artifact {
+                id: literal("app"),
+                source_kind,
+                runner,
+                source: current_directory(),
+                destination: literal("app"),
+                expected_sha256: None,
+                executable: false,
+            });
+        }
+        if let Some(generation) = program.state {
+            let slot = StateSlot {
+                id: literal("state"),
+                relative_path: current_directory(),
+                kind: SlotKind::ExternalFile,
+                schema: generation.clone(),
+                writer: Writer::ProcessBoundSingleWriter,
+                recovery: Recovery::Preserve,
+                startup: SlotStartup::CreateOrOpenAfterWriteLease,
+            };
+            let migration = program.migration.map(|migration| self.expand_migration(migration, &generation));
+            self.state = Some(State { schema_generation: generation, slots: vec![slot], migration });
+        }
+        self.service = Some(Service {
+            executable_artifact: self.artifacts[0].id.clone(),
+            required_adjacent_artifacts: Vec::new(),
+            arguments: self.state.iter().map(|_| Argument::Binding { name: literal(STATE_ROOT) }).collect(),
+            transport: program.transport,
+            route_required: program.transport != Transport::Private,
+            health: Health { contract: literal("idunn.supervisor.v1") },
+            required_environment: program.required_environment,
+            optional_environment: Vec::new(),
+        });
+    }
+
+    fn expand_migration(&mut self, migration: ProgramMigration, generation: &Name) -> Migration {
+        const ARTIFACT: &str = "state-migration";
+        self.artifacts.push(Artifact {
+            id: literal(ARTIFACT),
+            source_kind: SourceKind::WorktreeTree,
+            runner: None,
+            source: migration.script,
+            destination: literal(ARTIFACT),
+            expected_sha256: None,
+            executable: true,
+        });
+        Migration {
+            executable_artifact: literal(ARTIFACT),
+            from_generations: migration.from,
+            to_generation: generation.clone(),
+            arguments: [PREVIOUS_STATE_ROOT, STATE_ROOT].map(|name| Argument::Binding { name: literal(name) }).into(),
+        }
+    }
+
+    fn check_program(&self, program: &SupervisedProgram, findings: &mut Findings) {
+        let other = self.service.is_some() || self.static_release.is_some();
+        findings.add_if(other, &["program"], "cannot be combined with `[service]` or `[static_release]`");
+        let mut refuse = |invalid, field, message| findings.add_if(invalid, &["program", field], message);
+        refuse(program.command.is_empty(), "command", "name the program to run");
+        refuse(program.state.is_some() && self.state.is_some(), "state", "cannot be combined with `[state]`");
+        refuse(program.transport == Transport::Udp, "transport", "the supervisor does not proxy UDP: use `[service]`");
+        if let Some(ProgramMigration { from, .. }) = &program.migration {
+            let valid = program.state.as_ref().is_some_and(|new| !from.is_empty() && !from.contains(new));
+            refuse(!valid, "migration", "set `state` to the new generation and `migration.from` to the earlier ones");
+        }
+        let health = &program.health;
+        refuse(health.http.is_some() && !health.command.is_empty(), "health", "set `http` or `command`, not both");
+    }
+}
+
+fn http() -> Transport {
+    Transport::Http
+}
+
+fn literal<T: std::str::FromStr>(text: &str) -> T {
+    text.parse().ok().expect("the literal is valid")
+}

@@ -1,0 +1,423 @@
+//! Performs the effects that the promotion state machine requests. Every effect is idempotent.
+
+use super::handover::allow_reading;
+use super::host::{BoxError, Host, create_traversable_directory, lease};
+use super::observe::flip;
+use super::projection::anchor;
+use crate::build::Built;
+use crate::config::binding::Binding;
+use crate::config::bindings::check_against_running;
+use crate::provision;
+use crate::release::incarnation::{self, InstanceConfig};
+use crate::route;
+use crate::state::migration::{GenerationMarker, StagingDir};
+use crate::util::atomic_file::replace_file;
+use crate::workload::supervisor;
+use crate::workload::{Observed, StartOptions, Workload};
+use idunn_promotion::{Answer, Effect, Grant, Health, Kind, Membership, Preflight, Presence, State, Via};
+use idunn_runtime::{
+    Activation, AskError, Bundle, Challenge, Digest, Evidence, GrantError, Lease, Limits, Name, Role, SigningKey, ask,
+    ask_over, new_seed, unix_millis,
+};
+use std::fs;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A challenge is not retried after this time.
+const RETRY_WINDOW: Duration = Duration::from_secs(1);
+
+/// How much of an exited process's output is saved.
+const MAX_SAVED_OUTPUT_BYTES: usize = 64 << 10;
+
+/// Delays between challenges to a process that has not yet noticed a change of its lease.
+const RETRY_DELAYS_MILLIS: [u64; 6] = [10, 20, 40, 80, 160, 320];
+
+/// The result of an effect.
+pub(super) enum EffectOutput {
+    Nothing,
+    Answer(Answer),
+    Preflight(Preflight),
+}
+
+impl Host {
+    /// Performs one effect.
+    pub(super) fn perform(&self, state: &State, effect: &Effect) -> Result<EffectOutput, BoxError> {
+        match effect {
+            Effect::Challenge { member, via } => {
+                return Ok(EffectOutput::Answer(self.challenge(state, *member, *via)?));
+            }
+            Effect::Preflight(member) => return Ok(EffectOutput::Preflight(self.preflight(state, *member)?)),
+            Effect::Build(id) => self.build(state, id)?,
+            Effect::Install(release) => self.install(state, release)?,
+            Effect::Prune(release) => {
+                let roots = self.roots(&self.referenced_releases(state)?)?;
+                roots.iter().try_for_each(|root| root.prune(release))?;
+            }
+            Effect::RemoveWorkspace(id) => self.builds.remove_workspace(id)?,
+            Effect::Start { member, release } => self.start(state, *member, release)?,
+            Effect::Stop(instance) => {
+                let built = self.release_of(state, instance)?;
+                self.drivers.workload(built.plan.binding())?.stop(instance, self.options.stop_grace)?;
+            }
+            Effect::Remove(instance) => {
+                let built = self.release_of(state, instance)?;
+                let driver = self.drivers.workload(built.plan.binding())?;
+                self.end_migration(&built, &*driver, instance)?;
+                self.save_exit_log(state, instance, &*driver);
+                driver.remove(instance)?;
+                discard(&self.options.paths.instance(&state.target, instance))?;
+            }
+            Effect::Migrate(candidate) => self.migrate(state, candidate)?,
+            Effect::Revoke => {
+                self.leases(&self.referenced_releases(state)?).iter().try_for_each(idunn_runtime::LeaseFile::revoke)?
+            }
+            Effect::Grant(grant) => self.grant(state, *grant)?,
+            Effect::Route(member) => self.route(state, *member)?,
+            Effect::Withdraw => {
+                let referenced = self.referenced_releases(state)?;
+                self.update_firewall(&referenced, None)?;
+                for (id, driver, _) in self.routes(&referenced)? {
+                    driver.withdraw(&id)?;
+                }
+            }
+            Effect::Flip(release) => {
+                let built = self.built.get(&state.target, release)?;
+                flip(&built).apply()?;
+            }
+            Effect::Publish(projected) => self.publish(state, projected)?,
+        }
+        Ok(EffectOutput::Nothing)
+    }
+
+    /// Saves an exited process's output before its instance is removed, because it may explain a failed deployment.
+    fn save_exit_log(&self, state: &State, instance: &Digest, driver: &dyn Workload) {
+        let path = self.options.paths.exit_log(&state.target);
+        let save = || -> Result<(), BoxError> {
+            let output = driver.logs(instance, MAX_SAVED_OUTPUT_BYTES)?;
+            if !output.is_empty() {
+                path.parent().map_or(Ok(()), create_traversable_directory)?;
+                let earlier = fs::read(&path).unwrap_or_default();
+                let text = crate::store::exit_log::append(
+                    &String::from_utf8_lossy(&earlier),
+                    instance,
+                    &String::from_utf8_lossy(&output),
+                );
+                replace_file(&path, 0o600, text.as_bytes())?;
+            }
+            Ok(())
+        };
+        if let Err(error) = save() {
+            tracing::warn!(target = %state.target, "cannot save the output of {instance}: {}", runtime::error_chain(&*error));
+        }
+    }
+
+    /// The release that a process was started from.
+    pub(super) fn release_of(&self, state: &State, instance: &Digest) -> Result<Arc<Built>, BoxError> {
+        let bundle = Bundle::read(&self.options.paths.instance(&state.target, instance))?;
+        Ok(self.built.get(&state.target, &bundle.expected.release)?)
+    }
+
+    /// Starts the build of a transaction. Checks the host first, so that missing resources fail before a long build.
+    fn build(&self, state: &State, id: &Name) -> Result<(), BoxError> {
+        if state.deployment.as_ref().is_some_and(|tx| tx.kind == Kind::Rollback) {
+            return Ok(match self.rollback_release(state) {
+                Ok(built) => self.builds.reuse(id, &built),
+                Err(error) => self.builds.refuse(id, runtime::error_chain(&*error)),
+            }?);
+        }
+        let binding = self.bindings.of(&state.target)?;
+        if let Err(conflict) = check_against_running(&binding, &self.control, &self.built) {
+            return Ok(self.builds.refuse(id, conflict)?);
+        }
+        let problems = provision::check_host(&binding, &self.drivers);
+        let fatal: Vec<String> =
+            problems.into_iter().filter(|problem| problem.fatal).map(|problem| problem.text).collect();
+        if !fatal.is_empty() {
+            return Ok(self.builds.refuse(id, format!("this host is not ready for it: {}", fatal.join("; ")))?);
+        }
+        let force =
+            state.deployment.as_ref().is_some_and(|tx| tx.kind == Kind::Redeploy) || self.secrets_changed(state);
+        let service = state.admitted.map(|admitted| admitted.sealed);
+        let admitted = service.or(state.site.map(|site| site.shown));
+        // If the admitted release's record is unreadable, build a new release.
+        let admitted = admitted.and_then(|sealed| self.built.get(&state.target, &sealed.release).ok());
+        Ok(self.builds.start(id, &binding, admitted, force)?)
+    }
+
+    fn install(&self, state: &State, release: &Digest) -> Result<(), BoxError> {
+        let built = self.built.get(&state.target, release)?;
+        let releases = crate::release::Releases::open(built.plan.binding().release_root().as_path())?;
+        Ok(releases.install(release, &self.builds.sealed_release(&built.manifest.transaction))?)
+    }
+
+    fn start(&self, state: &State, member: Membership, release: &Digest) -> Result<(), BoxError> {
+        let built = self.built.get(&state.target, release)?;
+        let binding = built.plan.binding();
+        let driver = self.drivers.workload(binding)?;
+        if driver.observe(&member.instance)? != Observed::Absent {
+            return Ok(());
+        }
+        if binding.workload.previous_state_root.is_some() {
+            StagingDir::clear(binding.state_root().as_path())?;
+        }
+        let anchor = anchor(binding.trust_anchor().as_path())?;
+        let expected = incarnation::expected(&built, member.slot, anchor.signer);
+        // No earlier attempt started the process, so its activation key can be replaced.
+        let seed = new_seed()?;
+        let key = SigningKey::from_seed(Role::Activation, &seed).public_key();
+        let activation = Activation::issue(&expected, member.instance, key, unix_millis(), &self.identity);
+        let bundle = self.options.paths.instance(&state.target, &member.instance);
+        self.write_bundle(&bundle, &Bundle { expected, activation })?;
+        let secrets = self.load_secrets(&built.plan, &member.instance)?;
+        if built.plan.recipe().state.is_some() && built.plan.recipe().program.is_none() {
+            allow_reading(&binding.state_root());
+        }
+        if built.plan.recipe().needs_write_lease() {
+            // The directory is world-readable, so that the service can watch its lease.
+            binding.write_lease_record().as_path().parent().map_or(Ok(()), create_public_directory)?;
+        }
+        let releases = crate::release::Releases::open(binding.release_root().as_path())?;
+        let release = releases.path(release);
+        let config = InstanceConfig { member, bundle: &bundle, release, activation_key: seed, secrets };
+        let mut launch = incarnation::launch(&built, config)?;
+        let transaction = state.transactions().find(|tx| tx.instance == member.instance);
+        supervisor::wrap(&mut launch, &built.plan, transaction, &self.options.keeper, &bundle)?;
+        let options = StartOptions {
+            open_files: binding.workload.open_files.map(u64::from),
+            remountable: built.plan.enforces_lease().then(|| binding.state_root().as_path().to_owned()),
+        };
+        Ok(driver.start_with(&launch, &options)?)
+    }
+
+    /// Atomically writes an instance's runtime bundle.
+    fn write_bundle(&self, directory: &std::path::Path, bundle: &Bundle) -> Result<(), BoxError> {
+        let staged = directory.with_extension("new");
+        discard(&staged)?;
+        discard(directory)?;
+        directory.parent().map_or(Ok(()), create_traversable_directory)?;
+        create_public_directory(&staged)?;
+        bundle.write(&staged)?;
+        Ok(fs::rename(staged, directory)?)
+    }
+
+    fn preflight(&self, state: &State, member: Membership) -> Result<Preflight, BoxError> {
+        let built = self.release_of(state, &member.instance)?;
+        let binding = built.plan.binding();
+        let route = self.drivers.route(binding)?.zip(incarnation::route(binding, member));
+        let (driver, wanted) = route.ok_or("there is no route")?;
+        match route::firewall::check(binding)
+            .and_then(|()| driver.preflight_with(&wanted, route::VirtualHost::of(binding).as_ref()))
+        {
+            Ok(()) => Ok(Preflight { member, refused: None }),
+            Err(route::Error::Refused(reason)) => Ok(Preflight { member, refused: Some(reason) }),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn route(&self, state: &State, member: Membership) -> Result<(), BoxError> {
+        let built = self.release_of(state, &member.instance)?;
+        let binding = built.plan.binding();
+        let route = self.drivers.route(binding)?.zip(incarnation::route(binding, member));
+        let (driver, wanted) = route.ok_or("there is no route")?;
+        self.announce_successor(state, &wanted)?;
+        driver.set_with(&wanted, route::VirtualHost::of(binding).as_ref())?;
+        let referenced = self.referenced_releases(state)?;
+        self.update_firewall(&referenced, Some(binding))?;
+        for (id, other, _) in self.routes(&referenced)? {
+            if id != wanted.route || !Arc::ptr_eq(&other, &driver) {
+                other.withdraw(&id)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens the firewall for the `active` binding's endpoint, and closes it for those of the target's other releases.
+    fn update_firewall(&self, referenced: &[Arc<Built>], active: Option<&Binding>) -> Result<(), BoxError> {
+        let wanted = active.and_then(|binding| binding.route.as_ref());
+        for binding in referenced.iter().map(|built| built.plan.binding()) {
+            let set = binding.route.as_ref().and_then(|route| route.firewall_set.as_ref());
+            let Some((set, id)) = set.zip(binding.route_id()) else { continue };
+            let here = wanted.filter(|route| route.firewall_set.as_ref() == Some(set));
+            let here = here.filter(|_| active.and_then(Binding::route_id) == Some(id));
+            self.firewall.admit(set, id, here.map(|route| &route.stable_endpoint))?;
+        }
+        Ok(())
+    }
+
+    /// Whether the firewall is open for this instance's endpoint.
+    pub(super) fn firewall_is_open(&self, state: &State, instance: &Digest) -> Result<bool, BoxError> {
+        if !self.options.paths.instance(&state.target, instance).try_exists()? {
+            // A removed instance needs no firewall entry.
+            return Ok(true);
+        }
+        let built = self.release_of(state, instance)?;
+        let binding = built.plan.binding();
+        let Some((route, id)) = binding.route.as_ref().zip(binding.route_id()) else { return Ok(true) };
+        let Some(set) = &route.firewall_set else { return Ok(true) };
+        Ok(self.firewall.admits(set, id, &route.stable_endpoint)?)
+    }
+
+    fn grant(&self, state: &State, grant: Grant) -> Result<(), BoxError> {
+        let bundle = Bundle::read(&self.options.paths.instance(&state.target, &grant.instance))?;
+        let built = self.built.get(&state.target, &bundle.expected.release)?;
+        let file = lease(&built);
+        let (presence, _) = self.presence(&built, &bundle, Via::Private)?;
+        if let Some(declared) = &built.plan.recipe().state {
+            // Mark the state as used, because the process can write from now on.
+            let (path, marker) = (
+                built.plan.binding().state_root(),
+                GenerationMarker { generation: declared.schema_generation.clone(), untouched: false },
+            );
+            if let Err(error) = marker.write(path.as_path()) {
+                if GenerationMarker::read(path.as_path())?.is_some_and(|marker| marker.untouched) {
+                    // State that is still marked as untouched could be discarded by a later migration.
+                    return Err(error.into());
+                }
+                tracing::warn!(target = %state.target, "cannot write the state generation marker: {error}");
+            }
+        }
+        self.hand_over_state(state, &built, &grant.instance)?;
+        let Bundle { expected, activation } = &bundle;
+        match file.grant(&Lease::issue(expected, activation, &presence, grant.epoch, unix_millis())) {
+            // An unreadable lease record grants nothing but blocks a new one, so remove it.
+            Err(GrantError::Granted(_)) if file.current()?.is_none() => Ok(file.revoke()?),
+            result => Ok(result?),
+        }
+    }
+
+    /// Sends a presence challenge. A missing or invalid response is a result, not an error.
+    fn challenge(&self, state: &State, member: Membership, via: Via) -> Result<Answer, BoxError> {
+        let bundle = Bundle::read(&self.options.paths.instance(&state.target, &member.instance))?;
+        let built = self.built.get(&state.target, &bundle.expected.release)?;
+        let granted = lease(&built).current().ok().flatten().filter(|lease| lease.instance == member.instance);
+        let granted = granted.map(|lease| lease.epoch);
+        let (mut delays, started) = (RETRY_DELAYS_MILLIS.into_iter(), Instant::now());
+        loop {
+            let sent_at = super::host::now()?;
+            let response = self.presence(&built, &bundle, via);
+            if let Err(error) = &response {
+                tracing::debug!(target = %state.target, "no presence: {}", runtime::error_chain(&**error));
+            }
+            let unresponsive = response.as_ref().is_err_and(|error| is_unresponsive(&**error));
+            let supervised = built.plan.recipe().program.is_some();
+            let response = match response {
+                // A supervisor reports a program that is not healthy yet as degraded. The detail follows the nonce.
+                Ok((presence, _)) if supervised && health(presence.state) == Health::Degraded => {
+                    Err(presence.detail.split_once(' ').unwrap_or_default().1.to_owned())
+                }
+                Ok((presence, epoch)) => Ok(Presence { health: health(presence.state), epoch }),
+                Err(error) => Err(runtime::error_chain(&*error)),
+            };
+            let settled = response.as_ref().is_ok_and(|response| {
+                response.epoch == granted && (granted.is_none() || response.health != Health::Warming)
+            });
+            match delays.next().filter(|_| !settled && !supervised && started.elapsed() < RETRY_WINDOW) {
+                Some(delay) => std::thread::sleep(Duration::from_millis(delay)),
+                None => {
+                    let failed = response.as_ref().is_ok_and(|response| response.health == Health::Failed);
+                    return Ok(Answer {
+                        instance: member.instance,
+                        via,
+                        asked: sent_at,
+                        said: response,
+                        in_vain: u32::from(unresponsive || failed),
+                    });
+                }
+            }
+        }
+    }
+
+    /// Returns a process's verified presence, and the epoch of the write lease that it holds.
+    pub(super) fn presence(
+        &self,
+        built: &Built,
+        bundle: &Bundle,
+        via: Via,
+    ) -> Result<(idunn_runtime::Presence, Option<u64>), BoxError> {
+        let Bundle { expected, activation } = bundle;
+        let challenge = Challenge::new("idunn", unix_millis())?;
+        let presence = match (&expected.route, via) {
+            (Some(route), Via::Private) => {
+                ask(&route.candidate_endpoint, &expected.target, &challenge, CHALLENGE_TIMEOUT)?
+            }
+            (Some(route), Via::Route) => ask(&route.stable_endpoint, &expected.target, &challenge, CHALLENGE_TIMEOUT)?,
+            (None, _) => {
+                let connection = self.drivers.reach(built.plan.binding(), &activation.instance)?;
+                ask_over(connection, &expected.target, &challenge, CHALLENGE_TIMEOUT)?
+            }
+        };
+        let granted = match presence.lease {
+            None => None,
+            // The lease may have been revoked since the response.
+            Some(_) => lease(built).current()?.filter(|lease| lease.instance == activation.instance),
+        };
+        let evidence = Evidence {
+            expected,
+            activation,
+            anchor: &anchor(built.plan.binding().trust_anchor().as_path())?,
+            lease: granted.as_ref().map(Lease::digest),
+            challenge: Some(&challenge),
+            after_sequence: 0,
+            now: unix_millis(),
+            limits: Limits::default(),
+        };
+        match evidence.against(&presence).first() {
+            None => Ok((presence, granted.map(|lease| lease.epoch))),
+            Some(disagreement) => Err(format!("invalid presence response: {disagreement}").into()),
+        }
+    }
+}
+
+/// Whether the process itself failed to respond. Problems of the host or its configuration, and identity mismatches, do
+/// not count.
+fn is_unresponsive(error: &(dyn std::error::Error + 'static)) -> bool {
+    use std::io::ErrorKind::{
+        BrokenPipe, ConnectionAborted, ConnectionRefused, ConnectionReset, InvalidData, NotFound, TimedOut,
+        UnexpectedEof, WouldBlock,
+    };
+    match error.downcast_ref::<AskError>() {
+        Some(AskError::Connection { source, .. }) => matches!(
+            source.kind(),
+            BrokenPipe
+                | ConnectionAborted
+                | ConnectionRefused
+                | ConnectionReset
+                | InvalidData
+                | NotFound
+                | TimedOut
+                | UnexpectedEof
+                | WouldBlock
+        ),
+        Some(AskError::Refused { .. } | AskError::Answer(_)) => true,
+        _ => false,
+    }
+}
+
+fn health(health: idunn_runtime::Health) -> Health {
+    match health {
+        idunn_runtime::Health::Warming => Health::Warming,
+        idunn_runtime::Health::Active => Health::Active,
+        idunn_runtime::Health::Degraded => Health::Degraded,
+        idunn_runtime::Health::Failed => Health::Failed,
+    }
+}
+
+/// Creates a world-readable directory.
+fn create_public_directory(path: &std::path::Path) -> std::io::Result<()> {
+    use std::os::unix::fs::DirBuilderExt;
+    fs::DirBuilder::new().recursive(true).mode(0o755).create(path)
+}
+
+/// Removes a directory. Renames it first, so that readers never see it partly removed.
+fn discard(path: &std::path::Path) -> std::io::Result<()> {
+    let trash = path.with_extension("old");
+    let ignore_missing = |result: std::io::Result<()>| match result {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    };
+    ignore_missing(os_linux::tree::remove(&trash))?;
+    ignore_missing(fs::rename(path, &trash))?;
+    ignore_missing(os_linux::tree::remove(&trash))
+}

@@ -1,0 +1,116 @@
+//! Moves state access and held requests from one process to the next, and detects when a handover can proceed.
+
+use super::host::{BoxError, Host};
+use crate::build::Built;
+use crate::config::document::text::AbsolutePath;
+use crate::release;
+use crate::route;
+use crate::state::access::{self, Access};
+use crate::workload;
+use crate::workload::supervisor::SUCCESSOR_FILE;
+use idunn_promotion::{Health, Observed, Phase, State, Time, Via, WriteLease};
+use idunn_runtime::{Bundle, Digest};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+
+/// An event that a handover waits for and that has no notification.
+#[derive(Clone, Copy)]
+pub(super) enum Awaited {
+    /// The previous holder releases the lease's lock.
+    Unlocked,
+    /// The candidate can take over.
+    Warm(Digest),
+    /// The candidate serves.
+    Ready(Digest),
+}
+
+impl Awaited {
+    /// Returns the event that the target waits for, and since when.
+    pub(super) fn of(state: &State, observed: &Observed) -> Option<(Self, Time)> {
+        if observed.lease.as_ref().is_some_and(|lease| lease.fact == WriteLease::Locked) {
+            return Some((Self::Unlocked, state.lease.since));
+        }
+        state.transactions().find_map(|tx| {
+            let answer = observed.answers.iter().find(|answer| answer.fact.instance == tx.instance)?;
+            match (tx.phase, &answer.fact.said) {
+                (_, Ok(presence)) if presence.health == Health::Active => None,
+                (Phase::Warming, Err(_)) => Some((Self::Warm(tx.instance), tx.since)),
+                (Phase::AwaitingReady, _) => Some((Self::Ready(tx.instance), tx.since)),
+                _ => None,
+            }
+        })
+    }
+}
+
+impl Host {
+    /// The result only ends a wait. The decision uses a fresh observation.
+    pub(super) fn has_happened(&self, state: &State, awaited: Awaited) -> Result<bool, BoxError> {
+        use idunn_runtime::Health::{Active, Warming};
+        let (instance, wanted): (_, &[_]) = match awaited {
+            Awaited::Unlocked => return Ok(self.write_lease(&self.referenced_releases(state)?)? != WriteLease::Locked),
+            Awaited::Warm(instance) => (instance, &[Warming, Active]),
+            Awaited::Ready(instance) => (instance, &[Active]),
+        };
+        let bundle = Bundle::read(&self.options.paths.instance(&state.target, &instance))?;
+        let built = self.built.get(&state.target, &bundle.expected.release)?;
+        Ok(wanted.contains(&self.presence(&built, &bundle, Via::Private)?.0.state))
+    }
+
+    /// Makes the state writable for the recorded holder of the lease, and read-only for the target's other processes.
+    pub(super) fn hand_over_state(&self, state: &State, built: &Built, holder: &Digest) -> Result<(), BoxError> {
+        for (instance, other) in self.instances(&state.target)? {
+            release::remove(&self.options.paths.instance(&state.target, &instance).join(SUCCESSOR_FILE))?;
+            // A process that follows the protocol may keep files open after releasing the lock, so this can fail.
+            if instance != *holder
+                && let Err(error) = self.remount(&other, &instance, Access::ReadOnly)
+            {
+                tracing::info!(target = %state.target, "the state stays writable for {instance} until it exits: {error}");
+            }
+        }
+        let process = self.remount(built, holder, Access::ReadWrite)?.ok_or("the process has exited")?;
+        let root = built.plan.binding().state_root();
+        if built.plan.recipe().program.is_none() {
+            allow_reading(&root);
+        }
+        // Withholding the lease for one such file would stop all writes.
+        if let Err(error) = access::transfer(root.as_path(), process.uid) {
+            tracing::warn!(target = %state.target, "cannot change the owner of the files in {root}: {error}");
+        }
+        Ok(())
+    }
+
+    /// Sets an instance's access if its plan enforces the lease. Returns its process if it is running.
+    fn remount(&self, built: &Built, instance: &Digest, access: Access) -> Result<Option<workload::Process>, BoxError> {
+        let binding = built.plan.binding();
+        let workload::Observed::Running(process) = self.drivers.workload(binding)?.observe(instance)? else {
+            return Ok(None);
+        };
+        if built.plan.enforces_lease() {
+            access::remount(&self.options.keeper, process.id, binding.state_root().as_path(), access)?;
+        }
+        Ok(Some(process))
+    }
+
+    /// Tells the target's other supervisors where to send the requests that they hold.
+    pub(super) fn announce_successor(&self, state: &State, successor: &route::Membership) -> Result<(), BoxError> {
+        let file = |instance: &Digest| self.options.paths.instance(&state.target, instance).join(SUCCESSOR_FILE);
+        release::remove(&file(&successor.instance))?;
+        for (instance, built) in self.instances(&state.target)? {
+            if instance != successor.instance && built.plan.recipe().program.is_some() {
+                // No fsync: clients are waiting, and the reader does not survive a reboot either.
+                let staged = file(&instance).with_extension("new");
+                fs::write(&staged, successor.backend.to_string())?;
+                fs::set_permissions(&staged, Permissions::from_mode(0o644))?;
+                fs::rename(staged, file(&instance))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Lets processes without the lease read the state. On failure, they report the file that they cannot read.
+pub(super) fn allow_reading(state: &AbsolutePath) {
+    if let Err(error) = access::allow_group_read(state.as_path()) {
+        tracing::warn!("cannot create {state} readable for its group: {error}");
+    }
+}

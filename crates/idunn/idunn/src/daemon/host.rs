@@ -1,0 +1,232 @@
+//! The stores, drivers and build queue that all targets share, and queries on them.
+
+use super::drivers::Drivers;
+use super::metrics::Counters;
+use super::signal::Signal;
+use super::{Options, ServeError};
+use crate::build;
+use crate::build::input;
+use crate::build::{Builds, Built};
+use crate::config::bindings::Bindings;
+use crate::config::plan::Plan;
+use crate::config::recipe::{Conflict, Recipe};
+use crate::odin::{self, Prober, Topology};
+use crate::release::Releases;
+use crate::release::incarnation;
+use crate::route::firewall::Firewall;
+use crate::source;
+use crate::store::{self, Control, History, Incidents};
+use idunn_promotion::{Missing, State, Time};
+use idunn_runtime::{Bundle, Digest, Issuer, LeaseFile, Name, Role, SigningKey, Startup};
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::sync::Arc;
+
+pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// The state that the daemon's threads share.
+pub(super) struct Host {
+    pub(super) options: Options,
+    pub(super) control: Control,
+    pub(super) history: History,
+    pub(super) built: store::Releases,
+    pub(super) bindings: Bindings,
+    pub(super) drivers: Drivers,
+    pub(super) firewall: Firewall,
+    pub(super) builds: Builds,
+    pub(super) sources: source::Sources,
+    pub(super) identity: SigningKey,
+    pub(super) topology: store::CachedFile,
+    /// Probes providers for deployment decisions. The HTTP catalogue has its own prober.
+    prober: Prober,
+    pub(super) odin: odin::client::Client,
+    pub(super) incidents: Incidents,
+    /// Wakes the incident notifier.
+    pub(super) pager: Signal,
+    pub(super) counters: Counters,
+}
+
+impl Host {
+    pub(super) fn open(options: Options, control: Control) -> Result<Self, ServeError> {
+        let paths = options.paths.clone();
+        let identity = match SigningKey::open(&paths.identity(), Role::Idunn) {
+            Ok(key) => key,
+            Err(_) if !paths.identity().exists() => SigningKey::create(&paths.identity(), Role::Idunn)?,
+            Err(error) => return Err(error.into()),
+        };
+        let root = paths.builds();
+        let failed = |source| ServeError::Directory { path: root.clone(), source };
+        let sources = source::Sources::open(&paths.mirrors()).map_err(failed)?;
+        let builds = Builds::new(build::Options {
+            workspaces: root.join("workspaces"),
+            logs: paths.build_logs(),
+            retain_logs: options.retain_logs,
+            sources: sources.clone(),
+            inputs: input::Inputs {
+                root: root.join("inputs"),
+                maximum_bytes: options.most_input_bytes,
+                authorities: None,
+            },
+            cgroups: crate::system::cgroup::Cgroups::open("/sys/fs/cgroup".as_ref(), "idunn-builds").ok(),
+            at_once: options.builds_at_once,
+            waiting: options.builds_waiting,
+        });
+        let builds = builds.map_err(failed)?;
+        let topology = paths.topology();
+        topology.parent().map_or(Ok(()), create_traversable_directory)?;
+        Ok(Self {
+            incidents: Incidents::new(&paths.state, options.retain_history),
+            pager: Signal::new()?,
+            counters: Counters::default(),
+            topology: super::projection::open(&topology, Issuer { public_key: identity.public_key() })?,
+            prober: Prober::default(),
+            odin: odin::client::Client::default(),
+            control,
+            history: History::new(&paths.state, options.retain_history),
+            built: store::Releases::new(&paths.state),
+            bindings: Bindings::new(paths.bindings(), options.node.clone()),
+            drivers: Drivers::new(paths, options.keeper.clone(), options.nginx.clone()),
+            firewall: Firewall::default(),
+            builds,
+            sources,
+            identity,
+            options,
+        })
+    }
+
+    /// Returns the releases that a target's state refers to, newest first, followed by those of its remaining
+    /// instances. The latter may have a route that the newer bindings no longer mention.
+    pub(super) fn referenced_releases(&self, state: &State) -> Result<Vec<Arc<Built>>, BoxError> {
+        let mut releases = referenced_ids(state);
+        releases.dedup();
+        let referenced = releases.iter().map(|release| self.built.get(&state.target, release));
+        let mut referenced = referenced.collect::<Result<Vec<_>, _>>()?;
+        for (_, built) in self.instances(&state.target)? {
+            if !referenced.iter().any(|known| known.release == built.release) {
+                referenced.push(built);
+            }
+        }
+        Ok(referenced)
+    }
+
+    /// Returns a target's release directories. There are several only while `release_root` is being changed.
+    pub(super) fn roots(&self, referenced: &[Arc<Built>]) -> io::Result<Vec<Releases>> {
+        let mut roots: Vec<_> = referenced.iter().map(|built| built.plan.binding().release_root()).collect();
+        roots.sort();
+        roots.dedup();
+        roots.iter().map(|root| Releases::open(root.as_path())).collect()
+    }
+
+    /// Returns a target's lease files. There are several only while the lease's path is being changed.
+    pub(super) fn leases(&self, referenced: &[Arc<Built>]) -> Vec<LeaseFile> {
+        let mut files = BTreeMap::new();
+        for built in referenced.iter().filter(|built| built.plan.recipe().needs_write_lease()) {
+            files.entry(built.plan.binding().write_lease_record()).or_insert_with(|| lease(built));
+        }
+        files.into_values().collect()
+    }
+
+    /// Returns each instance of a target that has not been removed, with its release.
+    pub(super) fn instances(&self, target: &Name) -> Result<Vec<(Digest, Arc<Built>)>, BoxError> {
+        let directory = self.options.paths.instances(target);
+        let entries = match fs::read_dir(&directory) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            result => result?,
+        };
+        let mut found = Vec::new();
+        for entry in entries {
+            let entry = entry?;
+            let name = entry.file_name();
+            let Some(instance) = name.to_str().and_then(|name| format!("sha256-{name}").parse().ok()) else { continue };
+            let Bundle { expected, .. } = Bundle::read(&entry.path())?;
+            found.push((instance, self.built.get(target, &expected.release)?));
+        }
+        found.sort_by_key(|(instance, _)| *instance);
+        Ok(found)
+    }
+
+    /// Reads all published incarnations.
+    pub(super) fn incarnations(&self) -> Result<Topology<'_>, BoxError> {
+        let states = self.control.targets()?.records;
+        let (published, idunn) = (self.topology.read()?, self.identity.public_key());
+        Ok(Topology::read(&published, states.values(), &self.built, &self.drivers, idunn))
+    }
+
+    /// Returns a release's unmet dependencies and its conflicts.
+    pub(super) fn missing(&self, built: &Built) -> Result<Vec<Missing>, BoxError> {
+        let mut missing = self.conflicts(&built.plan)?;
+        if !incarnation::dependencies(&built.plan).iter().any(odin::is_required) {
+            // A target without dependencies must be deployable even if the projection is unreadable.
+            return Ok(missing);
+        }
+        for needed in self.incarnations()?.resolve(&self.prober, &built.plan) {
+            let Some(reason) = needed.lacks else { continue };
+            missing.push(Missing {
+                before_start: needed.startup == Startup::BeforeStart,
+                why: format!("it needs {} as {} {}: {reason}", needed.capability, needed.schema, needed.compatibility),
+                help: reason.help(),
+                capability: needed.capability,
+            });
+        }
+        Ok(missing)
+    }
+
+    /// Returns the conflicts between a release and the admitted targets, in both directions.
+    fn conflicts(&self, plan: &Plan) -> Result<Vec<Missing>, BoxError> {
+        if plan.recipe().conflicts.is_empty() && plan.recipe().provides.is_empty() {
+            return Ok(Vec::new());
+        }
+        let clash = |one: &Recipe, other: &Recipe| {
+            let provided =
+                |conflict: &&Conflict| other.provides.iter().any(|one| one.capability == conflict.capability);
+            one.conflicts.iter().find(provided).cloned()
+        };
+        let states = self.control.targets()?.records.into_values().filter(|state| state.target != *plan.target());
+        let found = states.filter_map(|state| {
+            let other = self.built.get(&state.target, &state.serving()?.sealed.release).ok()?;
+            let (own, theirs) = (plan.recipe(), other.plan.recipe());
+            let Conflict { capability, reason } = clash(own, theirs).or_else(|| clash(theirs, own))?;
+            let why = format!("it conflicts with {} over {capability}: {reason}", state.target);
+            Some(Missing { capability, before_start: true, why, help: None })
+        });
+        Ok(found.collect())
+    }
+}
+
+/// Returns the IDs of the releases that a state refers to.
+pub(super) fn referenced_ids(state: &State) -> Vec<Digest> {
+    let transactions = state.transactions().filter_map(|tx| tx.sealed);
+    let site = state.site.into_iter().flat_map(|site| [Some(site.shown), site.before]).flatten();
+    let admitted = state.admitted.map(|admitted| admitted.sealed);
+    transactions.chain(admitted).chain(site).map(|sealed| sealed.release).collect()
+}
+
+/// Returns the lease file of a release. It has the same group as the state directory.
+pub(super) fn lease(built: &Built) -> LeaseFile {
+    let binding = built.plan.binding();
+    let group = fs::metadata(binding.state_root().as_path()).ok().map(|metadata| metadata.gid());
+    let group = group.filter(|_| rustix::process::geteuid().is_root());
+    LeaseFile::new(binding.write_lease_record().as_path(), built.plan.target().clone(), group)
+}
+
+/// Creates a directory that other users can traverse but not list.
+pub(super) fn create_traversable_directory(path: &std::path::Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o711).create(path)
+}
+
+/// Returns the boot ID, the monotonic time since boot, and the wall-clock time.
+///
+/// # Errors
+/// Fails if the boot ID cannot be read.
+pub fn now() -> io::Result<Time> {
+    let up = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    let millis = |seconds: i64, nanoseconds: i64| seconds * 1000 + nanoseconds / 1_000_000;
+    Ok(Time {
+        boot: Digest::of(os_linux::process::boot_id()?),
+        up_millis: u64::try_from(millis(up.tv_sec, up.tv_nsec)).unwrap_or_default()
+            * u64::from(super::failpoints::time_scale()),
+        unix_millis: idunn_runtime::unix_millis(),
+    })
+}

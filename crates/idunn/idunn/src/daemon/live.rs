@@ -1,0 +1,72 @@
+//! The live status of a target, which the daemon writes to a runtime file for `idunn status`.
+
+use idunn_promotion::State;
+use serde::{Deserialize, Serialize};
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The conditions that currently block a target.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LiveStatus {
+    /// The revision of the state that this describes, or 0 if the state could not be read or written.
+    pub revision: u64,
+    /// The conditions that the target is waiting for.
+    pub waiting: Vec<Waiting>,
+    /// Observations that failed. Decisions that depend on them are postponed.
+    pub unseen: Vec<String>,
+}
+
+/// A condition that a target is waiting for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Waiting {
+    /// The description.
+    pub what: String,
+    /// A command that may resolve it.
+    pub command: Option<String>,
+}
+
+impl LiveStatus {
+    /// Reads the status file. Returns an empty status if it is missing or describes another revision.
+    #[must_use]
+    pub fn of(path: &Path, state: &State) -> Self {
+        let stored: Option<Self> = fs::read(path).ok().and_then(|text| serde_json::from_slice(&text).ok());
+        stored.filter(|status| [0, state.revision].contains(&status.revision)).unwrap_or_default()
+    }
+}
+
+/// Writes the status file of one target.
+#[derive(Debug)]
+pub(super) struct StatusWriter {
+    path: PathBuf,
+    last: Option<LiveStatus>,
+    written: bool,
+}
+
+impl StatusWriter {
+    pub(super) fn new(path: PathBuf) -> Self {
+        Self { path, last: None, written: false }
+    }
+
+    /// Updates the file and returns whether the status changed. The file is informational, so a failure is only logged.
+    pub(super) fn update(&mut self, state: Option<&State>, waiting: &[Waiting], unseen: &[String]) -> bool {
+        let revision = state.map_or(0, |state| state.revision);
+        let status = LiveStatus { revision, waiting: waiting.to_vec(), unseen: unseen.to_vec() };
+        let changed = self.last.as_ref() != Some(&status);
+        if changed || !self.written {
+            let result = self.write(&status);
+            self.written = result.is_ok();
+            if let Some(error) = result.err().filter(|_| changed) {
+                tracing::warn!("cannot write {}: {error}", self.path.display());
+            }
+        }
+        self.last = Some(status);
+        changed
+    }
+
+    fn write(&self, status: &LiveStatus) -> io::Result<()> {
+        let staged = self.path.with_extension("new");
+        fs::write(&staged, serde_json::to_vec(status)?)?;
+        fs::rename(staged, &self.path)
+    }
+}

@@ -1,0 +1,73 @@
+//! The daemon's HTTP endpoints: health, metrics and the catalogue of incarnations.
+
+use super::host::{BoxError, Host};
+use crate::odin::{self, Prober};
+use crate::store::Control;
+use crate::util::http::{self, Response};
+use std::fmt::Write as _;
+use std::net::TcpListener;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Counters since the daemon started.
+#[derive(Debug, Default)]
+pub(super) struct Counters {
+    pub(super) observations: AtomicU64,
+    pub(super) effects: AtomicU64,
+    pub(super) failures: AtomicU64,
+}
+
+/// Serves requests until the daemon exits.
+pub(super) fn run(host: &Host, listener: &TcpListener) {
+    // Use a separate prober, so that HTTP clients cannot delay deployment decisions.
+    let prober = Prober::default();
+    http::serve(listener, |path| {
+        let json = path == "/catalogue.json";
+        Ok(match path {
+            "/metrics" => Response::ok(text(&host.control, &host.counters), false),
+            "/healthz" => health(host).map(|()| Response::ok("ok\n", false))?,
+            "/catalogue" | "/catalogue.json" => {
+                Response::ok(odin::catalogue(&host.incarnations()?.correlate(&prober, None), json), json)
+            }
+            _ => Response::not_found("use /metrics, /healthz, /catalogue or /catalogue.json\n"),
+        })
+    });
+}
+
+/// Checks that the store is readable and writable.
+fn health(host: &Host) -> Result<(), BoxError> {
+    host.control.targets()?;
+    Ok(host.options.paths.check_free_space()?)
+}
+
+/// Renders the metrics in the Prometheus text format.
+fn text(control: &Control, counters: &Counters) -> String {
+    let mut text = String::new();
+    let mut family = |name: &str, kind: &str, help: &str, samples: &[(String, u64)]| {
+        let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
+        for (labels, value) in samples {
+            let _ = writeln!(text, "{name}{labels} {value}");
+        }
+    };
+    let states = control.targets().map(|listing| listing.records).unwrap_or_default();
+    let per_target = |value: &dyn Fn(&idunn_promotion::State) -> u64| -> Vec<(String, u64)> {
+        states.values().map(|state| (format!("{{target=\"{}\"}}", state.target), value(state))).collect()
+    };
+    // A target that the operator took down does not count as admitted.
+    let admitted =
+        per_target(&|state| u64::from(state.down.is_none() && (state.admitted.is_some() || state.site.is_some())));
+    family("idunn_target_admitted", "gauge", "Whether a release of the target is admitted.", &admitted);
+    let deploying = per_target(&|state| u64::from(state.deployment.as_ref().is_some_and(|tx| tx.phase.is_forward())));
+    family("idunn_target_deploying", "gauge", "Whether a deployment is in progress.", &deploying);
+    let restarting = per_target(&|state| u64::from(state.restart.as_ref().is_some_and(|tx| tx.phase.is_forward())));
+    family("idunn_target_restarting", "gauge", "Whether the admitted release is being restarted.", &restarting);
+    let incidents = per_target(&|state| state.incidents.len() as u64);
+    family("idunn_target_incidents", "gauge", "Open incidents.", &incidents);
+    for (name, help, count) in [
+        ("idunn_looks_total", "Number of target observations.", &counters.observations),
+        ("idunn_effects_total", "Number of effects attempted.", &counters.effects),
+        ("idunn_effect_failures_total", "Number of effects that failed.", &counters.failures),
+    ] {
+        family(name, "counter", help, &[(String::new(), count.load(Ordering::Relaxed))]);
+    }
+    text
+}

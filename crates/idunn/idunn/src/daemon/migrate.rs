@@ -1,0 +1,251 @@
+//! Runs a release's state migration while writes are paused.
+//!
+//! The migration can be restarted from scratch until the candidate gets the write lease.
+
+use super::host::{BoxError, Host};
+use crate::build::Built;
+use crate::release::incarnation;
+use crate::state::migration::{GenerationMarker, StagingDir, Succession, launcher, succession};
+use crate::system::disk::{LOW_SPACE_MESSAGE, is_low_on_space};
+use crate::util::atomic_file::replace_file;
+use crate::workload::{Ending, Error, Observed, Workload};
+use idunn_promotion::{Migration, Phase, State, Transaction};
+use idunn_runtime::Digest;
+use std::fs;
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+/// Bounds of the exponential polling interval.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How much of a migration's output is saved.
+const MAX_SAVED_OUTPUT_BYTES: usize = 64 << 10;
+
+/// The context of one migration.
+struct Run<'a> {
+    candidate: &'a Digest,
+    built: &'a Built,
+    driver: &'a dyn Workload,
+    instance: Digest,
+    staging: StagingDir,
+}
+
+impl Host {
+    /// Returns the status of the candidate's migration.
+    pub(super) fn migration(&self, state: &State, tx: &Transaction) -> Result<Migration, BoxError> {
+        match self.succession(state, tx)? {
+            Err(reason) => Ok(Migration::Failed(reason)),
+            Ok(Succession::Keeps) => Ok(Migration::Done),
+            Ok(Succession::Migrates) => match fs::read_to_string(self.outcome(state, &tx.instance)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Migration::Wanted),
+                Ok(reason) if reason.is_empty() => Ok(Migration::Done),
+                result => Ok(Migration::Failed(result?)),
+            },
+        }
+    }
+
+    /// Whether the candidate uses a migrated copy of the admitted release's state.
+    pub(super) fn migrates(&self, state: &State, tx: &Transaction) -> Result<bool, BoxError> {
+        Ok(self.succession(state, tx)? == Ok(Succession::Migrates))
+    }
+
+    fn succession(&self, state: &State, tx: &Transaction) -> Result<Result<Succession, String>, BoxError> {
+        let Some(sealed) = tx.sealed else { return Ok(Ok(Succession::Keeps)) };
+        let before =
+            state.admitted.map(|admitted| self.built.get(&state.target, &admitted.sealed.release)).transpose()?;
+        let next = self.built.get(&state.target, &sealed.release)?;
+        Ok(succession(before.as_ref().map(|before| &before.plan), &next.plan))
+    }
+
+    /// Returns the path of the migration's result file, which is empty on success and otherwise holds the error.
+    fn outcome(&self, state: &State, candidate: &Digest) -> PathBuf {
+        self.options.paths.instance(&state.target, candidate).join("migration")
+    }
+
+    /// Runs a candidate's migration unless it has finished. Resumes one that an earlier daemon started.
+    pub(super) fn migrate(&self, state: &State, candidate: &Digest) -> Result<(), BoxError> {
+        let outcome = self.outcome(state, candidate);
+        if outcome.try_exists()? {
+            return Ok(());
+        }
+        let built = self.release_of(state, candidate)?;
+        let driver = self.drivers.workload(built.plan.binding())?;
+        let instance = incarnation::migration_of(candidate);
+        let staging = StagingDir::of(built.plan.binding().state_root().as_path(), &instance);
+        let run = Run { candidate, built: &built, driver: &*driver, instance, staging };
+        let failure = self.run_migration(state, &run)?;
+        if failure.is_some() {
+            // Remove the output first. It may fill the disk on which the result has to be recorded.
+            run.staging.remove()?;
+        }
+        // Record the result before removing the instance. With neither, a restarted daemon would migrate again while
+        // the candidate may have the output open.
+        replace_file(&outcome, 0o600, failure.unwrap_or_default().as_bytes())?;
+        Ok(driver.remove(&instance)?)
+    }
+
+    /// Returns `Some(reason)` for a permanent failure, and `Err` for a retryable one.
+    fn run_migration(&self, state: &State, run: &Run<'_>) -> Result<Option<String>, BoxError> {
+        let wrote_early = || {
+            "the candidate wrote to its state directory before it had the write lease: it must not create files \
+             there at startup"
+                .to_owned()
+        };
+        if !run.staging.is_complete()? {
+            match run.driver.observe(&run.instance) {
+                Ok(Observed::Absent) => {
+                    if !self.is_wanted(state, run.candidate)? {
+                        return Err("the deployment was abandoned".into());
+                    }
+                    if !run.staging.make()? {
+                        return Ok(Some(wrote_early()));
+                    }
+                    let releases = crate::release::Releases::open(run.built.plan.binding().release_root().as_path())?;
+                    let release = releases.path(&run.built.release);
+                    run.built
+                        .plan
+                        .binding()
+                        .workload
+                        .previous_state_root
+                        .iter()
+                        .for_each(super::handover::allow_reading);
+                    let mut launch = incarnation::migration(run.built, run.instance, release, run.staging.path())?;
+                    if run.built.plan.recipe().program.is_some() {
+                        launcher::wrap(&mut launch, &self.options.keeper, &run.staging.path())?;
+                    }
+                    match run.driver.start(&launch) {
+                        Err(Error::Refused(reason)) => return Ok(Some(reason)),
+                        result => result?,
+                    }
+                }
+                Ok(_) | Err(Error::Unsettled(..)) => {}
+                Err(error) => return Err(error.into()),
+            }
+            if let Some(reason) = self.wait_for_migration(state, run)? {
+                return Ok(Some(reason));
+            }
+        }
+        let state = run.built.plan.recipe().state.as_ref().ok_or("the release has no state")?;
+        Ok((!run.staging.commit(&state.schema_generation)?).then(wrote_early))
+    }
+
+    /// Waits for the migration process to exit. Returns the reason if it failed.
+    fn wait_for_migration(&self, state: &State, run: &Run<'_>) -> Result<Option<String>, BoxError> {
+        let Run { driver, instance, .. } = run;
+        let seconds = run.built.plan.binding().deadlines.migrating;
+        let (started, mut interval) = (Instant::now(), MIN_POLL_INTERVAL);
+        let too_long = || format!("it took longer than the {seconds} seconds that `deadlines.migrating` allows");
+        let mut violation = None;
+        loop {
+            let wanted = self.is_wanted(state, run.candidate)?;
+            if violation.is_none() {
+                let late = started.elapsed() > Duration::from_secs(seconds.into());
+                let low = is_low_on_space(&run.staging.path()).unwrap_or_default();
+                violation = if low { Some(LOW_SPACE_MESSAGE.to_owned()) } else { late.then(too_long) };
+            }
+            match driver.observe(instance) {
+                Ok(Observed::Exited(_)) if !wanted => {
+                    driver.remove(instance)?;
+                    run.staging.remove()?;
+                    return Err("the deployment was abandoned".into());
+                }
+                Ok(Observed::Exited(ending)) => {
+                    let output = driver.logs(instance, MAX_SAVED_OUTPUT_BYTES)?;
+                    self.log_migration(state, &output);
+                    return Ok(match ending {
+                        _ if violation.is_some() => violation,
+                        Ending::Code(0) => None,
+                        _ => Some(format!("its program {ending}{}", last_line(&output))),
+                    });
+                }
+                Ok(Observed::Absent | Observed::LostToReboot) => {
+                    driver.remove(instance)?;
+                    return Err("the migration process was lost and will be restarted".into());
+                }
+                Ok(Observed::Running(_)) | Err(Error::Unsettled(..)) => {}
+                Err(error) => return Err(error.into()),
+            }
+            if violation.is_some() || !wanted {
+                driver.stop(instance, Duration::ZERO)?;
+            }
+            std::thread::sleep(interval);
+            interval = (interval * 2).min(MAX_POLL_INTERVAL);
+        }
+    }
+
+    /// Appends a migration's output to the build log.
+    fn log_migration(&self, state: &State, output: &[u8]) {
+        let Some(tx) = &state.deployment else { return };
+        let mut text = b"==> migrating the state\n".to_vec();
+        text.extend(output);
+        let log = fs::File::options().append(true).open(self.builds.log(&tx.id));
+        if let Err(error) = log.and_then(|mut log| log.write_all(&text)) {
+            tracing::warn!(target = %state.target, "cannot save the migration's output: {error}");
+        }
+    }
+
+    /// Whether the deployment still needs the migration.
+    fn is_wanted(&self, state: &State, candidate: &Digest) -> Result<bool, BoxError> {
+        let now = self.control.target(&state.target)?;
+        let tx = now.as_ref().and_then(|now| now.deployment.as_ref());
+        Ok(tx.is_some_and(|tx| tx.instance == *candidate && tx.phase == Phase::Fencing))
+    }
+
+    /// Adds a generation marker to the admitted release's state, if an older version of Idunn wrote none.
+    pub(super) fn mark_state(&self, state: &State) -> Result<(), BoxError> {
+        let Some(admitted) = state.admitted else { return Ok(()) };
+        let built = self.built.get(&state.target, &admitted.sealed.release)?;
+        let root = built.plan.binding().state_root();
+        match &built.plan.recipe().state {
+            Some(declared) if GenerationMarker::read(root.as_path())?.is_none() => {
+                Ok(GenerationMarker { generation: declared.schema_generation.clone(), untouched: false }
+                    .write(root.as_path())?)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Stops the migration of a removed candidate, if there is one, and removes its output.
+    pub(super) fn end_migration(
+        &self,
+        built: &Built,
+        driver: &dyn Workload,
+        candidate: &Digest,
+    ) -> Result<(), BoxError> {
+        let instance = incarnation::migration_of(candidate);
+        let binding = built.plan.binding();
+        if binding.workload.previous_state_root.is_none() {
+            return Ok(());
+        }
+        match driver.observe(&instance) {
+            Ok(Observed::Running(_)) | Err(Error::Unsettled(..)) => {
+                driver.stop(&instance, Duration::ZERO)?;
+                return Err("its migration is being stopped".into());
+            }
+            result => drop(result?),
+        }
+        driver.remove(&instance)?;
+        let (staging, target) = (StagingDir::of(binding.state_root().as_path(), &instance), binding.target.clone());
+        // Remove it in the background, because it may be large. If the daemon exits first, the next migration cleans
+        // up.
+        std::thread::spawn(move || {
+            if let Err(error) = staging.remove() {
+                tracing::warn!(%target, "cannot remove the migration output in {}: {error}", staging.path().display());
+            }
+        });
+        Ok(())
+    }
+}
+
+/// Formats the last non-empty line of a program's output as a suffix for an error message.
+fn last_line(output: &[u8]) -> String {
+    let output = String::from_utf8_lossy(output);
+    output
+        .lines()
+        .rev()
+        .find(|line| !line.trim().is_empty())
+        .map(|line| format!(": {}", line.trim()))
+        .unwrap_or_default()
+}

@@ -1,0 +1,247 @@
+//! Observes a target's processes, lease, route and files.
+//!
+//! Every fact is read again on each pass. A fact that cannot be read is reported as unknown, never guessed.
+
+use super::host::{BoxError, Host, referenced_ids};
+use crate::build::{Built, Progress as BuildProgress};
+use crate::release::incarnation;
+use crate::release::link::{Carry, Flip};
+use crate::route::Route;
+use crate::store::brakes;
+use crate::workload;
+use idunn_promotion::{
+    Build, Fact, Grant, Kind, Membership, Observed, Phase, Process, Progress, Seen, State, Tried, WriteLease,
+};
+use idunn_runtime::{Digest, Name};
+use os_linux::process::Process as PidFd;
+use std::sync::Arc;
+
+/// A route's name, its driver, and a release that uses it.
+pub(super) type Routed = (Name, Arc<dyn Route>, Arc<Built>);
+
+/// The result of observing a target.
+#[derive(Default)]
+pub(super) struct Observation {
+    pub(super) observed: Observed,
+    /// A pidfd for each running process, which becomes readable when it exits.
+    pub(super) running: Vec<PidFd>,
+    /// The errors of the observations that failed.
+    pub(super) unseen: Vec<String>,
+}
+
+impl Observation {
+    fn fact<T>(&mut self, revision: u64, subject: &str, fact: Result<T, BoxError>) -> Fact<T> {
+        match fact {
+            Ok(fact) => Some(Seen { revision, fact }),
+            Err(error) => {
+                self.unseen.push(format!("{subject}: {}", runtime::error_chain(&*error)));
+                None
+            }
+        }
+    }
+}
+
+impl Host {
+    /// Collects the facts that the next decision needs.
+    pub(super) fn observe(&self, state: &State) -> Observation {
+        let mut observation = Observation::default();
+        let revision = state.revision;
+        let referenced = match self.referenced_releases(state) {
+            Ok(referenced) => referenced,
+            Err(error) => {
+                observation.unseen.push(runtime::error_chain(&*error));
+                return observation;
+            }
+        };
+        let processes = self.processes(state).map(|(processes, running)| {
+            observation.running = running;
+            processes
+        });
+        let mut observed = Observed {
+            processes: observation.fact(revision, "processes", processes),
+            lease: observation.fact(revision, "the write lease", self.write_lease(&referenced)),
+            route: observation.fact(revision, "the route", self.current_backend(state, &referenced)),
+            link: observation.fact(revision, "the link", self.link(&referenced)),
+            releases: observation.fact(revision, "releases", self.releases(state, &referenced)),
+            workspaces: observation.fact(revision, "workspaces", self.workspaces(&state.target)),
+            projection: observation.fact(revision, "the projection", self.projected(state, &referenced)),
+            odin: self.odin_verdict(state).map(|fact| Seen { revision, fact }),
+            ..Observed::default()
+        };
+        let old = state.draining().filter(|old| self.is_drained(state, *old).unwrap_or_default());
+        observed.left = old.map(|old| Seen { revision, fact: old.instance });
+        if let Some(tx) = &state.deployment {
+            let progress = if tx.sealed.is_none() { self.build_progress(&tx.id) } else { None };
+            let build = |progress| Build { transaction: tx.id.clone(), progress };
+            observed.build = progress.map(|progress| Seen { revision, fact: build(progress) });
+            if let Some(built) = tx.sealed.and_then(|sealed| self.built.get(&state.target, &sealed.release).ok())
+                && tx.taken.is_none()
+            {
+                observed.missing = observation.fact(revision, "providers", self.missing(&built));
+                observed.stops = Some(Seen { revision, fact: brakes::deployment(built.plan.binding()) });
+            }
+        }
+        if let Some(tx) = state.deployment.as_ref().filter(|tx| tx.phase == Phase::Fencing) {
+            observed.migration = observation.fact(revision, "the state", self.migration(state, tx));
+        }
+        if let Some(tx) = state.deployment.as_ref().filter(|tx| tx.leased && tx.phase.is_forward()) {
+            observed.apart = observation.fact(revision, "the state", self.migrates(state, tx));
+        }
+        let current =
+            state.restart.as_ref().and_then(|tx| tx.sealed).or(state.admitted.map(|admitted| admitted.sealed));
+        if let Some(built) = current.and_then(|sealed| referenced.iter().find(|built| built.release == sealed.release))
+        {
+            observed.lifecycle = Some(Seen { revision, fact: brakes::lifecycle(built.plan.binding()) });
+        }
+        observation.observed = observed;
+        observation
+    }
+
+    /// Whether an instance is known to have no client connections left.
+    fn is_drained(&self, state: &State, member: Membership) -> Result<bool, BoxError> {
+        let built = self.release_of(state, &member.instance)?;
+        let route = self.drivers.route(built.plan.binding())?.zip(incarnation::route(built.plan.binding(), member));
+        Ok(route.is_some_and(|(driver, former)| driver.is_left(&former)))
+    }
+
+    fn processes(&self, state: &State) -> Result<(Vec<Process>, Vec<PidFd>), BoxError> {
+        let (mut processes, mut running) = (Vec::new(), Vec::new());
+        for (instance, built) in self.instances(&state.target)? {
+            match self.drivers.workload(built.plan.binding())?.observe(&instance)? {
+                workload::Observed::Running(found) => {
+                    running.push(PidFd::open(found.id)?.ok_or("a process is exiting")?);
+                    processes.push(Process { instance, runs: true });
+                }
+                // The bundle exists, but the process has not been started yet.
+                workload::Observed::Absent if state.transactions().any(|tx| tx.instance == instance) => {}
+                _ => processes.push(Process { instance, runs: false }),
+            }
+        }
+        Ok((processes, running))
+    }
+
+    pub(super) fn write_lease(&self, referenced: &[Arc<Built>]) -> Result<WriteLease, BoxError> {
+        let mut seen = WriteLease::Free;
+        for file in self.leases(referenced) {
+            // Check the record first. A free lock proves that no process writes only once the record is gone.
+            if let Some(lease) = file.current()? {
+                return Ok(WriteLease::Granted(Grant { instance: lease.instance, epoch: lease.epoch }));
+            }
+            if !file.is_free()? {
+                seen = WriteLease::Locked;
+            }
+        }
+        Ok(seen)
+    }
+
+    /// Returns the routes of a target's releases. There are several only while the route is being changed.
+    pub(super) fn routes(&self, referenced: &[Arc<Built>]) -> Result<Vec<Routed>, BoxError> {
+        let mut routes: Vec<Routed> = Vec::new();
+        for built in referenced {
+            let binding = built.plan.binding();
+            let Some((id, driver)) = binding.route_id().zip(self.drivers.route(binding)?) else { continue };
+            if !routes.iter().any(|(known, other, _)| known == id && Arc::ptr_eq(other, &driver)) {
+                routes.push((id.clone(), driver, built.clone()));
+            }
+        }
+        Ok(routes)
+    }
+
+    fn current_backend(&self, state: &State, referenced: &[Arc<Built>]) -> Result<Option<Membership>, BoxError> {
+        let mut found = Vec::new();
+        for (id, driver, built) in self.routes(referenced)? {
+            if let Some(membership) = driver.observe(&id)? {
+                let slot = incarnation::slot(built.plan.binding(), membership.backend).unwrap_or(u8::MAX);
+                // If the firewall blocks the endpoint, report a placeholder backend so that the route is set again.
+                let reachable = self.firewall_is_open(state, &membership.instance)?;
+                let instance = if reachable { membership.instance } else { Digest::of("not let in") };
+                found.push(Membership { instance, slot });
+            }
+        }
+        Ok(match found[..] {
+            [] => None,
+            [one] => Some(one),
+            // A target must have one route. The placeholder makes the daemon set it again and withdraw the others.
+            [..] => Some(Membership { instance: Digest::of("several"), slot: u8::MAX }),
+        })
+    }
+
+    fn link(&self, referenced: &[Arc<Built>]) -> Result<Option<Digest>, BoxError> {
+        let site = referenced.iter().find(|built| built.plan.recipe().static_release.is_some());
+        let Some(site) = site else { return Ok(None) };
+        let shown = flip(site).observe()?;
+        Ok(shown.and_then(|release| format!("sha256-{release}").parse().ok()))
+    }
+
+    fn releases(&self, state: &State, referenced: &[Arc<Built>]) -> Result<Vec<Digest>, BoxError> {
+        let mut releases = Vec::new();
+        for root in self.roots(referenced)? {
+            releases.extend(root.list()?);
+            let rollback =
+                state.deployment.as_ref().filter(|tx| tx.kind == Kind::Rollback && tx.phase == Phase::Sealing);
+            if let Some(sealed) = rollback.and_then(|tx| tx.sealed) {
+                // Never roll back to a release that was modified on disk.
+                releases.retain(|release| *release != sealed.release || root.verify(release).is_ok());
+            }
+        }
+        if let Some(current) = state.admitted.map(|admitted| admitted.sealed)
+            && releases.len() > current.terms.retain.into()
+        {
+            // Pruning keeps the head of the list. Failed releases must not displace the one that a rollback needs.
+            let previous = self.previous_release(state, &current.release).ok().flatten();
+            releases.sort_by_key(|release| *release != current.release && Some(*release) != previous);
+        }
+        Ok(releases)
+    }
+
+    fn workspaces(&self, target: &Name) -> Result<Vec<Name>, BoxError> {
+        let mut workspaces = self.builds.workspaces()?;
+        workspaces.retain(|id| incarnation::target_of(id).as_ref() == Some(target));
+        Ok(workspaces)
+    }
+
+    /// Returns the status of a build. Stores a sealed release first, because the target's state will refer to it.
+    fn build_progress(&self, id: &Name) -> Option<Progress> {
+        Some(match self.builds.observe(id) {
+            BuildProgress::Unknown => return None,
+            BuildProgress::Waiting | BuildProgress::Running(_) => Progress::Running,
+            BuildProgress::Failed(reason) => Progress::Failed(reason),
+            BuildProgress::Sealed(built) => match incarnation::sealed(&built) {
+                Err(reason) => Progress::Failed(reason),
+                Ok(sealed) => match self.built.put(&built) {
+                    Ok(()) => Progress::Sealed(sealed),
+                    Err(error) => Progress::Failed(runtime::error_chain(&error)),
+                },
+            },
+        })
+    }
+
+    /// Removes the records of releases that are neither installed nor referenced.
+    pub(super) fn prune_release_records(&self, state: &State) -> Result<(), BoxError> {
+        let referenced = self.referenced_releases(state)?;
+        let mut needed = self.releases(state, &referenced)?;
+        needed.extend(referenced_ids(state));
+        needed.extend(self.instances(&state.target)?.into_iter().map(|(_, built)| built.release));
+        Ok(self.built.keep(&state.target, &needed)?)
+    }
+}
+
+/// Returns the symlink switch that publishes a static release.
+pub(super) fn flip(built: &Built) -> Flip {
+    let binding = built.plan.binding();
+    Flip {
+        releases: binding.release_root().as_path().to_owned(),
+        release: built.release.hex(),
+        current: binding.current_link().as_path().to_owned(),
+        carry: binding.workload.carry.as_ref().map(|carry| Carry {
+            source: carry.source.as_path().to_owned(),
+            destination: carry.destination.to_string(),
+        }),
+    }
+}
+
+/// Records an attempt, replacing any earlier attempt of the same effect.
+pub(super) fn record_attempt(tried: &mut Vec<Seen<Tried>>, new: Seen<Tried>) {
+    tried.retain(|old| old.revision == new.revision && old.fact.effect != new.fact.effect);
+    tried.push(new);
+}

@@ -1,0 +1,145 @@
+//! Sends incident notifications to the program or webhook in a target's binding.
+
+use super::host::{BoxError, Host};
+use crate::config::binding;
+use crate::config::bindings::{BindingError, check_trusted};
+use crate::store::IncidentRecord;
+use crate::system::command::{Bounds, Cancel};
+use idunn_runtime::unix_millis;
+use serde_json::json;
+use std::fs;
+use std::io::Write;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(30);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Runs until the daemon exits.
+pub(super) fn run(host: &Host) {
+    loop {
+        let needs_retry = send_pending(host).unwrap_or_else(|error| {
+            tracing::warn!("incidents: {}", runtime::error_chain(&*error));
+            true
+        });
+        host.pager.wait(&[], if needs_retry { RETRY_INTERVAL } else { host.options.look_again });
+    }
+}
+
+/// Updates the incident log and sends pending notifications. Returns whether any need a retry.
+fn send_pending(host: &Host) -> Result<bool, BoxError> {
+    let states = host.control.targets()?.records;
+    host.incidents.update(states.values(), unix_millis())?;
+    let mut needs_retry = false;
+    for record in host.incidents.list()?.into_iter().filter(|record| !record.told) {
+        tracing::warn!(target = %record.target, closed = record.closed_at.is_some(), "incident: {}", record.text());
+        // Use the current binding, so that an edit takes effect immediately.
+        let result = match host.bindings.of(&record.target) {
+            Ok(binding) => binding.incidents.as_ref().map_or(Ok(()), |incidents| notify(incidents, &record)),
+            // Without a binding there is no destination.
+            Err(BindingError::Unknown { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        };
+        match result {
+            Ok(()) => host.incidents.mark_notified(&record)?,
+            Err(error) => {
+                needs_retry = true;
+                tracing::warn!(target = %record.target, "cannot send the incident notification: {}", runtime::error_chain(&*error));
+            }
+        }
+    }
+    Ok(needs_retry)
+}
+
+/// Notifies every configured channel. One success is enough, so that a broken channel does not cause repeated
+/// notifications on the other.
+fn notify(channels: &binding::Incidents, record: &IncidentRecord) -> Result<(), BoxError> {
+    let message = json!({
+        "target": record.target,
+        "state": if record.closed_at.is_some() { "closed" } else { "open" },
+        "text": record.text(),
+        "opened_at_unix_millis": record.incident.opened.unix_millis,
+        "closed_at_unix_millis": record.closed_at,
+    })
+    .to_string();
+    let by_program = channels.command.split_first().map(|(program, arguments)| {
+        check_trusted(Path::new(program.as_str()))?;
+        let mut command = Command::new(program.as_str());
+        command.args(arguments.iter().map(|word| word.as_str()));
+        run_with(&mut command, message.as_bytes())
+    });
+    let by_webhook = channels.webhook_file.as_ref().map(|file| post(file.as_path(), &message));
+    let results: Vec<Result<(), BoxError>> = by_program.into_iter().chain(by_webhook).collect();
+    let failed = results.iter().filter_map(|result| result.as_ref().err());
+    let failed: Vec<String> = failed.map(|error| runtime::error_chain(&**error)).collect();
+    if !failed.is_empty() && failed.len() == results.len() {
+        return Err(failed.join("; ").into());
+    }
+    failed
+        .iter()
+        .for_each(|reason| tracing::warn!(target = %record.target, "one notification channel failed: {reason}"));
+    Ok(())
+}
+
+/// Posts a message to the URL in `file`.
+fn post(file: &Path, message: &str) -> Result<(), BoxError> {
+    let address = fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+    // Pass the URL and body on stdin, because other users can read command lines.
+    let text = |text: &str| text.trim().replace('\\', "\\\\").replace('"', "\\\"");
+    let request = format!(
+        "url = \"{}\"\nheader = \"Content-Type: application/json\"\ndata-binary = \"{}\"\n",
+        text(&address),
+        text(message)
+    );
+    let mut command = Command::new("curl");
+    command.args(["--disable", "--fail", "--silent", "--output", "/dev/null", "--config", "-"]);
+    run_with(&mut command, request.as_bytes())
+}
+
+fn run_with(command: &mut Command, input: &[u8]) -> Result<(), BoxError> {
+    command.env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin").current_dir("/");
+    command.envs(crate::system::command::proxy_variables());
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    // The message fits in the pipe buffer, so this does not block. A program that ignores stdin may still succeed.
+    let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input));
+    let result = wait_for_exit(&mut child);
+    if result.is_err() {
+        let _ = child.kill();
+        let _ = child.wait();
+    }
+    result
+}
+
+fn wait_for_exit(child: &mut Child) -> Result<(), BoxError> {
+    let bounds = Bounds::new(NOTIFY_TIMEOUT, Cancel::default());
+    loop {
+        match child.try_wait()? {
+            Some(status) if status.success() => return Ok(()),
+            Some(status) => return Err(format!("the notification program failed: {status}").into()),
+            None => bounds.check()?,
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use idunn_promotion::{Condition, Incident};
+
+    #[test]
+    fn one_working_channel_is_enough() {
+        let opened = crate::daemon::now().unwrap();
+        let incident = Incident { condition: Condition::Unresponsive, opened };
+        let record = IncidentRecord { target: "lantern".parse().unwrap(), incident, closed_at: None, told: false };
+        for (program, delivered) in [("/bin/true", true), ("/bin/false", false), ("/nonexistent", false)] {
+            let text = format!("command = [{program:?}]\nwebhook_file = \"/nonexistent\"");
+            let channels: binding::Incidents = toml::from_str(&text).unwrap();
+            assert_eq!(notify(&channels, &record).is_ok(), delivered, "{program}");
+        }
+    }
+}

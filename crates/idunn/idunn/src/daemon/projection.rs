@@ -1,0 +1,193 @@
+//! Publishes the projection: world-readable records of expected incarnations, their activations and their leases.
+
+use super::host::{BoxError, Host, lease};
+use crate::build::Built;
+use crate::odin::{self, Context};
+use crate::release::incarnation;
+use crate::store::{CachedFile, StoreError};
+use cultcache::{CommitError, File, Options, Record};
+use idunn_promotion::{Projected, State};
+use idunn_runtime::{Activation, Bundle, Digest, Expected, Issuer, Lease, TrustAnchor};
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+use std::sync::Arc;
+
+/// The index of a target's published records.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Published {
+    shown: Vec<IndexEntry>,
+}
+
+/// The index entry of one incarnation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct IndexEntry {
+    key: String,
+    release: Digest,
+    instance: Digest,
+    activated: bool,
+    epoch: Option<u64>,
+}
+
+impl Record for Published {
+    const TYPE: &'static str = "idunn.published_projection";
+    const SCHEMA: &'static str = "idunn.published_projection.v1";
+}
+
+/// Opens the projection and stores the daemon's public key in it. A corrupt file is moved aside, because its content
+/// can be republished.
+pub(super) fn open(path: &Path, issuer: Issuer) -> Result<CachedFile, StoreError> {
+    let file = File::new(path, Options { mode: 0o644, ..Options::default() });
+    if path.exists()
+        && let Some(recovery) = file.recover()?
+    {
+        tracing::error!("{} is corrupt; republishing the projection", recovery.set_aside.display());
+    }
+    let kept = CachedFile::new(file);
+    let snapshot = kept.read()?;
+    if snapshot.get(Issuer::KEY).ok().flatten() != Some(issuer) {
+        let mut change = snapshot.change();
+        change.put(Issuer::KEY, &issuer)?;
+        kept.commit(change)?;
+    }
+    Ok(kept)
+}
+
+impl Host {
+    /// Returns the currently published incarnations of a target.
+    pub(super) fn projected(&self, state: &State, referenced: &[Arc<Built>]) -> Result<Vec<Projected>, BoxError> {
+        let all = self.topology.read()?;
+        let published: Option<Published> = all.get(state.target.as_str())?;
+        let mut projected = Vec::new();
+        for IndexEntry { key, release, instance, activated, epoch } in published.into_iter().flat_map(|item| item.shown)
+        {
+            let built = referenced.iter().find(|built| built.release == release).filter(|_| epoch.is_some());
+            let current = built.map(|built| lease(built).current()).transpose()?.flatten();
+            // A lost lease record is reissued with the same epoch, so compare the whole record.
+            let is_stale = current.is_some_and(|lease| {
+                Some(lease.epoch) == epoch && all.get::<Lease>(&key).ok().flatten().as_ref() != Some(&lease)
+            });
+            let context = all.get::<Context>(&key).ok().flatten();
+            let is_stale = is_stale || context.is_none_or(|context| context.admitted != admitted(state));
+            // No lease has epoch 0, so reporting it forces a republish.
+            projected.push(Projected { release, instance, activated, epoch: if is_stale { Some(0) } else { epoch } });
+        }
+        Ok(projected)
+    }
+
+    /// Replaces a target's published incarnations with `wanted`.
+    pub(super) fn publish(&self, state: &State, wanted: &[Projected]) -> Result<(), BoxError> {
+        let target = &state.target;
+        let mut entries = Vec::new();
+        for projected in wanted {
+            entries.push(self.entry(state, *projected)?);
+        }
+        loop {
+            let snapshot = self.topology.read()?;
+            let mut change = snapshot.change();
+            let before: Option<Published> = snapshot.get(target.as_str())?;
+            for IndexEntry { key, .. } in before.iter().flat_map(|before| &before.shown) {
+                change.remove::<Expected>(key)?;
+                change.remove::<Activation>(key)?;
+                change.remove::<Lease>(key)?;
+                change.remove::<Context>(key)?;
+            }
+            // An earlier format keyed records by target name. Remove those that are readable.
+            let legacy_key = target.as_str();
+            let _ = (
+                change.remove::<Expected>(legacy_key),
+                change.remove::<Activation>(legacy_key),
+                change.remove::<Lease>(legacy_key),
+            );
+            for Entry { shown, expected, activation, lease, anchor, context } in &entries {
+                change.put(&shown.key, expected)?;
+                change.put(&shown.key, context)?;
+                if let Some(activation) = activation {
+                    change.put(&shown.key, activation)?;
+                }
+                if let Some(lease) = lease {
+                    change.put(&shown.key, lease)?;
+                }
+                change.put(&anchor.id, anchor)?;
+            }
+            let shown = entries.iter().map(|entry| entry.shown.clone()).collect();
+            change.put(target.as_str(), &Published { shown })?;
+            match self.topology.commit(change) {
+                Err(CommitError::Conflict(_)) => {}
+                result => return Ok(result?),
+            }
+        }
+    }
+
+    fn entry(&self, state: &State, projected: Projected) -> Result<Entry, BoxError> {
+        let Projected { release, instance, activated, epoch } = projected;
+        let built = self.built.get(&state.target, &release)?;
+        let anchor = anchor(built.plan.binding().trust_anchor().as_path())?;
+        let (expected, activation) = match Bundle::read(&self.options.paths.instance(&state.target, &instance)) {
+            Ok(Bundle { expected, activation }) => (expected, Some(activation)),
+            Err(_) if !activated => {
+                let members = state.transactions().filter_map(idunn_promotion::Transaction::membership);
+                let member = members.into_iter().find(|member| member.instance == instance);
+                let slot = member.ok_or("the candidate has no address yet")?.slot;
+                (incarnation::expected(&built, slot, anchor.signer), None)
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let lease = match epoch {
+            Some(epoch) => {
+                let granted =
+                    lease(&built).current()?.filter(|lease| (lease.epoch, lease.instance) == (epoch, instance));
+                Some(granted.ok_or("the write lease is not granted yet")?)
+            }
+            None => None,
+        };
+        let shown = IndexEntry { key: expected.key(), release, instance, activated, epoch };
+        let context = Context { admitted: admitted(state), external: odin::outside(&built.plan).into_iter().collect() };
+        Ok(Entry { context, shown, expected, activation: activation.filter(|_| activated), lease, anchor })
+    }
+}
+
+fn admitted(state: &State) -> Option<Digest> {
+    state.serving().map(|admitted| admitted.member.instance)
+}
+
+struct Entry {
+    context: Context,
+    shown: IndexEntry,
+    expected: Expected,
+    activation: Option<Activation>,
+    lease: Option<Lease>,
+    anchor: TrustAnchor,
+}
+
+/// Reads the trust anchor, whose key must sign the service's presence responses.
+pub(super) fn anchor(path: &Path) -> Result<TrustAnchor, BoxError> {
+    let snapshot = File::new(path, Options::default()).read()?;
+    let mut anchors = snapshot.list::<TrustAnchor>().records.into_values();
+    match (anchors.next(), anchors.next()) {
+        (Some(anchor), None) => Ok(anchor),
+        _ => Err(format!("{} has no trust anchor: `idunn-provision target` creates it", path.display()).into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::{Digest, IndexEntry, Published};
+
+    #[test]
+    fn contexts_match_the_golden_file() {
+        crate::store::golden::check(&[super::Context { admitted: Some(Digest::of("instance")), external: Vec::new() }]);
+    }
+
+    #[test]
+    fn projections_match_the_golden_file() {
+        let shown = |epoch: Option<u64>| IndexEntry {
+            key: "ledger".to_owned(),
+            release: Digest::of("release"),
+            instance: Digest::of("instance"),
+            activated: epoch.is_some(),
+            epoch,
+        };
+        crate::store::golden::check(&[Published { shown: vec![shown(None), shown(Some(3))] }]);
+    }
+}

@@ -1,0 +1,105 @@
+//! Decides whether an existing release or process can be reused: for a rollback, or because its secrets are unchanged.
+
+use super::host::{BoxError, Host};
+use crate::build::Built;
+use crate::config::bindings::check_against_running;
+use crate::config::document::text::EnvironmentName;
+use crate::config::plan::Plan;
+use crate::release::Releases;
+use crate::util::atomic_file::replace_file;
+use idunn_promotion::{Kind, Outcome, Product, State};
+use idunn_runtime::Digest;
+use std::collections::BTreeMap;
+use std::fs;
+use std::sync::Arc;
+
+/// A file in an instance's directory, with the fingerprint of the secrets that it was started with.
+const FINGERPRINT_FILE: &str = "secrets";
+
+type Secrets = BTreeMap<EnvironmentName, Vec<u8>>;
+
+impl Host {
+    /// Returns the last admitted service release other than `current`. Skips builds of the same commit and plan, which a
+    /// changed secret causes, unless an operator asked for the rebuild with `--again`.
+    pub(super) fn previous_release(&self, state: &State, current: &Digest) -> Result<Option<Digest>, BoxError> {
+        let history = self.history.list()?.into_iter().filter(|past| past.target == state.target);
+        let admitted: Vec<(Kind, Digest)> = history
+            .map(|past| past.transaction)
+            .chain(state.deployment.clone())
+            .filter(|tx| tx.outcome == Some(Outcome::Admitted))
+            .filter_map(|tx| {
+                Some((tx.kind, tx.sealed.filter(|sealed| sealed.terms.product == Product::Service)?.release))
+            })
+            .collect();
+        let forced = matches!(admitted.iter().find(|(_, release)| release == current), Some((Kind::Redeploy, _)));
+        let now = self.built.get(&state.target, current)?;
+        let differs =
+            |then: Arc<Built>| forced || then.plan.id() != now.plan.id() || then.facts.revision != now.facts.revision;
+        let mut releases = admitted.into_iter().rev().map(|(_, release)| release);
+        Ok(releases.find(|release| release != current && self.built.get(&state.target, release).is_ok_and(differs)))
+    }
+
+    /// Returns the release that served before the admitted one, if it is intact and uses the same state.
+    pub(super) fn rollback_release(&self, state: &State) -> Result<Arc<Built>, BoxError> {
+        let refuse =
+            |cause: &str| format!("cannot roll back: {cause}; revert the commit and run `idunn up {}`", state.target);
+        let current = self.built.get(&state.target, &state.admitted.ok_or("no service is admitted")?.sealed.release)?;
+        let previous = self
+            .previous_release(state, &current.release)?
+            .ok_or_else(|| refuse("the history has no earlier release"))?;
+        let intact = |built: &Arc<Built>| {
+            Releases::open(built.plan.binding().release_root().as_path())
+                .is_ok_and(|root| root.verify(&built.release).is_ok())
+        };
+        let previous = self
+            .built
+            .get(&state.target, &previous)
+            .ok()
+            .filter(intact)
+            .ok_or_else(|| refuse("the previous release was modified or removed"))?;
+        let describe = |plan: &Plan| match &plan.recipe().state {
+            Some(state) => format!("state generation {} in {}", state.schema_generation, plan.binding().state_root()),
+            None => "no state".to_owned(),
+        };
+        let (then, now) = (describe(&previous.plan), describe(&current.plan));
+        if then != now {
+            return Err(refuse(&format!("the previous release uses {then}, and the current one {now}")).into());
+        }
+        read_secrets(&previous.plan)?;
+        check_against_running(previous.plan.binding(), &self.control, &self.built)?;
+        Ok(previous)
+    }
+
+    /// Reads the secrets for a new instance and records their fingerprint.
+    pub(super) fn load_secrets(&self, plan: &Plan, instance: &Digest) -> Result<Secrets, BoxError> {
+        let secrets = read_secrets(plan)?;
+        let file = self.options.paths.instance(plan.target(), instance).join(FINGERPRINT_FILE);
+        replace_file(&file, 0o600, fingerprint(&secrets).as_bytes())?;
+        Ok(secrets)
+    }
+
+    /// Whether a secret file is known to differ from the copy that the admitted process has.
+    pub(super) fn secrets_changed(&self, state: &State) -> bool {
+        let compare = || {
+            let admitted = state.serving()?;
+            let built = self.built.get(&state.target, &admitted.sealed.release).ok()?;
+            let file = self.options.paths.instance(&state.target, &admitted.member.instance).join(FINGERPRINT_FILE);
+            Some(fs::read(file).ok()? != fingerprint(&read_secrets(&built.plan).ok()?).as_bytes())
+        };
+        compare().unwrap_or(false)
+    }
+}
+
+fn read_secrets(plan: &Plan) -> Result<Secrets, String> {
+    let mut secrets = Secrets::new();
+    for (name, path) in plan.secret_files() {
+        let secret = fs::read(path.as_path()).map_err(|error| format!("the secret {name} in {path}: {error}"))?;
+        secrets.insert(name, secret);
+    }
+    Ok(secrets)
+}
+
+/// The service's random signing key is among the secrets, so the fingerprint does not help to guess a weak one.
+fn fingerprint(secrets: &Secrets) -> Digest {
+    Digest::of(secrets.values().flat_map(|secret| *Digest::of(secret).as_bytes()).collect::<Vec<u8>>())
+}

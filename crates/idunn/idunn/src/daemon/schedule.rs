@@ -1,0 +1,68 @@
+//! Scheduled deployment: polls a target's repository and requests a deployment when a new commit is selected.
+
+use super::host::{BoxError, Host, now};
+use crate::release::incarnation::command_for;
+use crate::system::command::{Bounds, Cancel};
+use crate::util::atomic_file::replace_file;
+use idunn_promotion::{Kind, Request, State};
+use std::fs;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+/// The start and the thread of a target's latest poll.
+#[derive(Default)]
+pub(super) struct Schedule(Option<(Instant, JoinHandle<()>)>);
+
+impl Schedule {
+    /// Starts a poll if one is due, and returns the time until the next. Polls only a target that is up and idle.
+    pub(super) fn tick(&mut self, host: &Arc<Host>, state: &State) -> Option<Duration> {
+        let sealed = state.serving().map(|admitted| admitted.sealed).or(state.site.map(|site| site.shown));
+        let sealed = sealed.filter(|_| state.deployment.is_none() && state.queue.is_empty())?;
+        let seconds = host.built.get(&state.target, &sealed.release).ok()?.plan.binding().repository.poll_seconds?;
+        let interval = Duration::from_secs(seconds.into());
+        if let Some((started, thread)) = &self.0
+            && (started.elapsed() < interval || !thread.is_finished())
+        {
+            return Some(interval.checked_sub(started.elapsed()).unwrap_or(interval));
+        }
+        let (host, state) = (host.clone(), state.clone());
+        let thread = std::thread::Builder::new().name("poll".to_owned()).spawn(move || {
+            if let Err(error) = poll(&host, &state) {
+                tracing::warn!(target = %state.target, "cannot poll the repository: {}", runtime::error_chain(&*error));
+            }
+        });
+        self.0 = thread.ok().map(|thread| (Instant::now(), thread));
+        Some(interval)
+    }
+}
+
+/// Requests each commit once, so that a failed, cancelled or rolled-back commit does not come back.
+fn poll(host: &Host, state: &State) -> Result<(), BoxError> {
+    let (target, paths) = (&state.target, &host.options.paths);
+    let repository = &host.bindings.of(target)?.repository;
+    if repository.poll_seconds.is_none() {
+        return Ok(());
+    }
+    let bounds = Bounds::new(Duration::from_secs(repository.timeout_seconds.into()), Cancel::default());
+    let commit = host.sources.select(target, repository, &bounds)?.0.revision;
+    let directory = paths.state.join("polled");
+    let record = directory.join(target.as_str());
+    if fs::read_to_string(&record).is_ok_and(|seen| seen == commit.as_str()) {
+        return Ok(());
+    }
+    let built = host
+        .built
+        .list(target)?
+        .iter()
+        .any(|release| host.built.summary(target, release).is_ok_and(|summary| summary.revision == commit));
+    if !built {
+        let request = Request { id: command_for(target)?, kind: Kind::Deploy, by: "schedule".to_owned(), at: now()? };
+        // An operator's order during the fetch takes precedence. The next poll decides again.
+        if !host.control.replace(Some(state), &state.submit(request, 1)?)? {
+            return Ok(());
+        }
+    }
+    super::host::create_traversable_directory(&directory)?;
+    Ok(replace_file(&record, 0o600, commit.as_str().as_bytes())?)
+}

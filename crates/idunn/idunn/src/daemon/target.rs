@@ -1,0 +1,327 @@
+//! The reconcile loop of one target: observe, ask the state machine for the next step, perform it, and repeat.
+
+use super::effects::EffectOutput;
+use super::handover::Awaited;
+use super::host::{BoxError, Host, now};
+use super::live::StatusWriter;
+use super::observe::{Observation, record_attempt};
+use super::schedule::Schedule;
+use super::signal::Signal;
+use crate::store::HistoryEntry;
+use idunn_promotion::{
+    Answer, Effect, Note, Observed, Outcome, Preflight, Progress, Seen, State, Step, Time, Tried, next,
+};
+use idunn_runtime::Name;
+use std::sync::mpsc::{Receiver, TryRecvError, channel};
+use std::sync::{Arc, atomic::Ordering};
+use std::time::{Duration, Instant};
+
+/// Bounds of the exponential backoff after a failed observation.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
+
+/// Observation errors are reported only after this time, because an exiting process causes brief ones.
+const ERROR_REPORT_DELAY: Duration = Duration::from_millis(100);
+
+const BUILD_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Bounds of the polling interval during a handover, which grows with the time already waited.
+const SHORTEST_POLL: Duration = Duration::from_millis(10);
+const LONGEST_POLL: Duration = Duration::from_millis(200);
+
+/// An attempt count that makes the state machine use its longest retry delay.
+const MAX_BACKOFF_ATTEMPTS: u32 = 16;
+
+/// The in-memory state of a target's reconcile loop.
+pub(super) struct Target {
+    host: Arc<Host>,
+    name: Name,
+    signal: Arc<Signal>,
+    live: StatusWriter,
+    tried: Vec<Seen<Tried>>,
+    answers: Vec<Seen<Answer>>,
+    preflights: Vec<Seen<Preflight>>,
+    /// At most one slow effect runs in the background.
+    background: Option<BackgroundEffect>,
+    schedule: Schedule,
+    delay: Duration,
+}
+
+/// A running background effect and its attempt count.
+struct BackgroundEffect {
+    effect: Effect,
+    times: u32,
+    result: Receiver<Result<(), String>>,
+}
+
+impl Target {
+    pub(super) fn new(host: Arc<Host>, name: Name, signal: Arc<Signal>) -> Self {
+        let live = StatusWriter::new(host.options.paths.live(&name));
+        let (tried, answers, preflights) = (Vec::new(), Vec::new(), Vec::new());
+        Self {
+            host,
+            name,
+            signal,
+            live,
+            tried,
+            answers,
+            preflights,
+            background: None,
+            schedule: Schedule::default(),
+            delay: INITIAL_BACKOFF,
+        }
+    }
+
+    /// Runs until the daemon exits.
+    pub(super) fn run(mut self) {
+        loop {
+            if let Err(error) = self.reconcile() {
+                let error = runtime::error_chain(&*error);
+                if self.live.update(None, &[], std::slice::from_ref(&error)) {
+                    tracing::warn!(target = %self.name, "{error}");
+                }
+                self.wait(Some(self.delay), &Observation::default());
+                self.delay = (self.delay * 2).min(MAX_BACKOFF);
+            }
+        }
+    }
+
+    fn reconcile(&mut self) -> Result<(), BoxError> {
+        let Some(state) = self.host.control.target(&self.name)? else {
+            // The record was removed manually and may be restored.
+            self.wait(None, &Observation::default());
+            return Ok(());
+        };
+        self.signal.set_revision(state.revision);
+        let mut observation = self.host.observe(&state);
+        self.host.counters.observations.fetch_add(1, Ordering::Relaxed);
+        let now = now()?;
+        self.collect(&state, now);
+        self.add_effect_results(state.revision, &mut observation.observed);
+        match next(&state, &observation.observed, now) {
+            Step::Write(new) => self.write(&state, &new)?,
+            Step::Do(effect) => self.perform(&state, effect, now),
+            Step::Wait(wait) => {
+                let wake = if observation.unseen.is_empty() {
+                    self.delay = INITIAL_BACKOFF;
+                    wait.wake
+                } else {
+                    let delay = self.delay;
+                    self.delay = (delay * 2).min(MAX_BACKOFF);
+                    Some(wait.wake.map_or(delay, |wake| wake.min(delay)))
+                };
+                let unseen = if self.delay > ERROR_REPORT_DELAY { &observation.unseen[..] } else { &[] };
+                self.live.update(Some(&state), &self.notes(&state, wait.on), unseen);
+                let wake = wake.into_iter().chain(self.schedule.tick(&self.host, &state)).min();
+                match Awaited::of(&state, &observation.observed) {
+                    Some((awaited, since)) => self.poll(&state, awaited, now.since(&since), wake, &observation),
+                    None => self.wait(wake, &observation),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the results of earlier effects that are still valid: those of this revision, and responses of running
+    /// processes.
+    fn add_effect_results(&mut self, revision: u64, observed: &mut Observed) {
+        self.tried.retain(|tried| tried.revision == revision);
+        let runs = |instance| match &observed.processes {
+            Some(seen) => seen.fact.iter().any(|process| process.runs && process.instance == instance),
+            None => true,
+        };
+        self.answers.retain(|answer| answer.revision == revision || runs(answer.fact.instance));
+        self.preflights.retain(|preflight| preflight.revision == revision);
+        observed.tried.clone_from(&self.tried);
+        observed.answers.clone_from(&self.answers);
+        observed.preflights.clone_from(&self.preflights);
+    }
+
+    fn write(&mut self, old: &State, new: &State) -> Result<(), BoxError> {
+        let gone = |tx: &&idunn_promotion::Transaction| !new.transactions().any(|other| other.id == tx.id);
+        let mut finished = false;
+        for tx in old.transactions().filter(gone) {
+            finished = true;
+            let past = HistoryEntry { target: self.name.clone(), ended: now()?, transaction: tx.clone() };
+            self.host.history.add(&past)?;
+        }
+        super::failpoints::crash_point("write");
+        if !self.host.control.replace(Some(old), new)? {
+            // An operator changed the record concurrently. The next pass decides again.
+            return Ok(());
+        }
+        super::failpoints::crash_point("written");
+        for tx in new.transactions() {
+            let before = old.transactions().find(|other| other.id == tx.id);
+            let failure = match &tx.outcome {
+                Some(Outcome::FailedBeforeFencing(reason) | Outcome::FailedAfterFencing(reason)) => Some(reason),
+                _ => None,
+            };
+            if let Some(reason) = failure.filter(|_| before.is_none_or(|before| before.outcome.is_none())) {
+                tracing::warn!(target = %self.name, transaction = %tx.id, "failed: {reason}");
+            }
+            if before.map(|before| before.phase) != Some(tx.phase) {
+                tracing::info!(target = %self.name, transaction = %tx.id, phase = ?tx.phase, "phase changed");
+            }
+        }
+        if old.incidents != new.incidents {
+            self.host.pager.wake();
+        }
+        if finished && let Err(error) = self.host.prune_release_records(new) {
+            tracing::warn!(target = %self.name, "cannot remove old release records: {}", runtime::error_chain(&*error));
+        }
+        Ok(())
+    }
+
+    fn perform(&mut self, state: &State, effect: Effect, now: Time) {
+        // Keep the more useful status: a process's last response over a new challenge, and a running effect over a
+        // queued one.
+        let is_queued = self.background.as_ref().is_some_and(|background| background.effect != effect);
+        if !is_queued && !matches!(effect, Effect::Challenge { .. }) {
+            self.live.update(Some(state), &self.notes(state, vec![Note::Tried(effect.clone(), None)]), &[]);
+        }
+        let is_slow = matches!(
+            effect,
+            Effect::Build(_) | Effect::Install(_) | Effect::Prune(_) | Effect::RemoveWorkspace(_) | Effect::Migrate(_)
+        );
+        if is_slow {
+            return self.perform_in_background(state, effect, now);
+        }
+        super::failpoints::crash_point("effect");
+        let result = self.host.perform(state, &effect);
+        super::failpoints::crash_point("done");
+        self.host.counters.effects.fetch_add(1, Ordering::Relaxed);
+        let error = match result {
+            Ok(EffectOutput::Nothing) => None,
+            Ok(EffectOutput::Answer(answer)) => {
+                let same = |old: &Seen<Answer>| (old.fact.instance, old.fact.via) == (answer.instance, answer.via);
+                let before = self.answers.iter().position(same).map(|at| self.answers.swap_remove(at).fact);
+                self.answers.push(Seen { revision: state.revision, fact: answer.after(before.as_ref()) });
+                None
+            }
+            Ok(EffectOutput::Preflight(preflight)) => {
+                self.preflights.retain(|old| old.fact.member != preflight.member);
+                self.preflights.push(Seen { revision: state.revision, fact: preflight });
+                None
+            }
+            Err(error) => Some(runtime::error_chain(&*error)),
+        };
+        self.log_failure(&effect, error.as_deref());
+        let times = self.times(&effect) + 1;
+        let last = super::host::now().unwrap_or(now);
+        self.record_attempt(state, Tried { effect, times, last, error });
+    }
+
+    fn perform_in_background(&mut self, state: &State, effect: Effect, now: Time) {
+        let times = match &self.background {
+            None => {
+                let (sender, result) = channel();
+                let (host, signal) = (self.host.clone(), self.signal.clone());
+                let (state, activity) = (state.clone(), effect.clone());
+                std::thread::spawn(move || {
+                    super::failpoints::crash_point("effect");
+                    let result =
+                        host.perform(&state, &activity).map(drop).map_err(|error| runtime::error_chain(&*error));
+                    super::failpoints::crash_point("done");
+                    // The receiver is gone if the daemon is exiting.
+                    let _ = sender.send(result);
+                    signal.wake();
+                });
+                self.background =
+                    Some(BackgroundEffect { effect: effect.clone(), times: self.times(&effect) + 1, result });
+                MAX_BACKOFF_ATTEMPTS
+            }
+            Some(running) if running.effect == effect => MAX_BACKOFF_ATTEMPTS,
+            // Another effect is running, so retry soon.
+            Some(_) => 1,
+        };
+        self.record_attempt(state, Tried { effect, times, last: now, error: None });
+    }
+
+    /// Collects the result of the background effect, if it has finished.
+    fn collect(&mut self, state: &State, now: Time) {
+        let Some(background) = self.background.take() else { return };
+        let error = match background.result.try_recv() {
+            Err(TryRecvError::Empty) => {
+                self.background = Some(background);
+                return;
+            }
+            Err(TryRecvError::Disconnected) => Some("internal error: the background thread panicked".to_owned()),
+            Ok(result) => result.err(),
+        };
+        let BackgroundEffect { effect, times, .. } = background;
+        self.host.counters.effects.fetch_add(1, Ordering::Relaxed);
+        self.log_failure(&effect, error.as_deref());
+        self.record_attempt(state, Tried { effect, times, last: now, error });
+    }
+
+    fn times(&self, effect: &Effect) -> u32 {
+        self.tried.iter().find(|tried| tried.fact.effect == *effect).map_or(0, |tried| tried.fact.times)
+    }
+
+    fn record_attempt(&mut self, state: &State, tried: Tried) {
+        record_attempt(&mut self.tried, Seen { revision: state.revision, fact: tried });
+    }
+
+    fn log_failure(&self, effect: &Effect, error: Option<&str>) {
+        if let Some(error) = error {
+            self.host.counters.failures.fetch_add(1, Ordering::Relaxed);
+            tracing::warn!(target = %self.name, "{effect} failed: {error}");
+        }
+    }
+
+    /// Converts wait conditions to status messages, adding the progress of a running build.
+    fn notes(&self, state: &State, on: Vec<Note>) -> Vec<super::live::Waiting> {
+        let build = state.deployment.as_ref().map(|tx| self.host.builds.observe(&tx.id));
+        let describe = |note: Note| {
+            let what = match (&note, &build) {
+                (Note::Building, Some(crate::build::Progress::Running(activity))) => activity.clone(),
+                (Note::Building, Some(crate::build::Progress::Waiting)) => "queued behind other builds".to_owned(),
+                (Note::Tried(effect, None), _) => effect.to_string(),
+                _ => note.to_string(),
+            };
+            super::live::Waiting { what, command: note.command() }
+        };
+        on.into_iter().map(describe).collect()
+    }
+
+    /// Like [`Self::wait`], but also returns as soon as `awaited` has happened.
+    fn poll(
+        &mut self,
+        state: &State,
+        awaited: Awaited,
+        waited: Duration,
+        wake: Option<Duration>,
+        observation: &Observation,
+    ) {
+        let timeout = wake.unwrap_or(Duration::MAX).min(self.host.options.look_again) / super::failpoints::time_scale();
+        let (started, interval) = (Instant::now(), (waited / 500).clamp(SHORTEST_POLL, LONGEST_POLL));
+        while !self.signal.wait(&observation.running, interval.min(timeout)) && started.elapsed() < timeout {
+            if self.host.has_happened(state, awaited).unwrap_or(false) {
+                if let Awaited::Warm(instance) | Awaited::Ready(instance) = awaited {
+                    self.answers.retain(|answer| answer.fact.instance != instance);
+                }
+                return;
+            }
+        }
+    }
+
+    /// Sleeps until a process exits, the record changes, the build makes progress, or the timeout expires.
+    fn wait(&self, wake: Option<Duration>, observation: &Observation) {
+        let resync = self.host.options.look_again;
+        let mut remaining = wake.map_or(resync, |wake| wake.min(resync)) / super::failpoints::time_scale();
+        let building = observation.observed.build.as_ref().filter(|build| build.fact.progress == Progress::Running);
+        let Some(build) = building.map(|build| &build.fact.transaction) else {
+            self.signal.wait(&observation.running, remaining);
+            return;
+        };
+        let initial = self.host.builds.observe(build);
+        while !remaining.is_zero() && self.host.builds.observe(build) == initial {
+            let delay = remaining.min(BUILD_POLL_INTERVAL);
+            if self.signal.wait(&observation.running, delay) {
+                return;
+            }
+            remaining -= delay;
+        }
+    }
+}

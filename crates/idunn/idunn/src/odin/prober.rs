@@ -1,0 +1,172 @@
+//! Probes processes and external providers concurrently, and caches the results briefly.
+
+use super::correlation::{ExternalProvider, Incarnation, Observations, PresenceResponse};
+use crate::util::parallel::parallel_map;
+use idunn_runtime::{Challenge, Digest, ask, ask_over, unix_millis};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::os::unix::net::UnixStream;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// A healthy local service responds within a few milliseconds.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// No further probe starts after this time, so that many timeouts do not add up.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+
+const DEFAULT_TTL: Duration = Duration::from_secs(2);
+
+const MAX_CONCURRENT_PROBES: usize = 16;
+
+const MAX_STATUS_LINE_BYTES: usize = 256;
+
+/// Sends probes and caches their results.
+#[derive(Debug)]
+pub struct Prober {
+    cache: Mutex<Cache>,
+    /// How long a result is reused.
+    ttl: Duration,
+}
+
+impl Default for Prober {
+    fn default() -> Self {
+        Self::new(DEFAULT_TTL)
+    }
+}
+
+#[derive(Debug, Default)]
+struct Cache {
+    /// Presence responses, by activation digest.
+    responses: BTreeMap<Digest, (Instant, Result<PresenceResponse, String>)>,
+    /// The highest verified sequence number of each activation. Losing it is harmless, because the challenge's nonce
+    /// already prevents replay.
+    sequences: BTreeMap<Digest, u64>,
+    external: BTreeMap<ExternalProvider, (Instant, Result<(), String>)>,
+}
+
+impl Prober {
+    /// Creates a prober that reuses results for `ttl`.
+    #[must_use]
+    pub fn new(ttl: Duration) -> Self {
+        Self { cache: Mutex::default(), ttl }
+    }
+
+    /// Probes the `involved` incarnations and the `external` providers. `connect` opens a connection to a service
+    /// without a route.
+    pub fn observe(
+        &self,
+        all: &[Incarnation],
+        involved: &[&Incarnation],
+        external: &BTreeSet<&ExternalProvider>,
+        connect: &(dyn Fn(&Incarnation) -> Result<UnixStream, String> + Sync),
+    ) -> Observations {
+        let mut observed = self.cached(all);
+        let started = Instant::now();
+        let check_deadline = || {
+            let late = started.elapsed() >= ROUND_TIMEOUT;
+            if late { Err("not probed, because too many other probes timed out".to_owned()) } else { Ok(()) }
+        };
+        let mut processes = Vec::new();
+        for item in involved {
+            let uncached = activation(item).filter(|activation| !observed.heard.contains_key(activation));
+            processes.extend(uncached.map(|activation| (*item, activation)));
+        }
+        // No lock is held while probing, so a slow process delays only the callers that depend on it.
+        let responses = parallel_map(&processes, MAX_CONCURRENT_PROBES, |(item, activation)| {
+            let after = self.cache().sequences.get(activation).copied().unwrap_or_default();
+            check_deadline().and_then(|()| probe_process(item, after, connect))
+        });
+        let unknown: Vec<&&ExternalProvider> =
+            external.iter().filter(|item| !observed.reached.contains_key(item)).collect();
+        let reached = parallel_map(&unknown, MAX_CONCURRENT_PROBES, |item| {
+            check_deadline().and_then(|()| probe_external(item).map_err(|reason| reason.to_string()))
+        });
+        let mut cache = self.cache();
+        for ((item, activation), response) in processes.into_iter().zip(responses) {
+            if let Some(proved) = response.as_ref().ok().filter(|response| item.is_proved_by(response, unix_millis())) {
+                let highest = cache.sequences.entry(activation).or_default();
+                *highest = proved.presence.sequence.max(*highest);
+            }
+            cache.responses.insert(activation, (started, response.clone()));
+            observed.heard.insert(activation, response);
+        }
+        for (item, reached) in unknown.into_iter().zip(reached) {
+            cache.external.insert((*item).clone(), (started, reached.clone()));
+            observed.reached.insert((*item).clone(), reached);
+        }
+        observed
+    }
+
+    /// Evicts expired results and returns the rest.
+    fn cached(&self, all: &[Incarnation]) -> Observations {
+        let mut cache = self.cache();
+        let known: BTreeSet<Digest> = all.iter().filter_map(activation).collect();
+        cache.sequences.retain(|activation, _| known.contains(activation));
+        cache
+            .responses
+            .retain(|activation, (probed_at, _)| known.contains(activation) && probed_at.elapsed() < self.ttl);
+        cache.external.retain(|_, (probed_at, _)| probed_at.elapsed() < self.ttl);
+        Observations {
+            heard: cache.responses.iter().map(|(activation, (_, response))| (*activation, response.clone())).collect(),
+            reached: cache
+                .external
+                .iter()
+                .map(|(external, (_, reached))| (external.clone(), reached.clone()))
+                .collect(),
+        }
+    }
+
+    fn cache(&self) -> MutexGuard<'_, Cache> {
+        // Every update leaves the cache consistent.
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn activation(item: &Incarnation) -> Option<Digest> {
+    item.activation.as_ref().map(idunn_runtime::Activation::digest)
+}
+
+fn probe_process(
+    item: &Incarnation,
+    after_sequence: u64,
+    connect: &dyn Fn(&Incarnation) -> Result<UnixStream, String>,
+) -> Result<PresenceResponse, String> {
+    let challenge = Challenge::new("odin", unix_millis()).map_err(|error| error.to_string())?;
+    let target = &item.expected.target;
+    let presence = match &item.expected.route {
+        Some(route) => ask(&route.candidate_endpoint, target, &challenge, PROBE_TIMEOUT),
+        None => ask_over(connect(item)?, target, &challenge, PROBE_TIMEOUT),
+    };
+    let presence = presence.map_err(|error| runtime::error_chain(&error))?;
+    Ok(PresenceResponse { presence, challenge, after_sequence })
+}
+
+/// Checks an external provider with an HTTP request, or with a TCP connection if it has no health path.
+fn probe_external(external: &ExternalProvider) -> io::Result<()> {
+    let invalid = |description: String| io::Error::new(io::ErrorKind::InvalidData, description);
+    let address = external.endpoint.split_once("://").and_then(|(_, address)| address.parse::<SocketAddr>().ok());
+    let address = address.ok_or_else(|| invalid(format!("{} is not a valid address", external.endpoint)))?;
+    let deadline = Instant::now() + PROBE_TIMEOUT;
+    let mut stream = TcpStream::connect_timeout(&address, PROBE_TIMEOUT)?;
+    let Some(path) = &external.health_path else { return Ok(()) };
+    stream.set_write_timeout(Some(PROBE_TIMEOUT))?;
+    write!(stream, "GET {path} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
+    let mut line = Vec::new();
+    while !line.contains(&b'\n') && line.len() < MAX_STATUS_LINE_BYTES {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        stream.set_read_timeout(
+            Some(remaining).filter(|remaining| !remaining.is_zero()).or(Some(Duration::from_millis(1))),
+        )?;
+        let mut chunk = [0; MAX_STATUS_LINE_BYTES];
+        match stream.read(&mut chunk)? {
+            0 => break,
+            count => line.extend(&chunk[..count]),
+        }
+    }
+    let line = String::from_utf8_lossy(&line);
+    let line = line.lines().next().unwrap_or_default();
+    let healthy = line.starts_with("HTTP/") && line.split(' ').nth(1).is_some_and(|status| status.starts_with('2'));
+    if healthy { Ok(()) } else { Err(invalid(format!("{path} returned {line:?}"))) }
+}

@@ -1,0 +1,345 @@
+//! Derives the runtime descriptions of a built release: its promotion terms, expected identity and launch settings.
+
+#[cfg(test)]
+mod tests;
+
+use crate::build::Built;
+use crate::config::binding::{Binding, Strategy, Workload, WorkloadDriver};
+use crate::config::document::text::EnvironmentName;
+use crate::config::plan::Plan;
+use crate::config::recipe::{self, Argument, DependencyStartup, STATE_ROOT};
+use crate::workload::{Launch, Limits, Network, Secret};
+use idunn_promotion::{Deadlines, Membership, Product, Rollout, Sealed, Terms};
+use idunn_runtime::{
+    ACTIVATION_KEY, BUNDLE, Capability, Dependency, DependencyKind, Digest, Expected, IdentityId, Name,
+    PRESENCE_SOCKET, Route, Startup, Transport, WRITE_LEASE, new_seed,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The limit on processes and threads of one service, under every driver.
+const MAX_TASKS: u32 = 4096;
+
+/// Summarizes a release for the promotion state machine.
+///
+/// # Errors
+/// Fails if the binding's route cannot work.
+pub fn sealed(built: &Built) -> Result<Sealed, String> {
+    Ok(Sealed { release: built.release, plan: built.plan.id(), terms: terms(&built.plan)? })
+}
+
+fn terms(plan: &Plan) -> Result<Terms, String> {
+    let binding = plan.binding();
+    let site = binding.workload.driver == WorkloadDriver::StaticRelease;
+    if binding.route.is_some() && binding.workload.network == crate::config::binding::Network::None {
+        return Err(format!(
+            "{} has a route, which is unreachable with `workload.network` set to `none`",
+            plan.target()
+        ));
+    }
+    let fragment = binding.route_id().map(|id| format!("{id}.conf"));
+    let named = binding.route.as_ref().and_then(|route| route.config_path.as_ref());
+    if let Some((path, fragment)) = named.zip(fragment)
+        && path.as_path().file_name().is_none_or(|name| *name != *fragment)
+    {
+        return Err(format!("the binding's `config_path` must end with {fragment}, to match the route's name"));
+    }
+    // A service without a route uses no ports, so its slots are not limited.
+    let port_count = binding.route.as_ref().map(|route| route.private_port_end - route.private_port_start + 1);
+    let seconds = |seconds: u32| Duration::from_secs(seconds.into());
+    let deadlines = &binding.deadlines;
+    Ok(Terms {
+        product: if site { Product::Site } else { Product::Service },
+        routed: binding.route.is_some(),
+        leased: plan.recipe().needs_write_lease(),
+        rollout: match (binding.rollout.strategy, binding.rollout.overlap) {
+            (Strategy::StopThenStart, _) => Rollout::StopFirst,
+            (_, true) => Rollout::Overlap,
+            _ => Rollout::Fenced,
+        },
+        slots: port_count.and_then(|ports| u8::try_from(ports).ok()).unwrap_or(u8::MAX),
+        retain: u8::try_from(binding.rollout.retain_releases).unwrap_or(u8::MAX),
+        deadlines: Deadlines {
+            installing: seconds(deadlines.installing),
+            starting: seconds(deadlines.starting),
+            warming: seconds(deadlines.warming),
+            letting_go: seconds(deadlines.letting_go),
+            fencing: seconds(deadlines.fencing),
+            ready: seconds(deadlines.ready),
+            routing: seconds(deadlines.routing),
+            aborting: seconds(deadlines.aborting),
+        },
+        drain: seconds(binding.rollout.drain_seconds),
+    })
+}
+
+/// Returns the private address of a slot.
+#[must_use]
+pub fn address(binding: &Binding, slot: u8) -> Option<SocketAddr> {
+    let route = binding.route.as_ref()?;
+    Some((Ipv4Addr::LOCALHOST, route.private_port_start + u16::from(slot)).into())
+}
+
+/// Returns the presence socket of a service without a route. The path is in its private `/tmp`, so no other process can
+/// bind it.
+#[must_use]
+pub fn socket(instance: &Digest) -> PathBuf {
+    format!("/tmp/idunn-{}", &instance.hex()[..16]).into()
+}
+
+/// Returns the slot of a private address.
+#[must_use]
+pub fn slot(binding: &Binding, address: SocketAddr) -> Option<u8> {
+    let route = binding.route.as_ref()?;
+    address.port().checked_sub(route.private_port_start).and_then(|slot| u8::try_from(slot).ok())
+}
+
+/// Returns the route entry that forwards to `member`, or `None` if the binding has no route.
+#[must_use]
+pub fn route(binding: &Binding, member: Membership) -> Option<crate::route::Membership> {
+    let (route, backend) = binding.route.as_ref().zip(address(binding, member.slot))?;
+    let (_, stable) = route.stable_endpoint.parts();
+    let id = binding.route_id()?.clone();
+    Some(crate::route::Membership { route: id, stable: stable.into(), instance: member.instance, backend })
+}
+
+/// Returns the expected identity of the release in a slot. The result is deterministic.
+#[must_use]
+pub fn expected(built: &Built, slot: u8, signer: IdentityId) -> Expected {
+    let (plan, binding, recipe) = (&built.plan, built.plan.binding(), built.plan.recipe());
+    let service = recipe.service.as_ref();
+    let transport = service.map_or(Transport::Private, |service| match service.transport {
+        recipe::Transport::Http => Transport::Http,
+        recipe::Transport::Tcp => Transport::Tcp,
+        recipe::Transport::Udp => Transport::Udp,
+        recipe::Transport::Private => Transport::Private,
+    });
+    let route = binding.route.as_ref().zip(binding.route_id()).zip(address(binding, slot));
+    Expected {
+        target: plan.target().clone(),
+        plan: plan.id(),
+        incarnation: Digest::of(format!("idunn.incarnation.v1\0{}\0{}", plan.id(), built.release)),
+        release: built.release,
+        source_repository: binding.repository.origin.to_string(),
+        source_revision: built.facts.revision.to_string(),
+        recipe: Digest::of(recipe.text()),
+        runtime: binding.runtime_id().clone(),
+        signer,
+        health_contract: service.map_or_else(|| plan.target().clone(), |service| service.health.contract.clone()),
+        artifact: program(built).map_or(built.release, |(_, digest)| digest),
+        state_generation: recipe.state.as_ref().map(|state| state.schema_generation.clone()),
+        state_contract: plan.state_contract(),
+        needs_write_lease: recipe.needs_write_lease(),
+        route: route.map(|((route, id), address)| Route {
+            route: id.clone(),
+            transport,
+            stable_endpoint: route.stable_endpoint.to_string(),
+            candidate_endpoint: transport.endpoint(address),
+        }),
+        capabilities: capabilities(plan),
+        dependencies: dependencies(plan),
+    }
+}
+
+/// Returns the capabilities that a release provides.
+#[must_use]
+pub fn capabilities(plan: &Plan) -> BTreeSet<Capability> {
+    let provided = plan.recipe().provides.iter().map(|provided| Capability {
+        capability: provided.capability.clone(),
+        schema: provided.schema.clone(),
+        compatibility: provided.compatibility.to_string(),
+        capacity: provided.capacity,
+    });
+    provided.collect()
+}
+
+/// Returns the dependencies of a release.
+#[must_use]
+pub fn dependencies(plan: &Plan) -> BTreeSet<Dependency> {
+    plan.recipe().dependencies.iter().map(|needed| dependency(plan.binding(), needed)).collect()
+}
+
+fn dependency(binding: &Binding, needed: &recipe::Dependency) -> Dependency {
+    let kind = match needed.kind {
+        recipe::DependencyKind::Bootstrap => DependencyKind::Bootstrap,
+        recipe::DependencyKind::Required => DependencyKind::Required,
+        recipe::DependencyKind::Optional => DependencyKind::Optional,
+        recipe::DependencyKind::SharedInfrastructure => DependencyKind::SharedInfrastructure,
+        recipe::DependencyKind::Private => DependencyKind::Private,
+        recipe::DependencyKind::ExternalOperatorBinding => DependencyKind::ExternalOperatorBinding,
+    };
+    // Only external providers are recorded. Managed providers may change during the incarnation's lifetime.
+    let external = binding.external_capabilities.iter().find(|external| {
+        kind == DependencyKind::ExternalOperatorBinding
+            && (&external.capability, &external.schema, &external.compatibility)
+                == (&needed.capability, &needed.schema, &needed.compatibility)
+    });
+    Dependency {
+        kind,
+        capability: needed.capability.clone(),
+        schema: needed.schema.clone(),
+        compatibility: needed.compatibility.to_string(),
+        minimum_capacity: needed.minimum_capacity,
+        startup: match needed.startup() {
+            DependencyStartup::BeforeStart => Startup::BeforeStart,
+            DependencyStartup::BeforePromotion => Startup::BeforePromotion,
+        },
+        provider: external.map(|external| external.provider_id.clone()),
+        provider_authority: external.map(|_| "operator".parse().expect("the literal is a valid name")),
+        provider_expected: None,
+        provider_endpoint: external.map(|external| external.endpoint.to_string()),
+    }
+}
+
+/// Returns the file name and digest of the service's executable.
+fn program(built: &Built) -> Option<(&str, Digest)> {
+    file(built, built.plan.executable()?)
+}
+
+fn file<'a>(built: &Built, name: &'a str) -> Option<(&'a str, Digest)> {
+    let artifact = built.manifest.artifacts.iter().find(|artifact| artifact.destination.as_str() == name)?;
+    Some((name, artifact.digest))
+}
+
+/// The per-instance inputs of [`launch`].
+#[derive(Debug)]
+pub struct InstanceConfig<'a> {
+    /// The instance ID and its slot.
+    pub member: Membership,
+    /// The directory of the runtime bundle, which identifies the instance.
+    pub bundle: &'a Path,
+    /// The directory of the installed release.
+    pub release: PathBuf,
+    /// The seed of this instance's activation key.
+    pub activation_key: [u8; 32],
+    /// The other secrets, by variable name.
+    pub secrets: BTreeMap<EnvironmentName, Vec<u8>>,
+}
+
+/// Builds the launch settings for an instance of a release.
+///
+/// # Errors
+/// Fails if the release has no program.
+pub fn launch(built: &Built, config: InstanceConfig<'_>) -> Result<Launch, String> {
+    let (plan, binding) = (&built.plan, built.plan.binding());
+    let workload = &binding.workload;
+    let (name, digest) = program(built).ok_or("the release has no program to start")?;
+    let Membership { instance, slot } = config.member;
+    let mut environment: BTreeMap<String, String> =
+        workload.environment.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+    environment.insert(BUNDLE.to_owned(), config.bundle.display().to_string());
+    if binding.route.is_none() {
+        environment.insert(PRESENCE_SOCKET.to_owned(), socket(&instance).display().to_string());
+    }
+    let paths = |paths: &[crate::config::document::text::AbsolutePath]| -> Vec<PathBuf> {
+        paths.iter().map(|path| path.as_path().to_owned()).collect()
+    };
+    let (mut read_only, mut read_write) = (paths(&workload.read_only_paths), paths(&workload.read_write_paths));
+    read_only.extend([config.release.clone(), config.bundle.to_owned()]);
+    if plan.recipe().needs_write_lease() {
+        let record = binding.write_lease_record();
+        environment.insert(WRITE_LEASE.to_owned(), record.to_string());
+        read_only.extend(record.as_path().parent().map(Path::to_owned));
+    }
+    if plan.enforces_lease() {
+        read_only.push(binding.state_root().as_path().to_owned());
+    } else if plan.recipe().state.is_some() {
+        read_write.push(binding.state_root().as_path().to_owned());
+    }
+    let mut credentials: BTreeMap<String, Secret> =
+        config.secrets.into_iter().map(|(name, secret)| (name.to_string(), Secret::new(secret))).collect();
+    credentials.insert(ACTIVATION_KEY.to_owned(), Secret::new(config.activation_key));
+    Ok(Launch {
+        instance,
+        target: plan.target().clone(),
+        executable: config.release.join(name),
+        executable_digest: digest,
+        arguments: plan.arguments(),
+        environment,
+        credentials,
+        listen: address(binding, slot),
+        working_directory: config.release,
+        user: None,
+        group: workload.state_group.as_ref().map(ToString::to_string),
+        read_only,
+        read_write,
+        devices: paths(&workload.devices),
+        network: match workload.network {
+            crate::config::binding::Network::HostPrivate => Network::Host,
+            crate::config::binding::Network::None => Network::None,
+        },
+        limits: limits(workload),
+    })
+}
+
+/// Derives the instance ID of a candidate's migration process.
+#[must_use]
+pub fn migration_of(candidate: &Digest) -> Digest {
+    Digest::of(format!("idunn.migration.v1\0{candidate}"))
+}
+
+/// Builds the launch settings for a migration that writes to `output`. It can write only in the new state root, and
+/// gets none of the service's credentials.
+///
+/// # Errors
+/// Fails if the release has no migration or the binding does not allow it.
+pub fn migration(built: &Built, instance: Digest, release: PathBuf, output: PathBuf) -> Result<Launch, String> {
+    let (plan, workload) = (&built.plan, &built.plan.binding().workload);
+    let declared = plan.recipe().state.as_ref().and_then(|state| state.migration.as_ref());
+    let (migration, previous) = declared
+        .zip(workload.previous_state_root.as_ref())
+        .ok_or("the release has no migration, or the binding does not allow it")?;
+    let program = plan.recipe().artifact(&migration.executable_artifact);
+    let program = program.and_then(|artifact| file(built, artifact.destination.as_str()));
+    let (name, digest) = program.ok_or("the release lacks the migration's executable")?;
+    let argument = |argument: &Argument| match argument {
+        Argument::Literal { value } => value.to_string(),
+        Argument::Binding { name } if name.as_str() == STATE_ROOT => output.display().to_string(),
+        Argument::Binding { .. } => previous.to_string(),
+    };
+    Ok(Launch {
+        instance,
+        target: plan.target().clone(),
+        executable: release.join(name),
+        executable_digest: digest,
+        arguments: migration.arguments.iter().map(argument).collect(),
+        environment: BTreeMap::new(),
+        credentials: BTreeMap::new(),
+        listen: None,
+        working_directory: release.clone(),
+        user: None,
+        group: workload.state_group.as_ref().map(ToString::to_string),
+        read_only: vec![release, previous.as_path().to_owned()],
+        // Mount the root, not `output`, which any member of the state group could replace with a symlink.
+        read_write: vec![plan.binding().state_root().as_path().to_owned()],
+        devices: Vec::new(),
+        network: Network::None,
+        limits: limits(workload),
+    })
+}
+
+fn limits(workload: &Workload) -> Limits {
+    Limits {
+        memory_bytes: u64::from(workload.memory_mebibytes) << 20,
+        cpu_percent: workload.cpu_quota_percent,
+        tasks: MAX_TASKS,
+    }
+}
+
+/// Generates a request ID of the form `TARGET-RANDOM`.
+///
+/// # Errors
+/// Fails if no randomness is available or the target's name is too long.
+pub fn command_for(target: &Name) -> io::Result<Name> {
+    let suffix = &Digest::of(new_seed()?).hex()[..8];
+    format!("{target}-{suffix}").parse().map_err(io::Error::other)
+}
+
+/// Extracts the target's name from a request ID.
+#[must_use]
+pub fn target_of(command: &Name) -> Option<Name> {
+    command.as_str().rsplit_once('-')?.0.parse().ok()
+}

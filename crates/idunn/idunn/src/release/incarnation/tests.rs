@@ -1,0 +1,135 @@
+//! Tests of the descriptions derived from a release, and of its stored records.
+
+use super::*;
+use crate::config::admission::admit;
+use crate::config::document::Document;
+use crate::release::{Manifest, ManifestSchema, Sealed as Artifact};
+use crate::source::Facts;
+use idunn_promotion::State;
+use idunn_runtime::{Role, SigningKey};
+
+macro_rules! example {
+    ($name:literal) => {
+        built(
+            include_str!(concat!("../../../examples/", $name, "/recipe.toml")),
+            include_str!(concat!("../../../examples/", $name, "/binding.toml")),
+        )
+    };
+}
+
+fn built(recipe: &str, binding: &str) -> Built {
+    let (recipe, binding) = (Document::read("r", recipe.as_bytes()), Document::read("b", binding.as_bytes()));
+    let plan = admit(&recipe.unwrap(), &binding.unwrap()).unwrap();
+    let revision: crate::config::document::text::Revision = "1".repeat(40).parse().unwrap();
+    let facts = Facts {
+        revision: revision.clone(),
+        tree: revision.clone(),
+        recipe: revision.clone(),
+        head: revision.clone(),
+        release: None,
+        gitlinks: Vec::new(),
+    };
+    let artifacts = plan.recipe().artifacts.iter().map(|artifact| Artifact {
+        id: artifact.id.clone(),
+        destination: artifact.destination.clone(),
+        digest: Digest::of(artifact.id.as_str()),
+    });
+    let manifest = Manifest {
+        schema: ManifestSchema::V1,
+        transaction: "ledger-0".parse().unwrap(),
+        target: plan.target().clone(),
+        plan: plan.id(),
+        revision,
+        inputs: Vec::new(),
+        artifacts: artifacts.collect(),
+    };
+    Built { plan, facts, release: Digest::of("release"), manifest }
+}
+
+#[test]
+fn derives_terms_from_recipe_and_binding() {
+    let ledger = sealed(&example!("ledger")).unwrap().terms;
+    assert!(ledger.leased && ledger.routed && ledger.slots >= 2 && ledger.rollout == Rollout::Fenced);
+    assert_eq!(sealed(&example!("greeter")).unwrap().terms.rollout, Rollout::Overlap);
+    assert_eq!(sealed(&example!("website")).unwrap().terms.product, Product::Site);
+}
+
+#[test]
+fn maps_between_slots_and_addresses() {
+    let ledger = example!("ledger");
+    let binding = ledger.plan.binding();
+    let second = address(binding, 1).unwrap();
+    assert_eq!(slot(binding, second), Some(1));
+    let signer = SigningKey::from_seed(Role::Service, &[1; 32]).id();
+    let identity = expected(&ledger, 1, signer);
+    assert_eq!(identity.route.as_ref().unwrap().candidate_endpoint, format!("http://{second}"));
+    assert_eq!(identity, expected(&ledger, 1, signer));
+    assert_ne!(identity.digest(), expected(&ledger, 0, signer).digest());
+}
+
+#[test]
+fn launch_has_paths_and_credentials_but_prints_no_secrets() {
+    let ledger = example!("ledger");
+    let secret = b"never printed".to_vec();
+    let config = InstanceConfig {
+        member: Membership { instance: Digest::of("instance"), slot: 0 },
+        bundle: Path::new("/bundle"),
+        release: "/release".into(),
+        activation_key: [7; 32],
+        secrets: [("A_KEY".parse().unwrap(), secret)].into(),
+    };
+    let launch = launch(&ledger, config).unwrap();
+    assert_eq!(launch.executable, Path::new("/release/ledger"));
+    assert_eq!(launch.environment[BUNDLE], "/bundle");
+    assert_eq!(launch.environment[WRITE_LEASE], ledger.plan.binding().write_lease_record().to_string());
+    assert!(launch.read_write.contains(&ledger.plan.binding().state_root().as_path().to_owned()));
+    assert!(launch.credentials.contains_key("A_KEY") && launch.credentials.contains_key(ACTIVATION_KEY));
+    let printed = format!("{launch:?}{}", serde_json::to_string(&launch).unwrap());
+    assert!(!printed.contains("never printed") && !printed.contains("7, 7, 7"), "{printed}");
+}
+
+#[test]
+fn request_ids_contain_the_target() {
+    for (command, target) in [("ledger-12", Some("ledger")), ("a-b-12", Some("a-b")), ("ledger", None)] {
+        assert_eq!(target_of(&command.parse().unwrap()).as_ref().map(Name::as_str), target);
+    }
+}
+
+#[test]
+fn release_and_state_records_round_trip() {
+    let directory = test_support::tempdir();
+    let releases = crate::store::Releases::new(directory.path());
+    let ledger = example!("ledger");
+    let name = ledger.plan.target().clone();
+    releases.put(&ledger).unwrap();
+    releases.put(&ledger).unwrap();
+    assert_eq!(*crate::store::Releases::new(directory.path()).get(&name, &ledger.release).unwrap(), ledger);
+    assert_eq!(releases.summary(&name, &ledger.release).unwrap().revision, ledger.facts.revision);
+    releases.keep(&name, &[]).unwrap();
+    let removed = crate::store::Releases::new(directory.path()).get(&name, &ledger.release);
+    assert!(matches!(removed, Err(crate::store::StoreError::NoRelease(_))), "{removed:?}");
+
+    let control = crate::store::Control::new(directory.path());
+    let time = crate::daemon::now().unwrap();
+    let first = State::new(name.clone(), time);
+    assert!(control.replace(None, &first).unwrap());
+    assert!(!control.replace(None, &first).unwrap(), "a stale update must fail");
+    let mut second = first.clone();
+    second.revision += 1;
+    assert!(control.replace(Some(&first), &second).unwrap());
+    assert_eq!(crate::store::Control::new(directory.path()).target(&name).unwrap(), Some(second));
+    assert!(!control.is_claimed());
+    let _claim = control.claim().unwrap();
+    assert!(control.is_claimed());
+}
+
+#[test]
+fn built_releases_match_the_golden_file() {
+    let small = built(
+        "schema = \"gamecult.idunn.target_declaration.v1\"\ntarget = \"pages\"\nstatic_release.artifact = \"www\"\n\
+         [[artifacts]]\nid = \"www\"\nsource_kind = \"worktree-tree\"\nsource = \"www\"\ndestination = \"www\"\n",
+        "schema = \"gamecult.idunn.operator_binding.v2\"\ntarget = \"pages\"\nworkload.driver = \"static-release\"\n\
+         [repository]\norigin = \"/srv/pages.git\"\nminimum_revision = \"1111111111111111111111111111111111111111\"\n",
+    );
+    crate::store::golden::check(&[small]);
+}

@@ -1,0 +1,215 @@
+//! The built-in L4 route driver. It runs one small TCP or UDP proxy process per stable endpoint.
+//!
+//! A running proxy never refuses a connection: a new one waits until the backend listens. Existing connections stay on
+//! their backend until they close or the drain timeout expires. A proxy outlives the daemon, which reaches it through a
+//! control socket in its directory.
+//!
+//! UDP clients also stay on their backend, because a proxy is never reloaded. nginx would drop the sessions of all
+//! routes whenever one route changes.
+
+mod connections;
+mod process;
+mod tcp;
+mod udp;
+
+pub use process::{FRONT, hold};
+
+use super::{Changed, Error, IoContext, Membership, Route};
+use crate::system::helper;
+use connections::has_connections;
+use idunn_runtime::{Digest, Name};
+use process::{CONTROL_SOCKET, ControlRequest, ControlResponse, Endpoint, StartRequest};
+use serde::{Deserialize, Serialize};
+use std::fs;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::time::Duration;
+
+const MAX_RESPONSE_BYTES: u64 = 64 << 10;
+
+/// The file in a proxy's directory that holds the route's name.
+const ROUTE_FILE: &str = "route";
+
+/// The limits of one proxy.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Limits {
+    /// The maximum number of concurrent connections. Further ones wait in the listen backlog.
+    pub most_connections: u32,
+    /// How long a new connection waits for a listening backend before it is closed.
+    pub wait: Duration,
+    /// How long a connection may stay on a former backend. It also closes when that instance stops, after the binding's
+    /// `drain_seconds`, which can be up to a day.
+    pub drain: Duration,
+    /// The idle timeout of a UDP session, as in a NAT.
+    pub idle: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        let [wait, drain, idle] = [30, 86_400, 120].map(Duration::from_secs);
+        Self { most_connections: 4096, wait, drain, idle }
+    }
+}
+
+/// The protocol that a proxy forwards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Kind {
+    /// Connections over TCP.
+    Connections,
+    /// Datagrams over UDP.
+    Datagrams,
+}
+
+/// The settings of the driver.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// A dedicated directory for the proxies' files.
+    pub state: PathBuf,
+    /// Program that calls [`hold`] when its first argument is [`FRONT`].
+    pub program: PathBuf,
+    /// The protocol to forward.
+    pub kind: Kind,
+    /// The limits for newly started proxies.
+    pub limits: Limits,
+    /// The timeout for starting a proxy and for control requests.
+    pub timeout: Duration,
+}
+
+impl Options {
+    /// Returns options with the default limits.
+    #[must_use]
+    pub fn new(kind: Kind, state: impl Into<PathBuf>, program: impl Into<PathBuf>) -> Self {
+        let timeout = Duration::from_secs(10);
+        Self { state: state.into(), program: program.into(), kind, limits: Limits::default(), timeout }
+    }
+}
+
+/// The route driver for the built-in TCP and UDP proxy.
+#[derive(Debug)]
+pub struct L4ProxyDriver(Options);
+
+impl L4ProxyDriver {
+    /// Opens the driver, creating its directory if necessary.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be used.
+    pub fn open(options: Options) -> Result<Self, Error> {
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&options.state);
+        created.context(|| format!("create the proxy directory {}", options.state.display()))?;
+        Ok(Self(options))
+    }
+
+    /// Uses a short hash, because the length of a socket path is limited.
+    fn directory(&self, route: &Name) -> PathBuf {
+        self.0.state.join(&Digest::of(route.as_str()).hex()[..16])
+    }
+
+    /// Sends a control request. Returns `None` if the proxy is not running.
+    fn send(&self, route: &Name, request: &ControlRequest) -> Result<Option<ControlResponse>, Error> {
+        let send = || -> io::Result<Option<ControlResponse>> {
+            let mut stream = match UnixStream::connect(self.directory(route).join(CONTROL_SOCKET)) {
+                Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) => {
+                    return Ok(None);
+                }
+                result => result?,
+            };
+            stream.set_read_timeout(Some(self.0.timeout))?;
+            stream.set_write_timeout(Some(self.0.timeout))?;
+            let mut line = serde_json::to_vec(request)?;
+            line.push(b'\n');
+            stream.write_all(&line)?;
+            line.clear();
+            BufReader::new(stream.take(MAX_RESPONSE_BYTES)).read_until(b'\n', &mut line)?;
+            Ok(Some(serde_json::from_slice(&line)?))
+        };
+        send().context(|| format!("query the proxy of route {route}"))
+    }
+
+    fn start(&self, membership: &Membership) -> Result<(), Error> {
+        let directory = self.directory(&membership.route);
+        let prepare = || -> io::Result<()> {
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+            fs::write(directory.join(ROUTE_FILE), membership.route.as_str())
+        };
+        prepare().context(|| format!("use {}", directory.display()))?;
+        let Options { kind, limits, .. } = self.0;
+        let request = serde_json::to_vec(&StartRequest { membership: membership.clone(), kind, limits });
+        let message = request
+            .map_err(io::Error::from)
+            .and_then(|request| helper::run(&self.0.program, FRONT, directory.as_os_str(), &request, self.0.timeout));
+        match message.context(|| format!("start the proxy of route {}", membership.route))? {
+            message if message.is_empty() => Ok(()),
+            message => Err(Error::Refused(format!("route {} is not served: {message}", membership.route))),
+        }
+    }
+}
+
+impl Route for L4ProxyDriver {
+    fn preflight(&self, membership: &Membership) -> Result<(), Error> {
+        membership.check()?;
+        match self.observe(&membership.route)? {
+            Some(current) if current.stable == membership.stable => Ok(()),
+            _ => {
+                Endpoint::bind(self.0.kind, membership.stable).map(drop).map_err(|error| membership.bind_error(&error))
+            }
+        }
+    }
+
+    fn set(&self, membership: &Membership) -> Result<Changed, Error> {
+        membership.check()?;
+        match self.observe(&membership.route)? {
+            Some(current) if current == *membership => return Ok(Changed::No),
+            Some(current) if current.stable == membership.stable => {}
+            Some(_) => {
+                self.withdraw(&membership.route)?;
+                self.start(membership)?;
+            }
+            None => self.start(membership)?,
+        }
+        // Needed even after `start`, because a concurrent caller may have started the proxy first.
+        match self.send(&membership.route, &ControlRequest::SetBackend(membership.clone()))? {
+            Some(ControlResponse { membership: Some(now) }) if now == *membership => Ok(Changed::Yes),
+            _ => Err(Error::Unsettled(membership.route.clone(), "has lost its proxy".to_owned())),
+        }
+    }
+
+    fn withdraw(&self, route: &Name) -> Result<Changed, Error> {
+        let response = self.send(route, &ControlRequest::Withdraw)?;
+        let directory = self.directory(route);
+        match fs::remove_dir_all(&directory) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(error).context(|| format!("remove {}", directory.display()));
+            }
+            _ => {}
+        }
+        Ok(if response.is_some() { Changed::Yes } else { Changed::No })
+    }
+
+    fn observe(&self, route: &Name) -> Result<Option<Membership>, Error> {
+        Ok(self.send(route, &ControlRequest::Observe)?.and_then(|answer| answer.membership))
+    }
+
+    /// The proxy holds one backend connection for each connected client.
+    fn is_left(&self, former: &Membership) -> bool {
+        self.0.kind == Kind::Connections && !has_connections(former.backend).unwrap_or(true)
+    }
+
+    fn routes(&self) -> Result<Vec<Name>, Error> {
+        let list = || -> io::Result<Vec<Name>> {
+            let mut routes = Vec::new();
+            for entry in fs::read_dir(&self.0.state)? {
+                match fs::read_to_string(entry?.path().join(ROUTE_FILE)) {
+                    Ok(name) => routes.extend(name.parse::<Name>().ok()),
+                    // The name is written before the proxy starts, so none is running.
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            routes.sort();
+            Ok(routes)
+        };
+        list().context(|| format!("list the proxies in {}", self.0.state.display()))
+    }
+}

@@ -1,0 +1,229 @@
+//! The proxy process. It listens on one endpoint and receives backend changes on a control socket.
+
+use super::tcp::{Backend, forward};
+use super::udp::relay;
+use super::{Kind, Limits};
+use crate::route::{Error, IoContext, Membership};
+use crate::system::helper;
+use os_linux::isolation::{Fork, fork, give_up_privileges};
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde::{Deserialize, Serialize};
+use std::convert::Infallible;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::os::unix::net::UnixListener;
+use std::path::Path;
+use std::pin::Pin;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::UnixStream;
+use tokio::sync::{Semaphore, watch};
+
+/// The subcommand of `idunn-keeper` that runs [`hold`].
+pub const FRONT: &str = "hold-endpoint";
+
+/// The name of the control socket in a proxy's directory.
+pub(super) const CONTROL_SOCKET: &str = "control";
+
+const BACKLOG: i32 = 4096;
+
+/// The UID and GID (`nobody`) that the proxy switches to after binding.
+const NOBODY: u32 = 65534;
+
+/// Limits on a control request. The daemon sends it immediately unless it has crashed.
+const MAX_REQUEST_BYTES: u64 = 64 << 10;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The delay after `accept` fails, for example for lack of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+
+/// The initial configuration, read from stdin.
+#[derive(Serialize, Deserialize)]
+pub(super) struct StartRequest {
+    pub(super) membership: Membership,
+    pub(super) kind: Kind,
+    pub(super) limits: Limits,
+}
+
+/// The bound socket of the stable endpoint.
+pub(super) enum Endpoint {
+    Connections(TcpListener),
+    Datagrams(UdpSocket),
+}
+
+impl Endpoint {
+    pub(super) fn bind(kind: Kind, stable: SocketAddr) -> io::Result<Self> {
+        Ok(match kind {
+            Kind::Connections => {
+                let listener = TcpListener::bind(stable)?;
+                rustix::net::listen(&listener, BACKLOG)?;
+                Self::Connections(listener)
+            }
+            Kind::Datagrams => Self::Datagrams(UdpSocket::bind(stable)?),
+        })
+    }
+}
+
+/// A request from the daemon, sent as one line of JSON.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum ControlRequest {
+    Observe,
+    #[serde(rename = "lead")]
+    SetBackend(Membership),
+    Withdraw,
+}
+
+/// The proxy's current backend.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ControlResponse {
+    pub(super) membership: Option<Membership>,
+}
+
+/// Runs the proxy with the arguments that follow [`FRONT`]. The process must be single-threaded.
+#[must_use]
+pub fn hold(arguments: &[String]) -> ExitCode {
+    let result = match arguments {
+        [directory] => start(Path::new(directory)),
+        _ => Err(Error::Refused("this program is started by idunn only".to_owned())),
+    };
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            // The daemon may have exited.
+            let _ = writeln!(io::stdout(), "{}", runtime::error_chain(&error));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn start(directory: &Path) -> Result<(), Error> {
+    let request = helper::request().context(|| "read the start request".to_owned())?;
+    let StartRequest { membership, kind, limits } =
+        serde_json::from_slice(&request).context(|| "parse the start request".to_owned())?;
+    let lock = File::open(directory).context(|| format!("open {}", directory.display()))?;
+    match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
+        Err(Errno::WOULDBLOCK) => return Ok(()), // A proxy is already running.
+        result => result.context(|| format!("lock {}", directory.display()))?,
+    }
+    let stable = membership.stable;
+    let endpoint = Endpoint::bind(kind, stable).context(|| format!("listen at {stable}"))?;
+    let path = directory.join(CONTROL_SOCKET);
+    let _ = fs::remove_file(&path); // A killed proxy leaves its socket behind.
+    let control = UnixListener::bind(&path).context(|| format!("listen at {}", path.display()))?;
+    helper::detach().context(|| "leave the daemon's session".to_owned())?;
+    // Each connection takes two descriptors.
+    let files = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files })
+        .context(|| "raise the open file limit".to_owned())?;
+    match fork().context(|| "fork the proxy".to_owned())? {
+        Fork::Parent(_) => Ok(()),
+        Fork::Child => {
+            give_up_privileges(NOBODY, NOBODY).context(|| "drop privileges".to_owned())?;
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            let runtime = runtime.context(|| "create the async runtime".to_owned())?;
+            let proxy = Proxy { endpoint, control, lock, limits };
+            runtime.block_on(proxy.serve(membership)).context(|| format!("serve {stable}"))
+        }
+    }
+}
+
+struct Proxy {
+    endpoint: Endpoint,
+    control: UnixListener,
+    /// Ensures one proxy per route. Held while the endpoint is bound.
+    lock: File,
+    limits: Limits,
+}
+
+impl Proxy {
+    async fn serve(self, membership: Membership) -> io::Result<()> {
+        let Self { endpoint, control, lock, limits } = self;
+        control.set_nonblocking(true)?;
+        let control = tokio::net::UnixListener::from_std(control)?;
+        helper::close_stdio()?;
+
+        let (backend, backend_rx) = watch::channel(Backend::to(membership.backend));
+        let mut membership = membership;
+        let permits = Arc::new(Semaphore::new(limits.most_connections as usize));
+        let forwarding: Pin<Box<dyn Future<Output = Infallible>>> = match endpoint {
+            Endpoint::Connections(listener) => {
+                listener.set_nonblocking(true)?;
+                let listener = tokio::net::TcpListener::from_std(listener)?;
+                Box::pin(accept(listener, Arc::clone(&permits), backend_rx, limits))
+            }
+            Endpoint::Datagrams(socket) => {
+                socket.set_nonblocking(true)?;
+                Box::pin(relay(tokio::net::UdpSocket::from_std(socket)?, backend_rx, limits))
+            }
+        };
+        let control_loop = async {
+            loop {
+                let Ok((mut stream, _)) = control.accept().await else {
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
+                    continue;
+                };
+                // Ignore an incomplete request, because the daemon may have crashed.
+                match tokio::time::timeout(REQUEST_TIMEOUT, read(&mut stream)).await {
+                    Ok(Ok(ControlRequest::Withdraw)) => return stream,
+                    Ok(Ok(ControlRequest::SetBackend(next))) if next.stable == membership.stable => {
+                        backend.send_replace(Backend::to(next.backend));
+                        membership = next;
+                    }
+                    Ok(Ok(_)) => {}
+                    _ => continue,
+                }
+                let _ = respond(&mut stream, Some(&membership)).await;
+            }
+        };
+        let mut withdrawal = tokio::select! {
+            never = forwarding => match never {},
+            stream = control_loop => stream,
+        };
+        // Release everything that a new proxy needs before responding. The endpoint was closed by `select!`.
+        drop((control, lock));
+        let _ = respond(&mut withdrawal, None).await;
+        backend.send_replace(Backend::none());
+        let all = permits.acquire_many(limits.most_connections);
+        let _ = tokio::time::timeout(limits.drain, all).await;
+        Ok(())
+    }
+}
+
+/// Accepts connections, up to the concurrency limit.
+async fn accept(
+    listener: tokio::net::TcpListener,
+    permits: Arc<Semaphore>,
+    backend_rx: watch::Receiver<Backend>,
+    limits: Limits,
+) -> Infallible {
+    loop {
+        let permit = Arc::clone(&permits).acquire_owned().await.expect("the semaphore is never closed");
+        let Ok((client, _)) = listener.accept().await else {
+            tokio::time::sleep(ACCEPT_BACKOFF).await;
+            continue;
+        };
+        let backend_rx = backend_rx.clone();
+        runtime::spawn(async move {
+            forward(client, backend_rx, limits).await;
+            drop(permit);
+        });
+    }
+}
+
+async fn read(stream: &mut UnixStream) -> io::Result<ControlRequest> {
+    let mut line = Vec::new();
+    BufReader::new(stream.take(MAX_REQUEST_BYTES)).read_until(b'\n', &mut line).await?;
+    Ok(serde_json::from_slice(&line)?)
+}
+
+async fn respond(stream: &mut UnixStream, membership: Option<&Membership>) -> io::Result<()> {
+    let mut line = serde_json::to_vec(&ControlResponse { membership: membership.cloned() })?;
+    line.push(b'\n');
+    stream.write_all(&line).await
+}

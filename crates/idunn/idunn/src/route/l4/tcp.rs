@@ -1,0 +1,70 @@
+//! Forwards one TCP connection until it closes or its drain timeout expires.
+
+use super::Limits;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::io::copy_bidirectional;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+
+const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The address to which new connections are forwarded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Backend(Option<SocketAddr>);
+
+impl Backend {
+    pub(super) fn to(backend: SocketAddr) -> Self {
+        Self(Some(backend))
+    }
+
+    pub(super) fn address(self) -> Option<SocketAddr> {
+        self.0
+    }
+
+    /// The route was withdrawn.
+    pub(super) fn none() -> Self {
+        Self(None)
+    }
+}
+
+/// Serves one client.
+pub(super) async fn forward(mut client: TcpStream, mut backend: watch::Receiver<Backend>, limits: Limits) {
+    let Ok(Some((mut instance, address))) = tokio::time::timeout(limits.wait, connect(&mut backend)).await else {
+        return;
+    };
+    // A failure to disable Nagle's algorithm only adds latency.
+    let _ = (client.set_nodelay(true), instance.set_nodelay(true));
+    tokio::select! {
+        _ = copy_bidirectional(&mut client, &mut instance) => {}
+        () = drain_expired(backend, address, limits.drain) => {}
+    }
+}
+
+/// Connects to the current backend, retrying until it listens.
+async fn connect(backend: &mut watch::Receiver<Backend>) -> Option<(TcpStream, SocketAddr)> {
+    loop {
+        let Backend(Some(address)) = *backend.borrow_and_update() else { return None };
+        tokio::select! {
+            connected = TcpStream::connect(address) => match connected {
+                Ok(instance) => return Some((instance, address)),
+                Err(_) => tokio::time::sleep(CONNECT_RETRY_INTERVAL).await,
+            },
+            changed = backend.changed() => changed.ok()?,
+        }
+    }
+}
+
+/// Completes once `address` has not been the route's backend for a continuous period of `drain`.
+async fn drain_expired(mut backend: watch::Receiver<Backend>, address: SocketAddr, drain: Duration) {
+    let connected = Backend::to(address);
+    loop {
+        if backend.wait_for(|backend| *backend != connected).await.is_err() {
+            return; // The proxy is exiting, after its own drain.
+        }
+        match tokio::time::timeout(drain, backend.wait_for(|backend| *backend == connected)).await {
+            Ok(Ok(_)) => {}
+            _ => return,
+        }
+    }
+}

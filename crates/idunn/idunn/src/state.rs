@@ -1,0 +1,4 @@
+//! A service's state directory: access control, and migration between generations.
+
+pub mod access;
+pub mod migration;

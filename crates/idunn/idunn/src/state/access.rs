@@ -1,0 +1,127 @@
+//! Controls a process's access to its state directory: the mount's read-only flag, and the ownership of the files.
+
+use crate::system::command::is_root;
+use crate::system::helper;
+use crate::workload::DYNAMIC_USERS;
+use os_linux::process::{Process, ProcessId};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, Uid, chmod, chownat, fstat, openat, stat};
+use rustix::io::Errno;
+use rustix::thread::{ThreadNameSpaceType, move_into_thread_name_spaces};
+use serde::{Deserialize, Serialize};
+use std::io::{self, Write};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// The subcommand of `idunn-keeper` that runs [`main`].
+pub const SUBCOMMAND: &str = "remount-state";
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The helper's output on success. A helper that crashed prints nothing.
+const DONE: &str = "done";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Access {
+    ReadOnly,
+    ReadWrite,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Request {
+    pid: u32,
+    start_ticks: u64,
+    state: PathBuf,
+    access: Access,
+}
+
+/// Changes the state mount of a running process. This takes a helper, because only a single-threaded process can enter a
+/// mount namespace. The kernel refuses [`Access::ReadOnly`] while a file is open for writing through the mount.
+pub(crate) fn remount(keeper: &Path, process: ProcessId, state: &Path, access: Access) -> io::Result<()> {
+    let request = Request { pid: process.pid, start_ticks: process.start_ticks, state: state.to_owned(), access };
+    let output = helper::run(keeper, SUBCOMMAND, serde_json::to_string(&request)?.as_ref(), &[], TIMEOUT)?;
+    let cause = match output.as_str() {
+        DONE => return Ok(()),
+        "" => "idunn-keeper gave no answer; check that it has the same version as idunn",
+        cause => cause,
+    };
+    Err(io::Error::other(format!("cannot remount {} for process {}: {cause}", state.display(), process.pid)))
+}
+
+/// Runs the helper with the arguments that follow [`SUBCOMMAND`]. The process must be single-threaded.
+#[must_use]
+pub fn main(arguments: &[String]) -> ExitCode {
+    let (output, code) = match enter_and_remount(&arguments.concat()) {
+        Ok(()) => (DONE.to_owned(), ExitCode::SUCCESS),
+        Err(error) => (error.to_string(), ExitCode::FAILURE),
+    };
+    // The daemon may have exited.
+    let _ = writeln!(io::stdout(), "{output}");
+    code
+}
+
+fn enter_and_remount(request: &str) -> io::Result<()> {
+    let Request { pid, start_ticks, state, access } = serde_json::from_str(request)?;
+    let process = Process::open(ProcessId { pid, start_ticks })?.ok_or(Errno::SRCH)?;
+    let expected = stat(&state)?;
+    let mut namespaces = ThreadNameSpaceType::MOUNT;
+    namespaces.set(ThreadNameSpaceType::USER, !is_root());
+    move_into_thread_name_spaces(process.as_fd(), namespaces)?;
+    // Resolve the path once and verify the result: the service may control some of its components.
+    rustix::process::chdir(&state)?;
+    let found = stat(".")?;
+    if (found.st_dev, found.st_ino) != (expected.st_dev, expected.st_ino) {
+        return Err(io::Error::other("the process sees a different directory at that path"));
+    }
+    os_linux::isolation::set_read_only(Path::new("."), access == Access::ReadOnly)
+}
+
+/// Makes `uid` the owner of everything that earlier processes of the service created. Each runs as a different user.
+pub(crate) fn transfer(state: &Path, uid: u32) -> io::Result<()> {
+    update(
+        state,
+        |found| found.st_uid != uid,
+        |file, _| chownat(file, "", Some(Uid::from_raw(uid)), None, AtFlags::EMPTY_PATH),
+    )
+}
+
+/// Lets the state group read everything that the service created, for processes that read without the lease.
+pub(crate) fn allow_group_read(state: &Path) -> io::Result<()> {
+    let mode = |found: &Stat| match FileType::from_raw_mode(found.st_mode) {
+        FileType::Directory => found.st_mode | 0o050,
+        FileType::RegularFile => found.st_mode | 0o040,
+        _ => found.st_mode,
+    };
+    update(
+        state,
+        |found| mode(found) != found.st_mode,
+        |file, found| chmod(format!("/proc/self/fd/{}", file.as_raw_fd()), Mode::from_raw_mode(mode(found))),
+    )
+}
+
+/// Applies `change` to the selected entries that a service user owns. Follows no symbolic link.
+fn update(
+    state: &Path,
+    select: impl Fn(&Stat) -> bool,
+    change: impl Fn(&OwnedFd, &Stat) -> Result<(), Errno>,
+) -> io::Result<()> {
+    if !is_root() {
+        return Ok(());
+    }
+    let select = |found: &Stat| DYNAMIC_USERS.contains(&found.st_uid) && select(found);
+    os_linux::tree::visit(state, |directory, name, found| {
+        if !select(found) {
+            return Ok(());
+        }
+        let file = match openat(directory, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()) {
+            Err(Errno::NOENT) => return Ok(()),
+            file => file?,
+        };
+        // The entry may have been replaced since it was listed.
+        let found = fstat(&file)?;
+        if select(&found) {
+            change(&file, &found)?;
+        }
+        Ok(())
+    })
+}

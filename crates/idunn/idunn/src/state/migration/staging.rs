@@ -1,0 +1,230 @@
+//! The staging directory of a migration. It is hidden in the new state root, and its entries move up on success.
+//!
+//! A candidate that reads its state too early therefore never sees partial output. Members of the state group can
+//! rename entries at any time, so symlinks are never followed.
+
+use super::GenerationMarker;
+use super::marker::MARKER_FILE;
+use idunn_runtime::{Digest, Name};
+use rustix::fs::{
+    Access, AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, RenameFlags, Uid, accessat, fchmod, fchown, fstat, fsync,
+    mkdirat, openat, renameat, renameat_with, syncfs, unlinkat,
+};
+use rustix::io::Errno;
+use std::collections::HashMap;
+use std::ffi::{CStr, CString};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+
+/// The prefix of Idunn's own entries in a state root.
+const RESERVED_PREFIX: &str = ".idunn-";
+
+const LOST_AND_FOUND: &CStr = c"lost+found";
+
+/// Appended to the directory's name once the output is complete.
+const COMPLETE_SUFFIX: &str = "-whole";
+
+/// The output directory of one migration.
+#[derive(Clone, Debug)]
+pub struct StagingDir {
+    root: PathBuf,
+    name: String,
+}
+
+impl StagingDir {
+    /// Returns the staging directory of a migration, without creating it.
+    #[must_use]
+    pub fn of(root: &Path, migration: &Digest) -> Self {
+        Self { root: root.to_owned(), name: format!("{RESERVED_PREFIX}{}", &migration.hex()[..16]) }
+    }
+
+    /// Returns the path to pass to the migration program.
+    #[must_use]
+    pub fn path(&self) -> PathBuf {
+        self.root.join(&self.name)
+    }
+
+    /// Checks that a state root can receive a migration. Called before writes are paused.
+    ///
+    /// # Errors
+    /// Fails if it already contains state or is not writable.
+    pub fn check(root: &Path) -> io::Result<()> {
+        let (path, open) = (root.display(), open(CWD, root)?);
+        if !is_unused(&open, root)? {
+            return Err(io::Error::other(format!(
+                "{path} already contains state: move it away, or set another `workload.state_root`"
+            )));
+        }
+        let writable = accessat(&open, c".", Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS);
+        writable.map_err(|error| io::Error::new(error.kind(), format!("{path} cannot be written: {error}")))
+    }
+
+    /// Removes the output of earlier migrations, unless a service has written to it. Must be called before the
+    /// candidate starts, because it might open those files.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be removed.
+    pub fn clear(root: &Path) -> io::Result<()> {
+        let open = open(CWD, root)?;
+        if !is_unused(&open, root)? {
+            return Ok(());
+        }
+        // Remove the marker last. Without it, the remaining files would look like real state.
+        let (marks, others): (Vec<_>, Vec<_>) = names(&open)?.into_iter().partition(|name| **name == *MARKER_FILE);
+        let others = others.iter().filter(|name| ***name != *LOST_AND_FOUND);
+        others.chain(&marks).try_for_each(|name| discard(&open, name))
+    }
+
+    /// Creates an empty staging directory with the owner and mode of the state root. Returns false if the root already
+    /// contains state.
+    ///
+    /// # Errors
+    /// Fails if the state root cannot be read or written.
+    pub fn make(&self) -> io::Result<bool> {
+        let root = open(CWD, &self.root)?;
+        if GenerationMarker::read(&self.root)?.is_some() || !is_unused(&root, &self.root)? {
+            return Ok(false);
+        }
+        for name in names(&root)?.iter().filter(|name| ***name != *LOST_AND_FOUND) {
+            discard(&root, name)?;
+        }
+        mkdirat(&root, &self.name, Mode::RWXU)?;
+        let (staging, root_stat) = (open(&root, &self.name)?, fstat(&root)?);
+        fchown(&staging, Some(Uid::from_raw(root_stat.st_uid)), Some(Gid::from_raw(root_stat.st_gid)))?;
+        // Set the mode last, because `chown` can clear the setgid bit.
+        fchmod(&staging, Mode::from_raw_mode(root_stat.st_mode & 0o7777))?;
+        Ok(true)
+    }
+
+    /// Whether the output is complete and only has to be moved.
+    ///
+    /// # Errors
+    /// Fails if the state root cannot be read.
+    pub fn is_complete(&self) -> io::Result<bool> {
+        match open(open(CWD, &self.root)?, self.complete_name()) {
+            Err(Errno::NOENT) => Ok(false),
+            result => Ok(result.map(|_| true)?),
+        }
+    }
+
+    /// Durably moves the output into the state root and records its generation. Resumes an interrupted call. Returns
+    /// false if an entry of the same name already exists.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be moved.
+    pub fn commit(&self, generation: &Name) -> io::Result<bool> {
+        let (root, complete_name) = (open(CWD, &self.root)?, self.complete_name());
+        let marker = GenerationMarker { generation: generation.clone(), untouched: true };
+        if !self.is_complete()? {
+            if matches!(open(&root, &self.name), Err(Errno::NOENT))
+                && GenerationMarker::read(&self.root)?.as_ref() == Some(&marker)
+            {
+                // An earlier call finished, but its result was not recorded.
+                return Ok(true);
+            }
+            grant_group_access(&self.path(), fstat(&root)?.st_gid)?;
+            // Sync before the rename, so that a directory marked complete is complete after a power failure.
+            syncfs(&root)?;
+            renameat(&root, &self.name, &root, &complete_name)?;
+            fsync(&root)?;
+        }
+        marker.replace(&root)?;
+        let staging = open(&root, &complete_name)?;
+        for name in names(&staging)? {
+            if name.to_bytes().starts_with(RESERVED_PREFIX.as_bytes()) {
+                // The migration copied this entry from the old state root.
+                discard(&staging, &name)?;
+                continue;
+            }
+            match renameat_with(&staging, &name, &root, &name, RenameFlags::NOREPLACE) {
+                Err(Errno::EXIST) => return Ok(false),
+                result => result?,
+            }
+        }
+        fsync(&root)?;
+        unlinkat(&root, &complete_name, AtFlags::REMOVEDIR)?;
+        Ok(true)
+    }
+
+    /// Removes the output of an unfinished migration.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be removed.
+    pub fn remove(&self) -> io::Result<()> {
+        [self.path(), self.root.join(self.complete_name())].iter().try_for_each(|path| {
+            match os_linux::tree::remove(path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                result => result,
+            }
+        })
+    }
+
+    fn complete_name(&self) -> String {
+        format!("{}{COMPLETE_SUFFIX}", self.name)
+    }
+}
+
+/// Whether a state root contains nothing that a service may have written.
+fn is_unused(root: &OwnedFd, path: &Path) -> io::Result<bool> {
+    if let Some(marker) = GenerationMarker::read(path)? {
+        return Ok(marker.untouched);
+    }
+    let free = |name: &CString| **name == *LOST_AND_FOUND || name.to_bytes().starts_with(RESERVED_PREFIX.as_bytes());
+    Ok(names(root)?.iter().all(free))
+}
+
+fn discard(directory: &OwnedFd, name: &CStr) -> io::Result<()> {
+    match unlinkat(directory, name, AtFlags::empty()) {
+        Err(Errno::ISDIR) => os_linux::tree::remove_at(directory, name),
+        result => Ok(result?),
+    }
+}
+
+/// Gives the state group access to the output. Many programs create private files, but the service runs as another
+/// user.
+fn grant_group_access(staging: &Path, group: u32) -> io::Result<()> {
+    if !crate::system::command::is_root() {
+        return Ok(());
+    }
+    // Count hard links, to skip files that are also linked from outside the output.
+    let mut names = HashMap::new();
+    os_linux::tree::visit(staging, |_, _, found| {
+        *names.entry((found.st_dev, found.st_ino)).or_insert(0) += found.st_nlink.min(1);
+        Ok(())
+    })?;
+    os_linux::tree::visit(staging, |directory, name, found| {
+        let wanted = match FileType::from_raw_mode(found.st_mode) {
+            FileType::Directory => 0o2070,
+            FileType::RegularFile if names[&(found.st_dev, found.st_ino)] == found.st_nlink => 0o060,
+            _ => return Ok(()),
+        };
+        if found.st_mode & wanted == wanted && found.st_gid == group {
+            return Ok(());
+        }
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let file = openat(directory, name, flags, Mode::empty())?;
+        // The entry may have been replaced since it was listed, so check and change it through the descriptor.
+        let now = fstat(&file)?;
+        if (now.st_dev, now.st_ino, now.st_nlink) == (found.st_dev, found.st_ino, found.st_nlink) {
+            fchown(&file, None, Some(Gid::from_raw(group)))?;
+            fchmod(&file, Mode::from_raw_mode(found.st_mode & 0o777 | wanted))?;
+        }
+        Ok(())
+    })
+}
+
+fn open(parent: impl std::os::fd::AsFd, path: impl rustix::path::Arg) -> Result<OwnedFd, Errno> {
+    openat(parent, path, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
+}
+
+fn names(directory: &OwnedFd) -> io::Result<Vec<CString>> {
+    let mut names = Vec::new();
+    for entry in Dir::read_from(directory)? {
+        let name = entry?.file_name().to_owned();
+        if !matches!(name.to_bytes(), b"." | b"..") {
+            names.push(name);
+        }
+    }
+    Ok(names)
+}

@@ -1,0 +1,150 @@
+//! Tests of state generations and of the migration staging directory.
+
+use super::{GenerationMarker, StagingDir, Succession, succession};
+use crate::config::admission::admit;
+use crate::config::document::Document;
+use crate::config::plan::Plan;
+use idunn_runtime::{Digest, Name};
+use std::fs;
+
+const RECIPE: &str = include_str!("../../../examples/ledger/recipe.toml");
+const BINDING: &str = include_str!("../../../examples/ledger/binding.toml");
+
+const MIGRATION: &str = r#"
+[state.migration]
+executable_artifact = "ledger"
+from_generations = ["ledger-v1"]
+to_generation = "ledger-v2"
+arguments = [{ kind = "binding", name = "previous_state_root" }, { kind = "binding", name = "state_root" }]
+"#;
+
+/// Returns a plan with state in `directory`, and with a migration if `source` is given.
+fn plan(generation: &str, directory: &str, source: Option<&str>) -> Plan {
+    let migration = source.map_or("", |_| MIGRATION).replace("ledger-v2", generation);
+    let recipe = RECIPE.replace("ledger-v1", generation) + &migration;
+    let previous = source.map(|source| format!("previous_state_root = \"{source}\"\n")).unwrap_or_default();
+    let binding = BINDING.replace("[workload]\n", &format!("[workload]\nstate_root = \"{directory}\"\n{previous}"));
+    let recipe = Document::read("recipe.toml", recipe.as_bytes()).unwrap();
+    admit(&recipe, &Document::read("binding.toml", binding.as_bytes()).unwrap()).unwrap()
+}
+
+/// Writes a generation marker.
+fn mark(directory: &str, generation: &str, untouched: bool) {
+    fs::create_dir_all(directory).unwrap();
+    GenerationMarker { generation: generation.parse().unwrap(), untouched }.write(directory.as_ref()).unwrap();
+}
+
+#[test]
+fn checks_the_state_generation() {
+    let root = test_support::tempdir();
+    let path = |name: &str| root.path().join(name).display().to_string();
+    let [one, two, three, four] = ["one", "two", "three", "four"].map(path);
+    let before = plan("ledger-v1", &one, None);
+    mark(&three, "ledger-v3", false);
+    mark(&four, "ledger-v2", true);
+    for (before, generation, directory, source, expected) in [
+        (Some(&before), "ledger-v1", &one, None, Ok(Succession::Keeps)),
+        (Some(&before), "ledger-v2", &two, Some(&one), Ok(Succession::Migrates)),
+        (Some(&before), "ledger-v2", &two, None, Ok(Succession::Keeps)),
+        (Some(&before), "ledger-v2", &one, None, Err("one has ledger-v1: deploy a compatible release, or")),
+        (Some(&before), "ledger-v2", &two, Some(&three), Err("one, and not in `workload.previous_state_root`")),
+        // An existing directory can be reused only with its own generation.
+        (Some(&before), "ledger-v3", &three, None, Ok(Succession::Keeps)),
+        (Some(&before), "ledger-v2", &three, None, Err("three has ledger-v3")),
+        // Unused migration output is migrated again.
+        (Some(&before), "ledger-v2", &four, Some(&one), Ok(Succession::Migrates)),
+        (Some(&before), "ledger-v2", &four, None, Err("four contains the migration output of an abandoned deployment")),
+        // State can remain after its target was removed.
+        (None, "ledger-v3", &three, Some(&one), Ok(Succession::Keeps)),
+        (None, "ledger-v2", &three, None, Err("three has ledger-v3")),
+        (None, "ledger-v1", &one, None, Ok(Succession::Keeps)),
+        (None, "ledger-v2", &two, Some(&one), Err("is unknown: write its name to")),
+        (
+            None,
+            "ledger-v2",
+            &two,
+            Some(&three),
+            Err("has generation ledger-v3, but the migration accepts only ledger-v1"),
+        ),
+    ] {
+        let found = succession(before, &plan(generation, directory, source.map(String::as_str)));
+        match (found, expected) {
+            (Err(error), Err(expected)) => assert!(error.contains(expected), "{error}"),
+            (found, expected) => assert_eq!(found, expected.map_err(str::to_owned), "{generation} in {directory}"),
+        }
+    }
+}
+
+#[test]
+fn rejects_invalid_markers() {
+    let root = test_support::tempdir();
+    let file = root.path().join(".idunn-generation");
+    assert_eq!(GenerationMarker::read(root.path()).unwrap(), None);
+    fs::write(&file, "../../x\n").unwrap();
+    assert!(GenerationMarker::read(root.path()).unwrap_err().to_string().ends_with("is not a valid generation marker"));
+    fs::remove_file(&file).unwrap();
+    std::os::unix::fs::symlink("/etc/hostname", &file).unwrap();
+    assert_eq!(
+        GenerationMarker::read(root.path()).unwrap_err().raw_os_error(),
+        Some(rustix::io::Errno::LOOP.raw_os_error())
+    );
+    let directory = root.path().display().to_string();
+    let error = succession(None, &plan("ledger-v1", &directory, None)).unwrap_err();
+    assert!(error.contains("cannot determine the generation"), "{error}");
+}
+
+#[test]
+fn complete_output_moves_into_the_state_root() {
+    let root = test_support::tempdir();
+    let file = |name: &str| root.path().join(name);
+    let generation: Name = "ledger-v2".parse().unwrap();
+    let (first, second) =
+        (StagingDir::of(root.path(), &Digest::of("1")), StagingDir::of(root.path(), &Digest::of("2")));
+    fs::create_dir(file("lost+found")).unwrap();
+    StagingDir::check(root.path()).unwrap();
+    assert!(first.make().unwrap());
+    fs::write(first.path().join("journal"), "half").unwrap();
+
+    // The next migration discards the partial output.
+    StagingDir::clear(root.path()).unwrap();
+    assert!(second.make().unwrap());
+    assert!(!first.path().exists());
+    fs::create_dir(second.path().join("more")).unwrap();
+    // A migration that copies everything also copies the old marker.
+    mark(&second.path().display().to_string(), "ledger-v1", false);
+    fs::write(second.path().join("journal"), "whole").unwrap();
+    assert!(!second.is_complete().unwrap());
+    fs::rename(second.path(), second.path().with_added_extension("x")).unwrap();
+    let interrupted = format!("{}-whole", second.path().display());
+    fs::rename(second.path().with_added_extension("x"), interrupted).unwrap();
+    assert!(second.is_complete().unwrap());
+    assert!(second.commit(&generation).unwrap());
+    assert!(second.commit(&generation).unwrap(), "committing is idempotent");
+    assert_eq!(fs::read_to_string(file("journal")).unwrap(), "whole");
+    assert_eq!(fs::read_dir(root.path()).unwrap().count(), 4);
+    let marker = GenerationMarker { generation, untouched: true };
+    assert_eq!(GenerationMarker::read(root.path()).unwrap(), Some(marker.clone()));
+
+    // The output can be discarded until a service has written to it.
+    assert!(!first.make().unwrap(), "a candidate may have opened the output");
+    StagingDir::clear(root.path()).unwrap();
+    assert!(first.make().unwrap());
+    assert!(!file("journal").exists());
+    GenerationMarker { untouched: false, ..marker }.write(root.path()).unwrap();
+    StagingDir::clear(root.path()).unwrap();
+    assert!(!first.make().unwrap());
+    assert!(StagingDir::check(root.path()).unwrap_err().to_string().contains("already contains state"));
+}
+
+#[test]
+fn commit_does_not_overwrite_existing_files() {
+    let root = test_support::tempdir();
+    let directory = StagingDir::of(root.path(), &Digest::of("1"));
+    assert!(directory.make().unwrap());
+    fs::write(directory.path().join("journal"), "whole").unwrap();
+    fs::write(root.path().join("journal"), "early").unwrap();
+    assert!(!directory.commit(&"ledger-v2".parse().unwrap()).unwrap());
+    assert_eq!(fs::read_to_string(root.path().join("journal")).unwrap(), "early");
+    directory.remove().unwrap();
+    assert_eq!(fs::read_dir(root.path()).unwrap().count(), 2, "the journal and the marker remain");
+}

@@ -1,0 +1,241 @@
+//! Brakes: files with which operators and stewards pause deployments and restarts. The API calls them stops.
+//!
+//! A brake's authority comes from the owner of its file, not from its content. A missing file means that the brake is
+//! off. A file that cannot be verified counts as engaged until its owner clears it.
+
+#[cfg(test)]
+mod tests;
+
+use crate::config::binding::Binding;
+use crate::system::accounts;
+use crate::system::permissions::check_permissions;
+use cultcache::{CommitError, File, Options};
+use idunn_promotion::{Owner, Reading, Stop};
+use idunn_runtime::{Name, unix_millis};
+use serde::{Deserialize, Serialize};
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+const KEY: &str = "stop";
+const MAX_DISPLAY_CHARS: usize = 400;
+
+/// The operations that a brake pauses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Scope {
+    /// Deployments and rollbacks: the deployment brake.
+    Deployment,
+    /// Automatic restarts of the admitted release: the lifecycle brake.
+    Restart,
+}
+
+/// The content of a brake file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Record {
+    scope: Scope,
+    runtime: Name,
+    /// Incremented on each change.
+    sequence: u64,
+    engaged: bool,
+    by: String,
+    reason: String,
+    /// Unix time in milliseconds.
+    at: u64,
+}
+
+impl cultcache::Record for Record {
+    const TYPE: &'static str = "idunn.stop";
+    const SCHEMA: &'static str = "idunn.stop.v1";
+}
+
+/// Reads a binding's deployment brakes: the operator's, and the steward's if there is one.
+#[must_use]
+pub fn deployment(binding: &Binding) -> Vec<Stop> {
+    let file = |path: &Path| StopFile::new(path, Scope::Deployment, binding.runtime_id().clone());
+    let operator = file(binding.deployment_brake().as_path()).of_operator(&binding.target);
+    let steward = binding.brakes.steward.as_ref().map(|steward| {
+        let file = file(steward.store.as_path());
+        let reading = match accounts::user(steward.user.as_str()) {
+            Ok(Some((uid, _))) if uid != 0 => file.read(&[uid]),
+            Ok(Some(_)) => Reading::Unreadable(format!("{} has UID 0 and cannot be a steward", steward.user)),
+            Ok(None) => Reading::Unreadable(format!("this host has no user {}", steward.user)),
+            Err(error) => Reading::Unreadable(format!("the users of this host cannot be read: {error}")),
+        };
+        // Stewards need not be able to read the binding.
+        let clear = file.clear_command(&binding.target, &file.selector_flags());
+        Stop { owner: Owner::Steward(steward.user.to_string()), reading, clear }
+    });
+    std::iter::once(operator).chain(steward).collect()
+}
+
+/// Reads a binding's lifecycle brake.
+#[must_use]
+pub fn lifecycle(binding: &Binding) -> Stop {
+    let file = StopFile::new(binding.lifecycle_brake().as_path(), Scope::Restart, binding.runtime_id().clone());
+    file.of_operator(&binding.target)
+}
+
+/// A brake file, which need not exist.
+#[derive(Clone, Debug)]
+pub struct StopFile {
+    path: PathBuf,
+    scope: Scope,
+    runtime: Name,
+}
+
+/// An error from changing a brake.
+#[derive(Debug, thiserror::Error)]
+pub enum StopError {
+    /// The directory is missing, or is not exclusively the caller's.
+    #[error("{0}; only the owner of a brake can engage or clear it")]
+    Directory(String),
+    /// The existing file is invalid.
+    #[error("{path} is invalid ({why}) and already counts as engaged; clear it first")]
+    Unreadable {
+        /// The file.
+        path: PathBuf,
+        /// The description of the problem.
+        why: String,
+    },
+    /// The invalid file could not be renamed.
+    #[error("cannot set {path} aside")]
+    Aside {
+        /// The file.
+        path: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// It could not be written.
+    #[error(transparent)]
+    Write(#[from] CommitError),
+}
+
+impl StopFile {
+    /// Creates a handle without opening the file.
+    #[must_use]
+    pub fn new(path: impl Into<PathBuf>, scope: Scope, runtime: Name) -> Self {
+        Self { path: path.into(), scope, runtime }
+    }
+
+    /// Reads the brake. The file must belong to one of `owners`.
+    #[must_use]
+    pub fn read(&self, owners: &[u32]) -> Reading {
+        match self.load(owners) {
+            Ok(None) => Reading::Absent,
+            Ok(Some(Record { engaged: true, by, reason, .. })) => {
+                Reading::Engaged { by: sanitize(&by), reason: sanitize(&reason) }
+            }
+            Ok(Some(_)) => Reading::Clear,
+            Err(cause) => Reading::Unreadable(sanitize(&cause)),
+        }
+    }
+
+    /// Engages the brake. It takes effect at the next step that can be paused.
+    ///
+    /// # Errors
+    /// Fails if the file is invalid, belongs to another user, or cannot be written.
+    pub fn engage(&self, by: &str, reason: &str) -> Result<(), StopError> {
+        let owner = self.check_own_directory()?;
+        let before = self.load(&[owner]).map_err(|why| StopError::Unreadable { path: self.path.clone(), why })?;
+        self.write(before.as_ref(), true, by, reason)
+    }
+
+    /// Clears the brake. An invalid file is renamed, and its new path is returned.
+    ///
+    /// # Errors
+    /// Fails if the file is not this user's, or cannot be written.
+    pub fn clear(&self, by: &str, reason: &str) -> Result<Option<PathBuf>, StopError> {
+        let owner = self.check_own_directory()?;
+        let (before, backup) = match self.load(&[owner]) {
+            Ok(before) => (before, None),
+            Err(_) => {
+                let backup = self.path.with_added_extension(format!("unreadable-{}", unix_millis()));
+                let moved = fs::rename(&self.path, &backup);
+                moved.map_err(|source| StopError::Aside { path: self.path.clone(), source })?;
+                (None, Some(backup))
+            }
+        };
+        self.write(before.as_ref(), false, by, reason)?;
+        Ok(backup)
+    }
+
+    /// Returns the flags that select this brake without a binding.
+    fn selector_flags(&self) -> String {
+        format!("--store {} --runtime-id {}", self.path.display(), self.runtime)
+    }
+
+    /// Returns the command that clears this brake, or that creates its directory if that is missing.
+    fn clear_command(&self, target: &Name, selector: &str) -> String {
+        let verb = match self.scope {
+            _ if !self.directory().exists() => return format!("idunn-provision target {target}"),
+            Scope::Deployment => "deployment-brake-clear",
+            Scope::Restart => "lifecycle-brake-release",
+        };
+        format!("idunn-provision {verb} {selector}")
+    }
+
+    /// Reads an operator's brake, which must belong to root or to the daemon's user.
+    fn of_operator(&self, target: &Name) -> Stop {
+        let reading = self.read(&[0, rustix::process::geteuid().as_raw()]);
+        Stop { owner: Owner::Operator, reading, clear: self.clear_command(target, target.as_str()) }
+    }
+
+    fn load(&self, owners: &[u32]) -> Result<Option<Record>, String> {
+        check_permissions(self.directory(), owners, "directory").map_err(|reason| reason.to_string())?;
+        if matches!(fs::symlink_metadata(&self.path), Err(error) if error.kind() == io::ErrorKind::NotFound) {
+            return Ok(None);
+        }
+        check_permissions(&self.path, owners, "file").map_err(|reason| reason.to_string())?;
+        let snapshot = self.file().read().map_err(|error| runtime::error_chain(&error))?;
+        match snapshot.owner() {
+            None => return Ok(None),
+            // The file may have been replaced since the check above.
+            Some(owner) if !owners.contains(&owner) => return Err("its owner has just changed".to_owned()),
+            Some(_) => {}
+        }
+        let record = snapshot.get::<Record>(KEY).map_err(|error| runtime::error_chain(&error))?;
+        let record = record.ok_or("it contains no brake record")?;
+        if record.scope != self.scope {
+            return Err("it contains another kind of brake".to_owned());
+        }
+        if record.runtime != self.runtime {
+            return Err(format!("it is for the runtime {}, not {}", record.runtime, self.runtime));
+        }
+        Ok(Some(record))
+    }
+
+    fn write(&self, before: Option<&Record>, engaged: bool, by: &str, reason: &str) -> Result<(), StopError> {
+        let sequence = before.map_or(0, |before| before.sequence).saturating_add(1);
+        let (by, reason) = (sanitize(by), sanitize(reason));
+        let (scope, runtime) = (self.scope, self.runtime.clone());
+        let record = Record { scope, runtime, sequence, engaged, by, reason, at: unix_millis() };
+        let file = self.file();
+        let snapshot = file.read().map_err(CommitError::from)?;
+        let mut change = snapshot.change();
+        change.put(KEY, &record).expect("the record was just read, and its fields are serializable");
+        file.commit(change)?;
+        Ok(())
+    }
+
+    /// Brake files are world-readable.
+    fn file(&self) -> File {
+        File::new(&self.path, Options { mode: 0o644, ..Options::default() })
+    }
+
+    fn directory(&self) -> &Path {
+        self.path.parent().unwrap_or(&self.path)
+    }
+
+    fn check_own_directory(&self) -> Result<u32, StopError> {
+        let user = rustix::process::geteuid().as_raw();
+        check_permissions(self.directory(), &[user], "directory")
+            .map_err(|reason| StopError::Directory(reason.to_string()))?;
+        Ok(user)
+    }
+}
+
+/// Truncates untrusted text and replaces its control characters, so that it is safe to print.
+pub(crate) fn sanitize(text: &str) -> String {
+    text.chars().map(|character| if character.is_control() { ' ' } else { character }).take(MAX_DISPLAY_CHARS).collect()
+}

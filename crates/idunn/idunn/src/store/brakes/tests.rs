@@ -1,0 +1,160 @@
+//! Tests of brake files and their ownership checks.
+#![allow(clippy::unwrap_used)]
+
+use super::*;
+use crate::config::document::Document;
+use std::os::unix::fs::{PermissionsExt, chown, symlink};
+use tempfile::TempDir;
+
+struct Fixture {
+    directory: TempDir,
+    stop: StopFile,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let directory = test_support::tempdir();
+        let stop = StopFile::new(directory.path().join("stop.cc"), Scope::Deployment, "lantern".parse().unwrap());
+        Self { directory, stop }
+    }
+
+    fn read(&self) -> Reading {
+        self.stop.read(&[current_uid()])
+    }
+
+    fn unreadable(&self) -> String {
+        match self.read() {
+            Reading::Unreadable(reason) => reason,
+            other => panic!("expected an unreadable brake: {other:?}"),
+        }
+    }
+}
+
+fn current_uid() -> u32 {
+    rustix::process::geteuid().as_raw()
+}
+
+#[test]
+fn engage_records_the_user_and_reason() {
+    let fixture = Fixture::new();
+    assert_eq!(fixture.read(), Reading::Absent);
+    fixture.stop.engage("ada", "the disk is being\x1b[2J moved").unwrap();
+    let reading = Reading::Engaged { by: "ada".to_owned(), reason: "the disk is being [2J moved".to_owned() };
+    assert_eq!(fixture.read(), reading);
+    fixture.stop.engage("bob", "still").unwrap();
+    assert_eq!(fixture.stop.load(&[current_uid()]).unwrap().unwrap().sequence, 2);
+    assert_eq!(fixture.stop.clear("ada", "").unwrap(), None);
+    assert_eq!(fixture.read(), Reading::Clear);
+}
+
+/// The expected message, and a function that damages a brake file.
+type Damage = (&'static str, fn(&Path));
+
+#[test]
+fn an_invalid_file_counts_as_engaged_until_cleared() {
+    let damages: [Damage; 7] = [
+        ("cannot be understood", |path| fs::write(path, "").unwrap()),
+        ("cannot be understood", |path| fs::write(path, "stop!").unwrap()),
+        ("is not a file", |path| {
+            fs::rename(path, path.with_extension("elsewhere")).unwrap();
+            symlink(path.with_extension("elsewhere"), path).unwrap();
+        }),
+        ("is not a file", |path| {
+            fs::remove_file(path).unwrap();
+            symlink("/nowhere", path).unwrap();
+        }),
+        ("is not a file", |path| {
+            fs::remove_file(path).unwrap();
+            fs::create_dir(path).unwrap();
+        }),
+        ("others may write", |path| fs::set_permissions(path, PermissionsExt::from_mode(0o666)).unwrap()),
+        ("for the runtime greeter", |path| {
+            fs::remove_file(path).unwrap();
+            StopFile::new(path, Scope::Deployment, "greeter".parse().unwrap()).clear("ada", "").unwrap();
+        }),
+    ];
+    for (expected, damage) in damages {
+        let fixture = Fixture::new();
+        fixture.stop.clear("ada", "").unwrap();
+        damage(&fixture.stop.path);
+        assert!(fixture.unreadable().contains(expected), "{expected}: {}", fixture.unreadable());
+        let refused = fixture.stop.engage("ada", "").unwrap_err().to_string();
+        assert!(refused.contains("clear it first"), "{refused}");
+        let aside = fixture.stop.clear("ada", "").unwrap().unwrap();
+        assert!(fs::symlink_metadata(aside).is_ok(), "the invalid file is kept");
+        assert_eq!(fixture.read(), Reading::Clear);
+    }
+}
+
+#[test]
+fn rejects_a_brake_of_another_scope() {
+    let fixture = Fixture::new();
+    StopFile { scope: Scope::Restart, ..fixture.stop.clone() }.clear("ada", "").unwrap();
+    assert_eq!(fixture.unreadable(), "it contains another kind of brake");
+}
+
+#[test]
+fn rejects_a_missing_or_world_writable_directory() {
+    let fixture = Fixture::new();
+    fs::set_permissions(fixture.directory.path(), PermissionsExt::from_mode(0o777)).unwrap();
+    assert!(fixture.unreadable().contains("others may write"));
+    assert!(matches!(fixture.stop.clear("ada", ""), Err(StopError::Directory(_))));
+    fs::remove_dir(fixture.directory.path()).unwrap();
+    assert!(fixture.unreadable().contains("is missing: `idunn-provision target` creates it"));
+    fs::write(fixture.directory.path(), "").unwrap();
+    assert!(fixture.unreadable().contains("is not a directory"));
+    fs::remove_file(fixture.directory.path()).unwrap();
+    fs::create_dir(fixture.directory.path()).unwrap();
+}
+
+#[test]
+fn trusts_only_the_expected_owner() {
+    if current_uid() != 0 {
+        return; // Only root can change a file's owner.
+    }
+    let fixture = Fixture::new();
+    fixture.stop.clear("ada", "").unwrap();
+    chown(&fixture.stop.path, Some(65_000), None).unwrap();
+    assert!(fixture.unreadable().contains("belongs to 65000"));
+    // In a steward's directory, the steward's file is trusted and root cannot change it.
+    chown(fixture.directory.path(), Some(65_000), None).unwrap();
+    assert_eq!(fixture.stop.read(&[65_000]), Reading::Clear);
+    let refused = fixture.stop.clear("root", "").unwrap_err().to_string();
+    assert!(refused.contains("belongs to 65000; only the owner of a brake"), "{refused}");
+}
+
+#[test]
+fn reads_a_bindings_brakes_with_their_clear_commands() {
+    let fixture = Fixture::new();
+    let path = fixture.directory.path().display();
+    let text = include_str!("../../../examples/greeter/binding.toml");
+    let text = format!(
+        "{text}\n[brakes]\ndeployment_store = \"{path}/stop.cc\"\nlifecycle_store = \"{path}/life.cc\"\n\
+         steward = {{ user = \"no-such-user\", store = \"{path}/steward/stop.cc\" }}\n"
+    );
+    // The steward's directory must be apart from the others.
+    let text = text.replace(&format!("{path}/steward"), "/var/lib/steward-of-greeter");
+    let binding = Document::<Binding>::read("greeter.toml", text.as_bytes()).unwrap();
+    let file = StopFile { runtime: "greeter".parse().unwrap(), ..fixture.stop.clone() };
+    file.engage("ada", "a reason").unwrap();
+    let [operator, steward] = &deployment(&binding)[..] else { panic!("two stops") };
+    assert_eq!(operator.to_string(), "the operator's stop was engaged by \"ada\": a reason");
+    assert_eq!(operator.clear, "idunn-provision deployment-brake-clear greeter");
+    assert!(!steward.admits() && steward.to_string().contains("this host has no user no-such-user"), "{steward}");
+    assert!(lifecycle(&binding).admits());
+    assert!(lifecycle(&binding).clear.starts_with("idunn-provision lifecycle-brake-release"));
+}
+
+#[test]
+fn brakes_match_the_golden_file() {
+    let stop = |scope, engaged| super::Record {
+        scope,
+        runtime: "ledger".parse().unwrap(),
+        sequence: 2,
+        engaged,
+        by: "operator".to_owned(),
+        reason: "an audit".to_owned(),
+        at: 3,
+    };
+    crate::store::golden::check(&[stop(super::Scope::Deployment, true), stop(super::Scope::Restart, false)]);
+}

@@ -1,0 +1,28 @@
+//! Golden-file checks that detect accidental changes to the encoding of stored records.
+
+use cultcache::Record;
+use std::fmt::{Debug, Write};
+
+/// Checks that records encode to, and decode from, the golden file of their schema, which has one hex line per record.
+/// `RENEW_GOLDEN=1` writes the file for a new schema.
+pub(crate) fn check<R: Record + PartialEq + Debug>(records: &[R]) {
+    let path = format!("{}/tests/golden/{}.txt", env!("CARGO_MANIFEST_DIR"), R::SCHEMA);
+    let mut written = String::new();
+    for record in records {
+        for byte in cultcache::encode(record).unwrap() {
+            write!(written, "{byte:02x}").unwrap();
+        }
+        written.push('\n');
+    }
+    if std::env::var_os("RENEW_GOLDEN").is_some() {
+        std::fs::write(&path, &written).unwrap();
+    }
+    let committed = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
+    assert_eq!(committed.lines().count(), records.len(), "{path}");
+    for (line, record) in committed.lines().zip(records) {
+        let pair = |at: usize| u8::from_str_radix(&line[at..at + 2], 16).unwrap();
+        let bytes: Vec<u8> = (0..line.len()).step_by(2).map(pair).collect();
+        assert_eq!(cultcache::decode::<R>(&bytes).unwrap(), *record, "{path}");
+    }
+    assert!(committed == written, "the encoding differs from {path}: give the schema a new version");
+}

@@ -1,0 +1,9 @@
+//! Operating system facilities: accounts, cgroups, subprocesses, disk space and file locations.
+
+pub mod accounts;
+pub mod cgroup;
+pub mod command;
+pub(crate) mod disk;
+pub(crate) mod helper;
+pub mod paths;
+pub(crate) mod permissions;

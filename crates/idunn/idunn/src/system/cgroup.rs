@@ -1,0 +1,97 @@
+//! Resource limits with cgroup v2.
+
+use serde::{Deserialize, Serialize};
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+const CONTROLLERS: [&str; 3] = ["memory", "cpu", "pids"];
+const PERIOD_MICROSECONDS: u64 = 100_000;
+
+/// The file through which processes join a cgroup.
+const PROCS_FILE: &str = "cgroup.procs";
+
+/// The parent of the cgroups that Idunn creates.
+#[derive(Clone, Debug)]
+pub struct Cgroups(PathBuf);
+
+/// Limits that all processes of a cgroup share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Limits {
+    /// Memory, in bytes.
+    pub memory_bytes: u64,
+    /// CPU time, in percent of one CPU.
+    pub cpu_percent: u32,
+    /// Processes and threads.
+    pub tasks: u32,
+}
+
+impl Cgroups {
+    /// Creates the cgroup `name` below `hierarchy`, such as `/sys/fs/cgroup`.
+    ///
+    /// # Errors
+    /// Fails if the hierarchy is missing, is not writable, or lacks a required controller.
+    pub fn open(hierarchy: &Path, name: &str) -> io::Result<Self> {
+        // Check this first: outside cgroup v2, the writes below could succeed and create ordinary files.
+        let available = fs::read_to_string(hierarchy.join("cgroup.controllers"))?;
+        if let Some(missing) = CONTROLLERS.iter().find(|item| !available.split_whitespace().any(|has| has == **item)) {
+            return Err(io::Error::other(format!("{} has no controller `{missing}`", hierarchy.display())));
+        }
+        let parent = hierarchy.join(name);
+        enable(hierarchy)?;
+        fs::create_dir_all(&parent)?;
+        enable(&parent)?;
+        Ok(Self(parent))
+    }
+
+    /// Creates a cgroup with these limits, or reuses an empty one of that name.
+    ///
+    /// # Errors
+    /// Fails if the cgroup cannot be created or configured.
+    pub fn make(&self, name: &str, limits: &Limits) -> io::Result<Group> {
+        let group = self.0.join(name);
+        fs::create_dir_all(&group)?;
+        fs::write(group.join("memory.max"), limits.memory_bytes.to_string())?;
+        fs::write(group.join("pids.max"), limits.tasks.to_string())?;
+        let quota = u64::from(limits.cpu_percent) * PERIOD_MICROSECONDS / 100;
+        fs::write(group.join("cpu.max"), format!("{quota} {PERIOD_MICROSECONDS}"))?;
+        Ok(Group(group))
+    }
+
+    /// Removes an empty cgroup.
+    ///
+    /// # Errors
+    /// Fails if it still has processes.
+    pub fn remove(&self, name: &str) -> io::Result<()> {
+        match fs::remove_dir(self.0.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
+    }
+}
+
+/// A group that processes can join.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Group(PathBuf);
+
+impl Group {
+    /// Moves the calling process into the cgroup.
+    ///
+    /// # Errors
+    /// Fails if `cgroup.procs` cannot be written.
+    pub fn join(&self) -> io::Result<()> {
+        fs::write(self.0.join(PROCS_FILE), "0")
+    }
+
+    /// Opens `cgroup.procs` for a child that cannot open it itself. The child joins by writing `0`.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be opened.
+    pub fn members(&self) -> io::Result<fs::File> {
+        fs::File::options().write(true).open(self.0.join(PROCS_FILE))
+    }
+}
+
+fn enable(group: &Path) -> io::Result<()> {
+    fs::write(group.join("cgroup.subtree_control"), CONTROLLERS.map(|controller| format!("+{controller}")).join(" "))
+}

@@ -1,0 +1,159 @@
+//! The locations of Idunn's configuration, state and runtime files.
+
+use idunn_runtime::{Digest, Name};
+use rustix::fs::FallocateFlags;
+use std::fs;
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+/// The free space that one update of the records may need.
+const MIN_FREE_BYTES: u64 = 1 << 20;
+
+/// Idunn's three base directories.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Paths {
+    /// Configuration: `/etc/idunn`.
+    pub configuration: PathBuf,
+    /// Persistent state: `/var/lib/idunn`.
+    pub state: PathBuf,
+    /// Files that last until the next boot: `/run/idunn`.
+    pub runtime: PathBuf,
+}
+
+impl Paths {
+    /// Returns the default directories below `root`, which is normally `/`.
+    #[must_use]
+    pub fn below(root: &Path) -> Self {
+        Self {
+            configuration: root.join("etc/idunn"),
+            state: root.join("var/lib/idunn"),
+            runtime: root.join("run/idunn"),
+        }
+    }
+
+    /// Creates the state and runtime directories. Other users can traverse them, but not list them.
+    ///
+    /// # Errors
+    /// Fails if one cannot be created.
+    pub fn make(&self) -> io::Result<()> {
+        for path in [&self.state, &self.runtime] {
+            let created =
+                fs::DirBuilder::new().recursive(true).mode(0o711).create(path).and_then(|()| restrict_access(path));
+            created
+                .map_err(|error| io::Error::new(error.kind(), format!("cannot create {}: {error}", path.display())))?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the state directory has space for an update. Without it, the daemon cannot even restart a service.
+    ///
+    /// # Errors
+    /// Fails if the disk is full or not writable.
+    pub fn check_free_space(&self) -> io::Result<()> {
+        if !self.state.exists() {
+            // No records exist yet.
+            return Ok(());
+        }
+        let path = self.state.join("room");
+        let allocated = fs::File::create(&path)
+            .and_then(|file| Ok(rustix::fs::fallocate(file, FallocateFlags::empty(), 0, MIN_FREE_BYTES)?))
+            // Some file systems do not support `fallocate`.
+            .or_else(|error| if error.kind() == io::ErrorKind::Unsupported { Ok(()) } else { Err(error) });
+        // A concurrent check may have removed the file.
+        let _ = fs::remove_file(&path);
+        allocated.map_err(|error| {
+            let state = self.state.display();
+            io::Error::new(error.kind(), format!("Idunn cannot write its records in {state}: {error}"))
+        })
+    }
+
+    /// The operator's bindings, one file for each target.
+    #[must_use]
+    pub fn bindings(&self) -> PathBuf {
+        self.configuration.join("bindings")
+    }
+
+    /// The file that names the host's managed Odin, if it has one.
+    #[must_use]
+    pub fn odin(&self) -> PathBuf {
+        self.configuration.join("odin.toml")
+    }
+
+    /// The key that Idunn signs activations with.
+    #[must_use]
+    pub fn identity(&self) -> PathBuf {
+        self.state.join("identity.cc")
+    }
+
+    /// The projection: the world-readable records of all incarnations.
+    #[must_use]
+    pub fn topology(&self) -> PathBuf {
+        self.state.join("projection/topology.cc")
+    }
+
+    /// The parent directory of a target's runtime bundles.
+    #[must_use]
+    pub fn instances(&self, target: &Name) -> PathBuf {
+        self.state.join("instances").join(target.as_str())
+    }
+
+    /// The runtime bundle directory of one instance.
+    #[must_use]
+    pub fn instance(&self, target: &Name, instance: &Digest) -> PathBuf {
+        self.instances(target).join(instance.hex())
+    }
+
+    /// The directory of build workspaces, mirrors and logs.
+    #[must_use]
+    pub fn builds(&self) -> PathBuf {
+        self.state.join("builds")
+    }
+
+    /// The mirrors of repositories.
+    #[must_use]
+    pub fn mirrors(&self) -> PathBuf {
+        self.builds().join("mirrors")
+    }
+
+    /// The logs of builds.
+    #[must_use]
+    pub fn build_logs(&self) -> PathBuf {
+        self.builds().join("logs")
+    }
+
+    /// The output of a target's most recently exited processes.
+    #[must_use]
+    pub fn exit_log(&self, target: &Name) -> PathBuf {
+        self.state.join("last-words").join(format!("{target}.log"))
+    }
+
+    /// The file with a target's live status.
+    #[must_use]
+    pub fn live(&self, target: &Name) -> PathBuf {
+        self.runtime.join("live").join(format!("{target}.json"))
+    }
+}
+
+/// Removes read and write access for other users. A reader could lock the directory and keep the daemon from starting.
+fn restrict_access(path: &Path) -> io::Result<()> {
+    let mode = fs::metadata(path)?.permissions().mode();
+    if mode & 0o066 == 0 { Ok(()) } else { fs::set_permissions(path, fs::Permissions::from_mode(mode & 0o7711)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restricts_access_to_existing_directories() {
+        let root = test_support::tempdir();
+        let paths = Paths::below(root.path());
+        fs::create_dir_all(&paths.state).unwrap();
+        fs::set_permissions(&paths.state, fs::Permissions::from_mode(0o755)).unwrap();
+        paths.make().unwrap();
+        for path in [&paths.state, &paths.runtime] {
+            assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o7777, 0o711);
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! General-purpose helpers.
+
+pub(crate) mod atomic_file;
+pub(crate) mod http;
+pub(crate) mod parallel;

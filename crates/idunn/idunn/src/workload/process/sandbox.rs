@@ -1,0 +1,204 @@
+//! Sets up a service's namespaces, mounts and resource limits. Runs in the service's process before `exec`.
+
+use super::keeper::Request;
+use crate::workload::{Error, IoContext, Network, OPEN_FILES};
+use os_linux::isolation::{give_up_privileges, raise_loopback, set_read_only, unshare};
+use rustix::fs::{CWD, FileType, Gid, Mode, Uid, chown, fstat};
+use rustix::mount::{
+    MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount, mount_change, move_mount, open_tree,
+};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::thread::UnshareFlags;
+use std::ffi::CString;
+use std::fs;
+use std::io::{self, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, symlink};
+use std::path::{Path, PathBuf};
+
+/// The credentials directory inside the sandbox.
+pub(super) const CREDENTIALS: &str = "/run/credentials";
+
+/// Shared or personal directories that are replaced with an empty tmpfs. The launch's paths are mounted into them.
+const MASKED: [&str; 5] = ["/tmp", "/var/tmp", "/run", "/home", "/root"];
+
+/// The entries of [`MASKED`] that a service may write to.
+const WRITABLE: [&str; 2] = ["/tmp", "/var/tmp"];
+
+/// Devices that every program expects.
+const DEVICES: [&str; 6] = ["/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom", "/dev/tty"];
+
+/// Puts future children of this process into a new PID namespace. Without root, this first needs a user namespace,
+/// which maps the user to itself.
+pub(super) fn unshare_pid_namespace() -> Result<(), Error> {
+    let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
+    if !uid.is_root() {
+        let enter = || -> io::Result<()> {
+            unshare(UnshareFlags::NEWUSER)?;
+            fs::write("/proc/self/uid_map", format!("{uid} {uid} 1", uid = uid.as_raw()))?;
+            fs::write("/proc/self/setgroups", "deny")?;
+            fs::write("/proc/self/gid_map", format!("{gid} {gid} 1", gid = gid.as_raw()))
+        };
+        enter().context(|| {
+            "create a user namespace, without which only root can run services here \
+             (see `sysctl kernel.unprivileged_userns_clone user.max_user_namespaces`)"
+                .to_owned()
+        })?;
+    }
+    unshare(UnshareFlags::NEWPID).context(|| "create a PID namespace".to_owned())
+}
+
+/// Checks that the namespaces can be created.
+pub(super) fn check() -> Result<(), Error> {
+    unshare_pid_namespace()?;
+    unshare(UnshareFlags::NEWNS | UnshareFlags::NEWIPC).context(|| "create a mount namespace".to_owned())
+}
+
+/// Applies the whole sandbox and drops privileges. The caller then calls `exec`.
+pub(super) fn enter(request: &Request) -> Result<(), Error> {
+    apply_limits(request)?;
+    let launch = &request.launch;
+    let mut flags = UnshareFlags::NEWNS | UnshareFlags::NEWIPC;
+    if launch.network == Network::None {
+        flags |= UnshareFlags::NEWNET;
+    }
+    unshare(flags).context(|| "create the service's namespaces".to_owned())?;
+    if launch.network == Network::None {
+        raise_loopback().context(|| "bring up the service's loopback interface".to_owned())?;
+    }
+    // The service must be able to traverse new mount points, regardless of the daemon's umask.
+    rustix::process::umask(Mode::WGRP | Mode::WOTH);
+    set_up_mounts(request)?;
+    rustix::process::umask(Mode::RWXO);
+    give_up_privileges(request.uid, request.gid)
+        .context(|| format!("become user {} and group {}", request.uid, request.gid))
+}
+
+fn apply_limits(request: &Request) -> Result<(), Error> {
+    let limits = &request.launch.limits;
+    let set = |resource, limit: u64| setrlimit(resource, Rlimit { current: Some(limit), maximum: Some(limit) });
+    // A core dump would contain secrets.
+    set(Resource::Core, 0).context(|| "forbid core dumps".to_owned())?;
+    let maximum = request.open_files.or(getrlimit(Resource::Nofile).maximum);
+    let files = request.open_files.unwrap_or(OPEN_FILES).min(maximum.unwrap_or(u64::MAX));
+    setrlimit(Resource::Nofile, Rlimit { current: Some(files), maximum })
+        .context(|| format!("allow {files} open files (`workload.open_files`)"))?;
+    match &request.cgroup {
+        Some(group) => group.join().context(|| "join its control group".to_owned()),
+        None => set(Resource::Data, limits.memory_bytes)
+            // The limit is per UID, so it is meaningful only for a dynamic user.
+            .and_then(|()| match request.launch.user {
+                None => set(Resource::Nproc, limits.tasks.into()),
+                Some(_) => Ok(()),
+            })
+            .context(|| "limit memory and processes".to_owned()),
+    }
+}
+
+/// Makes the file system read-only except for the launch's writable paths, masks shared directories, and mounts a
+/// private `/tmp`, `/dev` and `/proc`.
+fn set_up_mounts(request: &Request) -> Result<(), Error> {
+    let launch = &request.launch;
+    let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
+    mount_change("/", private).context(|| "separate the service's mounts from the host's".to_owned())?;
+
+    // Clone these mounts before masking, and attach them again afterwards.
+    let mut visible: Vec<PathBuf> = DEVICES.iter().map(PathBuf::from).filter(|path| path.exists()).collect();
+    visible.extend(launch.read_only.iter().chain(&launch.read_write).chain(&launch.devices).cloned());
+    visible.push(launch.executable.clone());
+    visible.extend(resolver(launch.network));
+    // Sort parents before their children.
+    visible.sort();
+    visible.dedup();
+    let cloned: Vec<(&PathBuf, OwnedFd)> = visible
+        .iter()
+        .map(|path| {
+            let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
+            let tree = open_tree(CWD, path, flags).context(|| format!("mount {} in the sandbox", path.display()))?;
+            Ok((path, tree))
+        })
+        .collect::<Result<_, Error>>()?;
+
+    let size = request.most_temporary_bytes;
+    for path in MASKED.iter().filter(|path| is_directory(path)) {
+        let mode = if WRITABLE.contains(path) { "1777" } else { "755" };
+        mount_tmpfs(path, &format!("mode={mode},size={size}"))?;
+    }
+    devices(size)?;
+    for (path, tree) in cloned {
+        let attach = || -> io::Result<()> {
+            mount_point(path, FileType::from_raw_mode(fstat(&tree)?.st_mode).is_dir())?;
+            Ok(move_mount(&tree, "", CWD, path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?)
+        };
+        attach().context(|| format!("mount {} in the sandbox", path.display()))?;
+    }
+    credentials(request).context(|| "hand over the credentials".to_owned())?;
+    let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+    mount("proc", "/proc", "proc", flags, c"hidepid=2").context(|| "mount the service's own /proc".to_owned())?;
+
+    set_read_only(Path::new("/"), true).context(|| "make the file system read-only".to_owned())?;
+    let own =
+        WRITABLE.iter().chain(&["/dev/shm"]).map(Path::new).filter(|path| path.is_dir()).map(|path| (path, false));
+    // The flag is applied recursively, parents first, so each listed path ends up with its own setting.
+    let named = visible.iter().map(|path| (path.as_path(), !launch.read_write.contains(path)));
+    for (path, read_only) in own.chain(named) {
+        set_read_only(path, read_only).context(|| format!("set the access mode of {}", path.display()))?;
+    }
+    Ok(())
+}
+
+/// Returns the target of `/etc/resolv.conf` if masking `/run` would hide it.
+fn resolver(network: Network) -> Option<PathBuf> {
+    let path = fs::canonicalize("/etc/resolv.conf").ok()?;
+    (network == Network::Host && path.starts_with("/run")).then_some(path)
+}
+
+fn is_directory(path: &str) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir())
+}
+
+fn mount_tmpfs(path: &str, options: &str) -> Result<(), Error> {
+    let options = CString::new(options).expect("options are made of numbers and letters");
+    let flags = MountFlags::NOSUID | MountFlags::NODEV;
+    mount("tmpfs", path, "tmpfs", flags, options.as_c_str()).context(|| format!("create the service's own {path}"))
+}
+
+fn devices(size: u64) -> Result<(), Error> {
+    mount_tmpfs("/dev", "mode=755,size=64k")?;
+    let failed = || "create the service's own /dev".to_owned();
+    fs::create_dir("/dev/shm").context(failed)?;
+    mount_tmpfs("/dev/shm", &format!("mode=1777,size={size}"))?;
+    for (link, to) in [("fd", "fd"), ("stdin", "fd/0"), ("stdout", "fd/1"), ("stderr", "fd/2")] {
+        symlink(format!("/proc/self/{to}"), format!("/dev/{link}")).context(failed)?;
+    }
+    Ok(())
+}
+
+/// Creates a mount point. It can be missing only inside a masked directory.
+fn mount_point(path: &Path, directory: bool) -> io::Result<()> {
+    if path.exists() {
+        return Ok(());
+    }
+    if directory {
+        return fs::create_dir_all(path);
+    }
+    fs::create_dir_all(path.parent().unwrap_or(path))?;
+    fs::File::create(path).map(drop)
+}
+
+fn credentials(request: &Request) -> io::Result<()> {
+    if request.credentials.is_empty() {
+        return Ok(());
+    }
+    let directory = Path::new(CREDENTIALS);
+    let owner = (Some(Uid::from_raw(request.uid)), Some(Gid::from_raw(request.gid)));
+    fs::DirBuilder::new().mode(0o700).create(directory)?;
+    for (name, secret) in &request.credentials {
+        let path = directory.join(name);
+        let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o400).open(&path)?;
+        file.write_all(secret)?;
+        chown(&path, owner.0, owner.1)?;
+    }
+    chown(directory, owner.0, owner.1)?;
+    Ok(())
+}

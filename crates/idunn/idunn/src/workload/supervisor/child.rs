@@ -1,0 +1,136 @@
+//! The supervised program's process tree and environment.
+
+use super::{Config, FAST_POLL, Result, VARIABLES, poll_until};
+use crate::config::document::text::Word;
+use crate::workload::Ending;
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, wait};
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+/// A running program. Dropping it kills every descendant of the supervisor and waits for them to exit.
+pub(super) struct Child {
+    pid: Pid,
+    address: SocketAddr,
+    environment: Environment,
+    started: Instant,
+    ending: Option<Ending>,
+}
+
+impl Child {
+    pub(super) fn spawn(config: &Config, state: Option<&Path>) -> Result<Self> {
+        let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
+        let environment = Environment::new(config, state, address)?;
+        let mut command = environment.command(&config.program.command);
+        let child = command.process_group(0).spawn().map_err(|error| {
+            format!("cannot run {} in {}: {error}", command.get_program().display(), environment.directory.display())
+        })?;
+        Ok(Self { pid: Pid::from_child(&child), address, environment, started: Instant::now(), ending: None })
+    }
+
+    pub(super) fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    pub(super) fn uptime(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    /// Builds a command with the program's variables and working directory.
+    pub(super) fn command(&self, words: &[Word]) -> Command {
+        self.environment.command(words)
+    }
+
+    pub(super) fn check_running(&mut self) -> Result<()> {
+        self.reap();
+        self.ending.map_or(Ok(()), |ending| Err(format!("the program {ending}").into()))
+    }
+
+    /// Sends SIGTERM to the program's process group, and kills what remains after `timeout`.
+    pub(super) fn stop(mut self, timeout: Duration) {
+        // This fails only if the group has exited.
+        let _ = kill_process_group(self.pid, Signal::TERM);
+        poll_until(timeout, || self.reap());
+    }
+
+    /// Reaps exited children and returns whether none is left.
+    fn reap(&mut self) -> bool {
+        loop {
+            match wait(WaitOptions::NOHANG) {
+                Ok(Some((pid, status))) if pid == self.pid => {
+                    self.ending =
+                        status.exit_status().map(Ending::Code).or(status.terminating_signal().map(Ending::Signal));
+                }
+                Ok(Some(_)) => {}
+                result => return matches!(result, Err(Errno::CHILD)),
+            }
+        }
+    }
+}
+
+impl Drop for Child {
+    fn drop(&mut self) {
+        // The supervisor is a subreaper, so each round's orphans become its children, even those in other sessions.
+        while !self.reap() {
+            for child in children() {
+                let _ = kill_process(child, Signal::KILL);
+            }
+            std::thread::sleep(FAST_POLL);
+        }
+    }
+}
+
+fn children() -> impl Iterator<Item = Pid> {
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| {
+        let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
+        let stat = fs::read(entry.path().join("stat")).ok()?;
+        let parent = String::from_utf8_lossy(&stat).rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()?;
+        (Pid::from_raw(parent) == Some(getpid())).then_some(pid)
+    })
+}
+
+struct Environment {
+    variables: BTreeMap<String, String>,
+    directory: PathBuf,
+}
+
+impl Environment {
+    fn new(config: &Config, state: Option<&Path>, address: SocketAddr) -> Result<Self> {
+        let home = state.unwrap_or(Path::new("/tmp")).display().to_string();
+        let values =
+            [address.port().to_string(), address.ip().to_string(), config.app.display().to_string(), home.clone()];
+        let variables = VARIABLES.into_iter().zip(values).chain([("HOME", home)]);
+        let variables = variables.map(|(name, value)| (name.to_owned(), value)).collect();
+        let mut environment = Self { variables, directory: state.unwrap_or(&config.app).to_owned() };
+        if let Some(directory) = &config.program.directory {
+            environment.directory = config.app.join(environment.substitute(directory));
+        }
+        for (name, value) in &config.program.environment {
+            environment.variables.insert(name.to_string(), environment.substitute(value));
+        }
+        for name in &config.program.secret_values {
+            let secret = fs::read_to_string(std::env::var(name.as_str())?)
+                .map_err(|error| format!("cannot read the secret {name} as text: {error}"))?;
+            environment.variables.insert(name.to_string(), secret.trim_end_matches(['\r', '\n']).to_owned());
+        }
+        Ok(environment)
+    }
+
+    fn substitute(&self, word: &Word) -> String {
+        VARIABLES
+            .iter()
+            .fold(word.to_string(), |text, name| text.replace(&format!("${{{name}}}"), &self.variables[*name]))
+    }
+
+    fn command(&self, words: &[Word]) -> Command {
+        let mut words = words.iter().map(|word| self.substitute(word));
+        let mut command = Command::new(words.next().unwrap_or_default());
+        command.args(words).envs(&self.variables).current_dir(&self.directory).stdin(Stdio::null());
+        command
+    }
+}

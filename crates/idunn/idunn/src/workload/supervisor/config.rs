@@ -1,0 +1,83 @@
+//! The settings that the daemon passes to a supervisor.
+
+use crate::config::plan::Plan;
+use crate::config::recipe::{SupervisedProgram, Transport};
+use crate::workload::Launch;
+use idunn_promotion::Transaction;
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+/// A file in an instance's bundle directory. It holds the private address of the instance that the route has moved to.
+pub(crate) const SUCCESSOR_FILE: &str = "successor";
+
+/// The variables that the supervisor sets and substitutes.
+pub(crate) const VARIABLES: [&str; 4] = ["PORT", "HOST", "APP_DIRECTORY", "STATE_DIRECTORY"];
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Config {
+    /// The recipe's table, with the binding's variables merged in.
+    pub(super) program: SupervisedProgram,
+    pub(super) app: PathBuf,
+    pub(super) state: Option<PathBuf>,
+    pub(super) leased: bool,
+    pub(super) trial: bool,
+    bundle: PathBuf,
+    /// The daemon stops a supervisor that keeps a revoked lease for this long, so draining and stopping must take less.
+    letting_go: Duration,
+}
+
+impl Config {
+    pub(super) fn drain_timeout(&self) -> Duration {
+        self.letting_go * 4 / 10
+    }
+
+    pub(super) fn stop_timeout(&self) -> Duration {
+        self.letting_go * 4 / 10
+    }
+
+    /// The longest time that a request waits for a program.
+    pub(super) fn hold_timeout(&self) -> Duration {
+        self.letting_go + Duration::from_secs(self.program.health.start_seconds.into())
+    }
+
+    pub(super) fn successor(&self) -> Option<SocketAddr> {
+        fs::read_to_string(self.bundle.join(SUCCESSOR_FILE)).ok()?.parse().ok()
+    }
+}
+
+/// Makes the launch of a `[program]` start the supervisor. Leaves other launches unchanged.
+pub(crate) fn wrap(
+    launch: &mut Launch,
+    plan: &Plan,
+    transaction: Option<&Transaction>,
+    keeper: &Path,
+    bundle: &Path,
+) -> io::Result<()> {
+    let (recipe, binding) = (plan.recipe(), plan.binding());
+    let Some(mut program) = recipe.program.clone() else { return Ok(()) };
+    program.environment.retain(|name, _| !binding.workload.secret_files.contains_key(name));
+    program.environment.extend(binding.workload.environment.clone());
+    let mut app = launch.working_directory.clone();
+    app.extend(
+        recipe.artifacts.iter().find(|artifact| artifact.source.as_str() == ".").map(|tree| tree.destination.as_str()),
+    );
+    // After a crash there is no old process to protect, and a trial would only prolong the outage.
+    let trial = program.trial.unwrap_or(program.transport != Transport::Private)
+        && transaction.is_some_and(Transaction::is_reversible);
+    let config = Config {
+        program,
+        app,
+        state: recipe.state.as_ref().map(|_| binding.state_root().as_path().to_owned()),
+        leased: recipe.needs_write_lease(),
+        trial,
+        bundle: bundle.to_owned(),
+        letting_go: Duration::from_secs(binding.deadlines.letting_go.into()),
+    };
+    launch.executable = keeper.canonicalize()?;
+    launch.executable_digest = crate::release::digest(&launch.executable)?;
+    launch.arguments = vec![super::SUBCOMMAND.to_owned(), serde_json::to_string(&config)?];
+    Ok(())
+}

@@ -1,0 +1,154 @@
+//! The supervisor's listener: accepts clients, holds them while there is no backend, and counts work in flight.
+
+use super::{Config, FAST_POLL, http, poll_until};
+use crate::config::recipe::Transport;
+use idunn_runtime::{MOST_REQUEST_BYTES, Service, read_frame, write_frame};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+const BACKLOG: i32 = 4096;
+/// How long to wait for a presence request on a TCP connection. Delays protocols in which the server speaks first.
+const SNIFF_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// A backend's address. Each request in flight holds a clone, which [`Proxy::drain`] waits for.
+pub(super) type Backend = Arc<SocketAddr>;
+
+pub(super) struct Proxy {
+    pub(super) service: Service,
+    backend: watch::Sender<Option<Backend>>,
+    /// Set by SIGTERM. The accept loop and each client connection hold a receiver.
+    stopping: watch::Sender<bool>,
+    keep_alive: AtomicBool,
+    hold_timeout: Duration,
+}
+
+impl Proxy {
+    /// Starts the thread that serves clients and handles SIGTERM.
+    pub(super) fn start(service: Service, config: &Config) -> io::Result<Arc<Self>> {
+        let executor = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let _context = executor.enter();
+        let proxy = Arc::new(Self {
+            service,
+            backend: watch::Sender::new(None),
+            stopping: watch::Sender::new(false),
+            keep_alive: AtomicBool::new(true),
+            hold_timeout: config.hold_timeout(),
+        });
+        if let Some(address) = proxy.service.address() {
+            let listener = executor
+                .block_on(TcpListener::bind(address))
+                .map_err(|error| io::Error::new(error.kind(), format!("cannot listen on {address}: {error}")))?;
+            rustix::net::listen(&listener, BACKLOG)?;
+            runtime::spawn(proxy.clone().accept(listener, config.program.transport));
+        }
+        let (mut terminate, stopping) = (signal(SignalKind::terminate())?, proxy.stopping.clone());
+        let serve = async move {
+            while terminate.recv().await.is_some() {
+                stopping.send_replace(true);
+            }
+        };
+        std::thread::Builder::new().name("proxy".to_owned()).spawn(move || executor.block_on(serve))?;
+        Ok(proxy)
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        *self.stopping.borrow()
+    }
+
+    /// Sets the backend of new requests. `None` holds them.
+    pub(super) fn forward_to(&self, address: Option<SocketAddr>) {
+        if self.backend.borrow().as_deref() != address.as_ref() {
+            self.backend.send_replace(address.map(Arc::new));
+        }
+    }
+
+    /// Without keep-alive, each response tells the client to reconnect, which moves it to the route's current instance.
+    pub(super) fn set_keep_alive(&self, enabled: bool) {
+        self.keep_alive.store(enabled, Ordering::Relaxed);
+    }
+
+    pub(super) fn keeps_alive(&self) -> bool {
+        self.keep_alive.load(Ordering::Relaxed) && !self.is_stopping()
+    }
+
+    /// Holds new requests and waits for those in flight.
+    pub(super) fn drain(&self, timeout: Duration) {
+        self.set_keep_alive(false);
+        if let Some(backend) = self.backend.send_replace(None) {
+            poll_until(timeout, || Arc::strong_count(&backend) == 1);
+        }
+    }
+
+    /// Waits for client connections to close after SIGTERM.
+    pub(super) fn wait_for_clients(&self, timeout: Duration) {
+        poll_until(timeout, || self.stopping.is_closed());
+    }
+
+    /// Connects to the backend as soon as there is one. Returns `None` after the hold timeout.
+    pub(super) async fn connect(&self) -> Option<(TcpStream, Backend)> {
+        let mut backends = self.backend.subscribe();
+        let connect = async {
+            loop {
+                let backend = backends.wait_for(Option::is_some).await.ok()?.clone()?;
+                if let Ok(stream) = TcpStream::connect(*backend).await {
+                    let _ = stream.set_nodelay(true);
+                    return Some((stream, backend));
+                }
+                drop(backend);
+                sleep(FAST_POLL).await;
+            }
+        };
+        timeout(self.hold_timeout, connect).await.ok()?
+    }
+
+    async fn accept(self: Arc<Self>, listener: TcpListener, transport: Transport) {
+        let mut stopping = self.stopping.subscribe();
+        loop {
+            // Empty the backlog first: closing the listener resets the connections in it.
+            let accepted = tokio::select! {
+                biased;
+                accepted = listener.accept() => accepted,
+                _ = stopping.wait_for(|stopping| *stopping) => return,
+            };
+            let Ok((client, _)) = accepted else {
+                sleep(FAST_POLL).await;
+                continue;
+            };
+            let _ = client.set_nodelay(true);
+            let (proxy, stopping) = (self.clone(), stopping.clone());
+            runtime::spawn(async move {
+                match transport {
+                    Transport::Http => http::serve(proxy, client, stopping).await,
+                    // An error affects only this connection, and the client sees it close.
+                    _ => drop(proxy.serve_tcp(client).await),
+                }
+            });
+        }
+    }
+
+    async fn serve_tcp(&self, mut client: TcpStream) -> io::Result<()> {
+        let mut first = Vec::with_capacity(MOST_REQUEST_BYTES);
+        if let Ok(read) = timeout(SNIFF_TIMEOUT, client.read_buf(&mut first)).await {
+            read?;
+        }
+        if let Ok(Some(question)) = read_frame(&mut first.as_slice(), MOST_REQUEST_BYTES)
+            && let Ok(answer) = self.service.answer(&question)
+        {
+            let mut frame = Vec::new();
+            write_frame(&mut frame, &answer)?;
+            return client.write_all(&frame).await;
+        }
+        let (mut server, _in_flight) = self.connect().await.ok_or(io::ErrorKind::TimedOut)?;
+        server.write_all(&first).await?;
+        drop(first);
+        copy_bidirectional(&mut client, &mut server).await.map(drop)
+    }
+}

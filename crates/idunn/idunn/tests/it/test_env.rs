@@ -1,0 +1,536 @@
+//! An isolated test environment with its own repository, bindings and daemon.
+
+use crate::nginx;
+use idunn::config::binding::Binding;
+use idunn::config::document::Document;
+use idunn_runtime::{Digest, Name, Role, SigningKey, TrustAnchor, unix_millis};
+use std::collections::BTreeSet;
+use std::fs::{self, File, Permissions};
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+use std::sync::Mutex;
+use std::time::Duration;
+use tempfile::TempDir;
+use test_support::{ProcessGuard, eventually_blocking};
+
+pub(crate) const IDUNN: &str = env!("CARGO_BIN_EXE_idunn");
+
+/// The name and GID of the state group. It exists on every Debian system.
+const GROUP: (&str, u32) = ("nogroup", 65534);
+
+const SERVICE: &str = r#"
+schema = "gamecult.idunn.target_declaration.v1"
+target = "TARGET"
+[[artifacts]]
+id = "program"
+source_kind = "worktree-tree"
+source = "ledger"
+destination = "ledger"
+executable = true
+[[artifacts]]
+id = "version"
+source_kind = "worktree-tree"
+source = "version"
+destination = "version"
+[service]
+executable_artifact = "program"
+arguments = [{ kind = "binding", name = "state_root" }]
+transport = "http"
+route_required = true
+health.contract = "ledger.health.v1"
+[state]
+schema_generation = "ledger-v1"
+[[state.slots]]
+id = "journal"
+relative_path = "journal"
+kind = "external-file"
+schema = "ledger.journal.v1"
+writer = "process-bound-single-writer"
+recovery = "preserve"
+startup = "create-or-open-after-write-lease"
+"#;
+
+const WORKER: &str = r#"
+schema = "gamecult.idunn.target_declaration.v1"
+target = "ticker"
+[[artifacts]]
+id = "program"
+source_kind = "worktree-tree"
+source = "ticker"
+destination = "ticker"
+executable = true
+[service]
+executable_artifact = "program"
+arguments = [{ kind = "binding", name = "state_root" }]
+transport = "private"
+health.contract = "ticker.health.v1"
+[state]
+schema_generation = "ticker-v1"
+[[state.slots]]
+id = "ticks"
+relative_path = "ticks"
+kind = "external-file"
+schema = "ticker.ticks.v1"
+writer = "process-bound-single-writer"
+recovery = "preserve"
+startup = "create-or-open-after-write-lease"
+"#;
+
+const DATAGRAMS: &str = r#"
+schema = "gamecult.idunn.target_declaration.v1"
+target = "clock"
+[[artifacts]]
+id = "program"
+source_kind = "worktree-tree"
+source = "clock"
+destination = "clock"
+executable = true
+[service]
+executable_artifact = "program"
+transport = "udp"
+route_required = true
+health.contract = "clock.health.v1"
+"#;
+
+pub(crate) const SITE: &str = r#"
+schema = "gamecult.idunn.target_declaration.v1"
+target = "pages"
+[[artifacts]]
+id = "pages"
+source_kind = "worktree-tree"
+source = "pages"
+destination = "pages"
+[static_release]
+artifact = "pages"
+"#;
+
+/// An Idunn host in a temporary directory. Dropping it kills its processes.
+pub(crate) struct TestEnv {
+    directory: TempDir,
+    pub(crate) stable: SocketAddr,
+    daemon: Mutex<Option<ProcessGuard>>,
+    /// The variables that point the daemon to the test's nginx.
+    nginx: Vec<(&'static str, String)>,
+}
+
+/// The ports that this process has already allocated.
+static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+
+/// Allocates `count` consecutive free ports below the ephemeral range, and returns the first.
+pub(crate) fn ports(count: u16) -> u16 {
+    let mut taken = TAKEN.lock().unwrap();
+    let begin = 10_000 + u16::try_from(std::process::id() % 1000).unwrap() * 20;
+    let free = |port: u16| !taken.contains(&port) && TcpListener::bind(("127.0.0.1", port)).is_ok();
+    let first = (begin..32_000).find(|first| (*first..first + count).all(free)).unwrap();
+    taken.extend(first..first + count);
+    first
+}
+
+fn route(scheme: &str, first: u16) -> String {
+    format!(
+        "[route]\ndriver = \"l4\"\nstable_endpoint = \"{scheme}://127.0.0.1:{first}\"\nprivate_port_start = {}\n\
+         private_port_end = {}\n",
+        first + 1,
+        first + 3
+    )
+}
+
+impl TestEnv {
+    /// A host with a binding and one commit for the service `ledger`.
+    pub(crate) fn with_ledger() -> Self {
+        Self::with_services(&["ledger".to_owned()])
+    }
+
+    /// A host with bindings for services from one repository. The first is at `stable`.
+    pub(crate) fn with_services(targets: &[String]) -> Self {
+        let first_ports: Vec<u16> = targets.iter().map(|_| ports(4)).collect();
+        let env = Self::new(first_ports[0]);
+        let origin = env.path("origin");
+        fs::create_dir(&origin).unwrap();
+        init_repository(&origin);
+        for target in targets {
+            fs::write(origin.join(format!("{target}.toml")), SERVICE.replace("TARGET", target)).unwrap();
+        }
+        let commit = env.commit_ledger("1");
+        for (target, first) in targets.iter().zip(first_ports) {
+            env.bind_service(target, &commit, &env.with_state(target), &route("http", first));
+        }
+        env
+    }
+
+    /// A host with a binding for `ticker`, a worker without a route that uses `stop-then-start`.
+    pub(crate) fn with_ticker() -> Self {
+        let (env, commit) = Self::with_program("ticker", WORKER, ports(1));
+        let workload = env.with_state("ticker") + "network = \"none\"\n";
+        env.bind_service("ticker", &commit, &workload, "strategy = \"stop-then-start\"\n");
+        env
+    }
+
+    /// A host with a binding for the UDP service `clock`.
+    pub(crate) fn with_clock() -> Self {
+        let first = ports(4);
+        let (env, commit) = Self::with_program("clock", DATAGRAMS, first);
+        env.bind_service("clock", &commit, "", &(route("udp", first).replace("[route]", "overlap = true\n[route]")));
+        env
+    }
+
+    /// A host with a repository that has a program and its recipe.
+    fn with_program(name: &str, recipe: &str, stable: u16) -> (Self, String) {
+        let env = Self::new(stable);
+        let origin = env.path("origin");
+        fs::create_dir(&origin).unwrap();
+        init_repository(&origin);
+        fs::write(origin.join(format!("{name}.toml")), recipe).unwrap();
+        add_program(name, &origin);
+        let commit = commit(&origin);
+        (env, commit)
+    }
+
+    /// Creates a service's state directory and returns the binding lines for it.
+    fn with_state(&self, target: &str) -> String {
+        let state = self.make_state(target, "state");
+        let root = rustix::process::geteuid().is_root();
+        let group = if root { format!("state_group = {:?}\n", GROUP.0) } else { String::new() };
+        format!("state_root = {state:?}\n{group}")
+    }
+
+    /// Creates a state directory.
+    pub(crate) fn make_state(&self, target: &str, name: &str) -> PathBuf {
+        let state = self.path(&format!("srv/{target}/{name}"));
+        fs::create_dir_all(&state).unwrap();
+        if rustix::process::geteuid().is_root() {
+            chown(&state, None, Some(GROUP.1)).unwrap();
+        }
+        fs::set_permissions(&state, Permissions::from_mode(0o2770)).unwrap();
+        state
+    }
+
+    /// Creates a service's key, trust anchor and binding.
+    fn bind_service(&self, target: &str, commit: &str, workload: &str, extra: &str) {
+        let own = self.path(&format!("srv/{target}"));
+        fs::create_dir_all(&own).unwrap();
+        let key = SigningKey::create(&own.join("presence.cc"), Role::Service).unwrap();
+        let name: Name = target.parse().unwrap();
+        let anchor = TrustAnchor::for_presence(name.clone(), name, key.public_key(), unix_millis());
+        let file = cultcache::File::new(own.join("anchor.cc"), cultcache::Options::default());
+        let snapshot = file.read().unwrap();
+        let mut change = snapshot.change();
+        change.put(&anchor.id, &anchor).unwrap();
+        file.commit(change).unwrap();
+        self.bind(
+            target,
+            &format!(
+                r#"
+schema = "gamecult.idunn.operator_binding.v2"
+target = "{target}"
+profiles = ["all"]
+[repository]
+origin = {origin:?}
+minimum_revision = {commit:?}
+recipe_path = "{target}.toml"
+[workload]
+driver = "process"
+release_root = "{own}/releases"
+runtime_root = "{own}/runtime"
+{workload}secret_files = {{ GAMECULT_RUNTIME_PRESENCE_IDENTITY = "{own}/presence.cc" }}
+[runtime_identity]
+trust_anchor_store = "{own}/anchor.cc"
+[brakes]
+deployment_store = "{stops}/{target}-deployment.cc"
+lifecycle_store = "{stops}/{target}-lifecycle.cc"
+[deadlines]
+warming = 20
+[rollout]
+drain_seconds = 1
+retain_releases = 2
+{extra}"#,
+                origin = self.path("origin"),
+                own = own.display(),
+                stops = self.path("stops").display(),
+            ),
+        );
+    }
+
+    /// A host with a binding and one commit for the static site `pages`.
+    pub(crate) fn with_pages() -> Self {
+        let env = Self::new(ports(1));
+        let (path, origin) = (env.path(""), env.path("origin"));
+        fs::create_dir_all(origin.join("pages")).unwrap();
+        init_repository(&origin);
+        fs::write(origin.join("recipe.toml"), SITE).unwrap();
+        let commit = env.commit_pages("one");
+        fs::write(env.path("carried"), "of this host").unwrap();
+        env.bind(
+            "pages",
+            &format!(
+                r#"
+schema = "gamecult.idunn.operator_binding.v2"
+target = "pages"
+[repository]
+origin = {origin:?}
+minimum_revision = {commit:?}
+recipe_path = "recipe.toml"
+[workload]
+driver = "static-release"
+release_root = "{path}/srv/pages"
+current_link = "{path}/current"
+carry = {{ source = "{path}/carried", destination = "site.conf" }}
+[brakes]
+deployment_store = "{path}/stops/deployment.cc"
+lifecycle_store = "{path}/stops/lifecycle.cc"
+"#,
+                path = path.display(),
+            ),
+        );
+        env
+    }
+
+    pub(crate) fn new(stable: u16) -> Self {
+        let directory = test_support::tempdir();
+        fs::set_permissions(directory.path(), Permissions::from_mode(0o755)).unwrap();
+        fs::create_dir_all(directory.path().join("etc/idunn/bindings")).unwrap();
+        fs::create_dir(directory.path().join("stops")).unwrap();
+        Self { directory, stable: ([127, 0, 0, 1], stable).into(), daemon: Mutex::default(), nginx: Vec::new() }
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        if name.is_empty() { self.directory.path().to_owned() } else { self.directory.path().join(name) }
+    }
+
+    fn bind(&self, target: &str, text: &str) {
+        Document::<Binding>::read(target, text.as_bytes()).unwrap_or_else(|problems| panic!("{problems}"));
+        fs::write(self.binding(target), text).unwrap();
+    }
+
+    pub(crate) fn binding(&self, target: &str) -> PathBuf {
+        self.path("etc/idunn/bindings").join(format!("{target}.toml"))
+    }
+
+    /// Commits all changes in the repository.
+    pub(crate) fn commit(&self) -> String {
+        commit(&self.path("origin"))
+    }
+
+    /// Commits the working `ledger` program and a version file.
+    pub(crate) fn commit_ledger(&self, version: &str) -> String {
+        add_program("ledger", &self.path("origin"));
+        fs::write(self.path("origin/version"), version).unwrap();
+        commit(&self.path("origin"))
+    }
+
+    /// Commits a file that is not part of the release.
+    pub(crate) fn commit_notes(&self, text: &str) -> String {
+        fs::write(self.path("origin/notes"), text).unwrap();
+        commit(&self.path("origin"))
+    }
+
+    /// Commits a program that exits immediately.
+    pub(crate) fn commit_broken(&self) -> String {
+        fs::write(self.path("origin/ledger"), "#!/bin/sh\necho this cannot work >&2\nexit 3\n").unwrap();
+        commit(&self.path("origin"))
+    }
+
+    pub(crate) fn commit_pages(&self, text: &str) -> String {
+        fs::write(self.path("origin/pages/index.html"), text).unwrap();
+        commit(&self.path("origin"))
+    }
+
+    /// A host whose service is behind an nginx, and a daemon.
+    pub(crate) fn behind(nginx: &nginx::Host) -> Self {
+        let mut env = Self::with_ledger();
+        env.use_nginx(nginx);
+        let binding = fs::read_to_string(env.binding("ledger")).unwrap();
+        let route = format!("driver = \"nginx-http\"\nconfig_path = {:?}", nginx.path().join("fragments/ledger.conf"));
+        env.bind("ledger", &binding.replace("driver = \"l4\"", &route));
+        env.serve();
+        env
+    }
+
+    /// Makes the next daemon use this nginx.
+    pub(crate) fn use_nginx(&mut self, nginx: &nginx::Host) {
+        let file = |name: &str| nginx.path().join(name).display().to_string();
+        self.nginx = vec![
+            ("IDUNN_NGINX_CONFIGURATION", file("nginx.conf")),
+            ("IDUNN_NGINX_PID_FILE", file("pid")),
+            ("IDUNN_NGINX_ERROR_LOG", file("error.log")),
+        ];
+    }
+
+    /// Starts the daemon, killing any running one first.
+    pub(crate) fn serve(&self) {
+        self.serve_with(&[]);
+    }
+
+    /// Starts the daemon with its default polling interval and limits.
+    pub(crate) fn serve_with_defaults(&self) {
+        self.run_daemon(&["serve"], &[]);
+    }
+
+    pub(crate) fn serve_with(&self, environment: &[(&str, String)]) {
+        self.run_daemon(&["serve", "--notice-millis", "20", "--stop-grace-seconds", "5", "--builds", "2"], environment);
+    }
+
+    fn run_daemon(&self, arguments: &[&str], environment: &[(&str, String)]) {
+        let mut daemon = self.daemon.lock().unwrap();
+        daemon.take();
+        let log = File::options().append(true).create(true).open(self.path("daemon.log")).unwrap();
+        let mut command = self.command(arguments);
+        command.envs(environment.iter().chain(&self.nginx).map(|(name, value)| (name, value))).stderr(log);
+        *daemon = Some(ProcessGuard::spawn(&mut command));
+    }
+
+    /// Returns the daemon's CPU time and its resident memory in bytes.
+    pub(crate) fn resource_usage(&self) -> (Duration, u64) {
+        let pid = self.daemon.lock().unwrap().as_ref().unwrap().pid();
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+        let fields: Vec<u64> =
+            stat.rsplit_once(')').unwrap().1.split_whitespace().map(|field| field.parse().unwrap_or(0)).collect();
+        // Fields 14, 15 and 24 of the line; ticks of 10 ms, pages of 4 KiB.
+        (Duration::from_millis((fields[11] + fields[12]) * 10), fields[21] * 4096)
+    }
+
+    /// Whether the daemon has exited.
+    pub(crate) fn daemon_exited(&self) -> bool {
+        self.daemon.lock().unwrap().as_mut().is_none_or(|daemon| daemon.child().try_wait().unwrap().is_some())
+    }
+
+    pub(crate) fn kill_daemon(&self) {
+        self.daemon.lock().unwrap().take();
+    }
+
+    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
+        self.command_of(IDUNN.as_ref(), arguments)
+    }
+
+    pub(crate) fn command_of(&self, program: &Path, arguments: &[&str]) -> Command {
+        let mut command = Command::new(program);
+        command.arg("--root").arg(self.directory.path()).args(arguments).stdin(Stdio::null());
+        command
+    }
+
+    /// Runs `idunn`.
+    pub(crate) fn idunn(&self, arguments: &[&str]) -> Output {
+        self.command(arguments).output().unwrap()
+    }
+
+    /// Runs `idunn-provision`.
+    pub(crate) fn provision(&self, arguments: &[&str]) -> Output {
+        self.command_of(&Path::new(IDUNN).with_file_name("idunn-provision"), arguments).output().unwrap()
+    }
+
+    /// Runs `idunn`, asserts that it succeeds, and returns its stdout.
+    pub(crate) fn run_ok(&self, arguments: &[&str]) -> String {
+        self.succeeded(arguments, self.idunn(arguments))
+    }
+
+    /// Asserts that a command succeeded and returns its stdout.
+    pub(crate) fn succeeded(&self, arguments: &[&str], output: Output) -> String {
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert!(
+            output.status.success(),
+            "{arguments:?}: {text}{}\n{}",
+            String::from_utf8_lossy(&output.stderr),
+            self.log()
+        );
+        text
+    }
+
+    pub(crate) fn log(&self) -> String {
+        fs::read_to_string(self.path("daemon.log")).unwrap_or_default()
+    }
+
+    /// Returns the JSON status of a target.
+    pub(crate) fn state(&self, target: &str) -> serde_json::Value {
+        let text = self.run_ok(&["status", target, "--output", "json"]);
+        let mut all: serde_json::Value = serde_json::from_str(&text).unwrap();
+        all["targets"][0].take()
+    }
+
+    /// Waits until a target has no queued or running transaction, and returns its status.
+    pub(crate) fn wait_idle(&self, target: &str) -> serde_json::Value {
+        eventually_blocking("the daemon to become idle", || {
+            let status = self.state(target);
+            let state = &status["state"];
+            let is_idle =
+                state["deployment"].is_null() && state["restart"].is_null() && state["queue"] == serde_json::json!([]);
+            if is_idle { Ok(status) } else { Err(format!("{status:#}\n{}", self.log())) }
+        })
+    }
+
+    /// Returns the instance ID and PID of each running service.
+    pub(crate) fn processes(&self) -> Vec<(Digest, u32)> {
+        let entries = fs::read_dir(self.path("var/lib/idunn/processes")).into_iter().flatten();
+        let found = entries.filter_map(|entry| {
+            let path = entry.unwrap().path();
+            let instance = format!("sha256-{}", path.file_name()?.to_str()?).parse().ok()?;
+            let record: serde_json::Value = serde_json::from_slice(&fs::read(path.join("kept")).ok()?).ok()?;
+            let pid = u32::try_from(record["service"][0].as_u64()?).ok()?;
+            os_linux::process::start_ticks(pid).ok()?.filter(|ticks| record["service"][1] == *ticks)?;
+            Some((instance, pid))
+        });
+        found.collect()
+    }
+
+    /// Sends a request to the stable endpoint and returns the status and body.
+    pub(crate) fn http(&self, method: &str, path: &str, body: &str) -> std::io::Result<(u16, String)> {
+        let mut connection = TcpStream::connect(self.stable)?;
+        connection.set_read_timeout(Some(Duration::from_secs(60)))?;
+        write!(connection, "{method} {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len())?;
+        let mut response = String::new();
+        connection.read_to_string(&mut response)?;
+        let status = response.split(' ').nth(1).and_then(|status| status.parse().ok());
+        let (_, body) = response.split_once("\r\n\r\n").ok_or(std::io::ErrorKind::UnexpectedEof)?;
+        Ok((status.ok_or(std::io::ErrorKind::InvalidData)?, body.to_owned()))
+    }
+}
+
+impl Drop for TestEnv {
+    fn drop(&mut self) {
+        self.kill_daemon();
+        // Kill the keepers and proxies, which outlive the daemon.
+        let directory = self.directory.path().to_string_lossy().into_owned();
+        for entry in fs::read_dir("/proc").unwrap().flatten() {
+            let arguments = fs::read(entry.path().join("cmdline")).unwrap_or_default();
+            let ours = String::from_utf8_lossy(&arguments).contains(&directory);
+            let pid =
+                entry.file_name().to_str().and_then(|pid| pid.parse().ok()).and_then(rustix::process::Pid::from_raw);
+            if let Some(pid) = pid.filter(|_| ours) {
+                let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
+            }
+        }
+        // Releases are read-only, so `TempDir` cannot remove them without root.
+        for entry in fs::read_dir(self.path("srv")).into_iter().flatten().flatten() {
+            let _ = idunn::release::remove(&entry.path());
+        }
+    }
+}
+
+/// Creates a repository. Compression is off, because compressing the executables would dominate the test time.
+pub(crate) fn init_repository(origin: &Path) {
+    git(origin, &["init", "--quiet", "--initial-branch=main"]);
+    git(origin, &["config", "core.compression", "0"]);
+}
+
+/// Copies an example service into a repository. It is stripped to make hashing and copying faster.
+fn add_program(name: &str, origin: &Path) {
+    let program = Path::new(IDUNN).with_file_name(format!("examples/staged-{name}"));
+    let status = Command::new("strip").arg("-o").arg(origin.join(name)).arg(program).status().unwrap();
+    assert!(status.success(), "strip failed: {status}");
+}
+
+fn commit(origin: &Path) -> String {
+    git(origin, &["add", "--all"]);
+    git(origin, &["commit", "--quiet", "--message", "change"]);
+    git(origin, &["rev-parse", "HEAD"])
+}
+
+pub(crate) fn git(origin: &Path, arguments: &[&str]) -> String {
+    let mut command = Command::new("git");
+    command.args(["-c", "user.name=A", "-c", "user.email=a@example.org"]).args(arguments).current_dir(origin);
+    let output = command.env("GIT_CONFIG_GLOBAL", "/dev/null").stdin(Stdio::null()).output().unwrap();
+    assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap().trim().to_owned()
+}
