@@ -39,7 +39,7 @@ fn report(name: &str, value: f64, unit: &str) {
     println!("{name:<40} {value:>12.2} {unit}");
 }
 
-/// Values that do not compress.
+/// Generates an incompressible value.
 fn value(mut seed: u64) -> Bytes {
     let mut bytes = Vec::with_capacity(VALUE_BYTES);
     while bytes.len() < VALUE_BYTES {
@@ -118,9 +118,9 @@ async fn puts(store: &Arc<Embedded>, concurrency: u64, scale: &Scale) -> Result<
     });
     join(writers.collect()).await?;
     let count = count.load(Ordering::Relaxed);
-    report(&format!("puts, {concurrency} at once"), count as f64 / start.elapsed().as_secs_f64(), "1/s");
+    report(&format!("puts, {concurrency} concurrent"), count as f64 / start.elapsed().as_secs_f64(), "1/s");
     report(
-        &format!("put latency, {concurrency} at once"),
+        &format!("put latency, {concurrency} concurrent"),
         nanos.load(Ordering::Relaxed) as f64 / count as f64 / 1e6,
         "ms",
     );
@@ -149,15 +149,15 @@ async fn updates(store: &Arc<Embedded>, scale: &Scale) -> Result<(), Error> {
     report(&format!("{} updates of {keys} keys", each * WRITERS), start.elapsed().as_secs_f64(), "s");
     let content = store.content_bytes().await?;
     report("live content", content.live as f64 / 1e6, "MB");
-    report("kept history", content.history as f64 / 1e6, "MB");
+    report("retained history", content.history as f64 / 1e6, "MB");
     report("file, peak", peak.load(Ordering::Relaxed) as f64 / 1e6, "MB");
     let size = store.disk_bytes()? as f64;
     report("file, at the end", size / 1e6, "MB");
     report("file / content", size / (content.live + content.history) as f64, "x");
     tokio::time::sleep(embedded::Options::default().quiet + Duration::from_secs(2)).await;
     let size = store.disk_bytes()? as f64;
-    report("file, after a quiet while", size / 1e6, "MB");
-    report("file / content, after a quiet while", size / (content.live + content.history) as f64, "x");
+    report("file, after idling", size / 1e6, "MB");
+    report("file / content, after idling", size / (content.live + content.history) as f64, "x");
     Ok(())
 }
 
@@ -179,11 +179,11 @@ async fn reads(store: &Arc<Embedded>, scale: &Scale) -> Result<(), Error> {
     let at = Some(store.compacted());
     let start = Instant::now();
     store.range(&range, RangeOptions { at, limit }).await?;
-    report("range of 10k in the past", millis(start.elapsed()), "ms");
+    report("range of 10k, old revision", millis(start.elapsed()), "ms");
     Ok(())
 }
 
-/// Everyone watches a key of its own, and one task follows everything.
+/// Measures write throughput with many idle watches and one watch on all keys.
 async fn watches(store: &Arc<Embedded>, scale: &Scale) -> Result<(), Error> {
     const WRITES: u64 = 2000;
     let revision = store.revision();
@@ -198,7 +198,7 @@ async fn watches(store: &Arc<Embedded>, scale: &Scale) -> Result<(), Error> {
             match all.next().await {
                 Some(Ok(WatchItem::Changes { .. })) => seen += 1,
                 Some(Ok(WatchItem::Progress(_))) => {}
-                Some(Err(why)) => return Err(why),
+                Some(Err(error)) => return Err(error),
                 None => return Err(Error::Closed),
             }
         }
@@ -217,7 +217,7 @@ async fn watches(store: &Arc<Embedded>, scale: &Scale) -> Result<(), Error> {
     join(writers.collect()).await?;
     join(vec![follower]).await?;
     let rate = WRITES as f64 / start.elapsed().as_secs_f64();
-    report(&format!("puts, 16 at once, {} idle watches", scale.watchers), rate, "1/s");
+    report(&format!("puts, 16 concurrent, {} idle watches", scale.watchers), rate, "1/s");
     drop(idle);
     Ok(())
 }

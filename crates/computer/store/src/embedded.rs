@@ -1,49 +1,62 @@
-//! The default driver: a durable file and its journal in a directory.
+//! The default driver: a redb data file and a write-ahead log (the *journal*) in one directory.
 //!
-//! **Writing.** While nobody else writes, a transaction is written by its caller. Otherwise transactions wait in a
-//! bounded queue: a dedicated thread takes all that wait, decides them in order, makes them durable together, tells the
-//! watchers and only then answers. So the cost of synchronising a file is shared, and a killed process loses nothing that
-//! was answered. What is synchronised is one record in a `journal`. Another thread, the `clerk`, brings the data file up
-//! to it meanwhile; only when the journal is full does everybody wait for that.
+//! # Writes
 //!
-//! **Reading.** Reads use redb's snapshots, and what was written since (`recent`); they never wait for who writes,
-//! except for those of the past. A read of a key takes a few microseconds, less than handing it to another thread, so it
-//! is done in place, and what is read again and again is remembered (`familiar`); a range is read in place up to
-//! `INLINE_ENTRIES` entries, and the rest on a blocking thread.
+//! 1. A transaction is evaluated against the current state under a single write lock (`write_lock`). If the lock is
+//!    uncontended, this happens on the caller's thread. Otherwise the transaction enters a bounded queue, which the
+//!    `writer` thread drains in batches.
+//! 2. Each batch is appended to the `journal` as one record with one fsync (group commit). From then on it survives a
+//!    crash: `recovery` replays the journal on open.
+//! 3. The changes are added to the `memtable`, published to watchers and acknowledged.
+//! 4. In the background, the `checkpointer` thread *flushes* the memtable to the data file. A *checkpoint* is a flush
+//!    followed by an fsync; it allows journal space to be reused. Writers wait for the data file only when the journal
+//!    cannot accept their batch.
 //!
-//! **Space.** History is trimmed in each write, a little more than the write adds. redb reuses
-//! freed pages; if the file is still much larger than its content when nothing is written for a
-//! while, the content is copied to a new file that replaces it (`shrink`).
+//! # Reads
 //!
-//! **Memory.** Pages are cached, and recent transactions are kept for watches that start slightly in
-//! the past. Both go when nothing is written for a while: the cache by closing the file and opening it
-//! again while nobody reads, the transactions because the log has them too.
+//! A read merges a redb snapshot with the memtable and does not wait for writers. Reads at an explicit revision, counts
+//! and new watches use the data file alone, so they first wait for a flush.
 //!
-//! **Failures.** redb refuses everything after an I/O error, such as a full disk. The file is then
-//! opened again at once, which takes about a millisecond: reads go on, and the outcome of the
-//! failed transactions is what is on disk. Without room, history goes first, then what still
-//! does not fit is refused; deleting leaves no history then, so it needs next to no room.
+//! A point read takes a few microseconds, less than a thread handoff, so it runs inline; hot keys are served from the
+//! `read_cache`. A range read runs inline for the first `INLINE_ENTRIES` entries and continues on a blocking thread.
+//!
+//! # Disk space
+//!
+//! Each flush can trim more history than it adds, and redb reuses the freed pages. If the file is still much larger
+//! than its content when the store is idle, it is replaced with a compact copy (`shrink`).
+//!
+//! # Memory
+//!
+//! An idle store frees its page cache by reopening the file while it has no readers. It also drops the recent
+//! transactions buffered for new watches, which can read them from the data file instead.
+//!
+//! # I/O errors
+//!
+//! After an I/O error, such as a full disk, redb fails every operation. The store then reopens the file, which takes
+//! about a millisecond. Reads continue, and the state on disk determines whether the affected transactions committed.
+//! On a full disk the store first discards history, then rejects writes that still do not fit. Deletions record no
+//! history in that state, so they need almost no space.
 
-mod book;
-mod clerk;
-mod decide;
-mod draft;
-mod familiar;
+mod batch;
+mod checkpointer;
+mod committer;
+mod evaluate;
 mod file;
 mod journal;
+mod memtable;
 mod options;
-mod pen;
 mod read;
-mod recent;
+mod read_cache;
 mod recovery;
 mod schema;
 mod shared;
 mod shrink;
-mod stage;
-mod step;
+mod staging;
 #[cfg(test)]
 mod tests;
 mod write;
+mod write_lock;
+mod write_txn;
 mod writer;
 
 pub use options::Options;
@@ -52,27 +65,27 @@ use crate::validate::{Limits, validate};
 use crate::watch::{Hub, Watch};
 use crate::{Commit, Entry, Error, KeyRange, RangeOptions, RangeResult, Revision, Store, Txn, WatchStream};
 use async_trait::async_trait;
+use batch::Request;
 use file::Directory;
-use pen::Desk;
 use shared::Shared;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use step::Request;
 use tokio::sync::{Semaphore, mpsc, oneshot};
+use write_lock::WriteLock;
 use writer::Writer;
 
-/// Entries of a range that are read without handing it to a blocking thread: well under a
-/// millisecond of work.
+/// Maximum number of entries that a range read scans before moving to a blocking thread. Scanning them takes well under
+/// a millisecond.
 const INLINE_ENTRIES: usize = 256;
 
-/// A store in a directory. Dropping it finishes the waiting transactions and releases the files.
+/// A durable store in a directory. Dropping it commits the queued transactions and unlocks the directory.
 pub struct Embedded {
     shared: Arc<Shared>,
     queue: Option<mpsc::Sender<Request>>,
-    /// One permit for each byte that may wait.
+    /// Limits the total size of queued transactions, at one permit per byte.
     queue_bytes: Arc<Semaphore>,
-    desk: Arc<Desk>,
+    write_lock: Arc<WriteLock>,
     writer: Option<JoinHandle<()>>,
     limits: Limits,
 }
@@ -82,11 +95,11 @@ impl Embedded {
     /// milliseconds, whatever the size of the store.
     ///
     /// # Errors
-    /// [`Error::Locked`] when another process, or another value in this one, has it open.
+    /// [`Error::Locked`] if the store is already open, in this process or another.
     pub fn open(directory: impl AsRef<Path>, options: Options) -> Result<Self, Error> {
         let directory = Directory::lock(directory.as_ref())?;
         directory.check_journal_format()?;
-        directory.clean()?;
+        directory.remove_temp()?;
         directory.check()?;
         let mut journal = directory.open_journal(&options)?;
         let file = recovery::open(&directory, &options, &mut journal)?;
@@ -94,8 +107,8 @@ impl Embedded {
         let hub = Arc::new(Hub::new(options.watch, Revision(state.revision)));
         let shared = Arc::new(Shared::new(options, hub, file, state));
         let (queue, requests) = mpsc::channel(options.queue_transactions.max(1));
-        let desk = Arc::new(Desk::new(journal));
-        let writer = Writer::new(shared.clone(), directory, desk.clone(), requests);
+        let write_lock = Arc::new(WriteLock::new(journal));
+        let writer = Writer::new(shared.clone(), directory, write_lock.clone(), requests);
         let writer = std::thread::Builder::new()
             .name("store-writer".into())
             .spawn(move || writer.run())
@@ -105,13 +118,13 @@ impl Embedded {
             shared,
             queue: Some(queue),
             queue_bytes: Arc::new(Semaphore::new(txn_bytes)),
-            desk,
+            write_lock,
             writer: Some(writer),
             limits: Limits { entry_bytes: options.max_entry_bytes, txn_bytes },
         })
     }
 
-    /// Bytes the data file takes on the device.
+    /// Returns the disk space allocated to the data file, in bytes.
     ///
     /// # Errors
     /// [`Error::Failed`] when the file cannot be examined.
@@ -119,32 +132,32 @@ impl Embedded {
         self.shared.file()?.disk_bytes()
     }
 
-    /// Bytes of live keys and values, and of kept history.
+    /// Returns the size of the live data and of the retained history.
     ///
     /// # Errors
     /// [`Error::Failed`] when the file cannot be read.
     pub async fn content_bytes(&self) -> Result<ContentBytes, Error> {
-        self.shared.shown().await;
+        self.shared.wait_for_flush().await;
         let state = self.shared.read(|snapshot| Ok(snapshot.state)).await?;
         Ok(ContentBytes { live: state.live_bytes, history: state.history_bytes })
     }
 
     async fn submit<T>(&self, request: impl FnOnce(oneshot::Sender<Result<T, Error>>) -> Request) -> Result<T, Error> {
-        let (answer, answered) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let queue = self.queue.as_ref().ok_or(Error::Closed)?;
-        if let Err(request) = self.desk.write_at_once(&self.shared, request(answer)) {
+        if let Err(request) = self.write_lock.try_commit_inline(&self.shared, request(reply)) {
             queue.send(request).await.map_err(|_| Error::Closed)?;
         }
-        answered.await.map_err(|_| Error::Closed)?
+        response.await.map_err(|_| Error::Closed)?
     }
 }
 
-/// What a store's file holds, see [`Embedded::content_bytes`].
+/// The logical size of a store. See [`Embedded::content_bytes`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ContentBytes {
     /// Bytes of live keys and values.
     pub live: u64,
-    /// Bytes of kept history.
+    /// Bytes of retained history.
     pub history: u64,
 }
 
@@ -177,18 +190,18 @@ impl Store for Embedded {
         let bytes = validate(&txn, self.limits)?;
         // `validate` keeps a transaction below the semaphore's size, which fits in a u32.
         let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let room = self.queue_bytes.clone().acquire_many_owned(permits).await.map_err(|_| Error::Closed)?;
-        self.submit(|answer| Request::Commit { txn, answer, room }).await
+        let permit = self.queue_bytes.clone().acquire_many_owned(permits).await.map_err(|_| Error::Closed)?;
+        self.submit(|reply| Request::Commit { txn, reply, permit }).await
     }
 
     async fn watch(&self, range: &KeyRange, after: Revision) -> Result<WatchStream, Error> {
-        self.shared.shown().await;
+        self.shared.wait_for_flush().await;
         self.shared.read(|snapshot| snapshot.check(Some(after))).await?;
         Ok(Box::pin(Watch::new(self.shared.hub.clone(), self.shared.clone(), range.clone(), after)))
     }
 
     async fn compact(&self, revision: Revision) -> Result<(), Error> {
-        self.submit(|answer| Request::Compact { revision, answer }).await
+        self.submit(|reply| Request::Compact { revision, reply }).await
     }
 
     fn revision(&self) -> Revision {

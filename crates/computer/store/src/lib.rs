@@ -1,7 +1,7 @@
 //! A revisioned key-value store behind one trait, and its drivers.
 //!
-//! The control plane keeps everything it knows here. The trait is the contract; every driver
-//! passes [`conformance`]. The default driver is [`embedded`]: one durable file, no server.
+//! The control plane stores all of its state here. [`Store`] defines the contract, and every driver passes the
+//! [`conformance`] suite. The default driver, [`embedded`], uses local files and needs no server.
 
 pub mod conformance;
 pub mod embedded;
@@ -19,9 +19,8 @@ use async_trait::async_trait;
 
 /// A revisioned, ordered key-value store with atomic transactions and gap-free watches.
 ///
-/// **Revisions** are store-wide: every committed transaction that changes something takes the
-/// next one, and every change in it carries that revision. A transaction that changes nothing
-/// takes none.
+/// **Revisions** are store-wide. Each transaction that changes data increments the revision, and all of its changes
+/// carry the new one. A transaction that changes nothing leaves the revision unchanged.
 ///
 /// **Durability**: [`Store::commit`] returns only when the transaction is on stable storage. A
 /// dropped future leaves the outcome unknown to the caller, never half applied.
@@ -41,7 +40,7 @@ pub trait Store: Send + Sync + 'static {
     /// [`Error::Compacted`] or [`Error::Future`] when `options.at` cannot be served.
     async fn range(&self, range: &KeyRange, options: RangeOptions) -> Result<RangeResult, Error>;
 
-    /// How many keys a range has. Drivers that can tell without reading the values do.
+    /// Counts the keys in a range. Drivers should override this if they can count without reading values.
     ///
     /// # Errors
     /// [`Error::Compacted`] or [`Error::Future`] when `at` cannot be served.
@@ -53,26 +52,25 @@ pub trait Store: Send + Sync + 'static {
     /// Applies all operations at one revision if every condition holds, else changes nothing.
     ///
     /// # Errors
-    /// [`Error::OutOfSpace`] when the disk is full: nothing was applied and the store goes on
-    /// serving reads. A failed condition is not an error, see [`Commit::Conflict`].
+    /// [`Error::OutOfSpace`] if the disk is full: nothing was applied, and reads continue to work. A failed condition
+    /// is not an error; see [`Commit::Conflict`].
     async fn commit(&self, txn: Txn) -> Result<Commit, Error>;
 
     /// Streams changes to a range with revision greater than `after`, in revision order, without
     /// gap or duplicate.
     ///
-    /// A consumer slower than the bounded buffer is cut off: its stream ends with
-    /// [`Error::WatchLagged`] and it must list again.
+    /// If a slow consumer overflows its buffer, the stream ends with [`Error::WatchLagged`] and the consumer must list
+    /// again.
     ///
     /// One [`WatchItem::Progress`] follows as soon as the watch has caught up, and further ones
     /// arrive from time to time while nothing in the range changes.
     ///
     /// # Errors
-    /// [`Error::Compacted`] when changes after `after` are no longer kept, [`Error::Future`] when
-    /// `after` has not happened.
+    /// [`Error::Compacted`] if `after` has been compacted, or [`Error::Future`] if it exceeds the current revision.
     async fn watch(&self, range: &KeyRange, after: Revision) -> Result<WatchStream, Error>;
 
-    /// Forgets history older than `revision`; the live value of each key is always kept. A
-    /// revision that is forgotten already changes nothing.
+    /// Discards history older than `revision`. Current values are always retained. Does nothing if `revision` is
+    /// already compacted.
     ///
     /// # Errors
     /// [`Error::Future`] when `revision` is beyond the current one.

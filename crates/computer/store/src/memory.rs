@@ -1,4 +1,4 @@
-//! The in-memory driver: for tests, and the model that other drivers are compared with.
+//! The in-memory driver, used in tests and as the reference model for other drivers.
 
 use crate::validate::{Limits, validate};
 use crate::watch::{ChangeLog, Chunk, Event, Hub, Watch, WatchOptions};
@@ -11,16 +11,16 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Bounds of a [`Memory`] store.
+/// Limits of a [`Memory`] store.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Transactions of history kept; older ones are compacted away.
+    /// Maximum number of revisions retained. Older ones are compacted.
     pub history_revisions: u64,
-    /// Bytes of one key and its value.
+    /// Maximum combined size of a key and its value.
     pub max_entry_bytes: usize,
-    /// Bytes of one transaction.
+    /// Maximum size of a transaction.
     pub max_txn_bytes: usize,
-    /// Bounds of watching.
+    /// Limits for watches.
     pub watch: WatchOptions,
 }
 
@@ -35,7 +35,7 @@ impl Default for Options {
     }
 }
 
-/// A store that lives and dies with the process. "Stable storage" is its own memory.
+/// A non-persistent store. Its contents are lost when it is dropped.
 pub struct Memory {
     shared: Arc<Shared>,
     hub: Arc<Hub>,
@@ -60,7 +60,7 @@ impl Default for Memory {
 }
 
 impl Memory {
-    /// An empty store.
+    /// Creates an empty store.
     #[must_use]
     pub fn new(options: Options) -> Self {
         let hub = Arc::new(Hub::new(options.watch, Revision::default()));
@@ -92,7 +92,7 @@ impl State {
         Ok(requested)
     }
 
-    /// The range as it was at a kept revision: the live entries with every later change undone.
+    /// Reconstructs the range at revision `at` by undoing all later changes.
     fn snapshot(&self, range: &KeyRange, at: Revision) -> BTreeMap<Bytes, Entry> {
         let mut entries: BTreeMap<_, _> = self.within(range).map(|(key, entry)| (key.clone(), entry.clone())).collect();
         for event in self.log.iter().rev().take_while(|event| event.revision > at) {

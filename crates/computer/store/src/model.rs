@@ -1,10 +1,10 @@
-//! The types that cross the [`Store`](crate::Store) seam.
+//! The argument, result and error types of the [`Store`](crate::Store) trait.
 
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use std::num::NonZeroUsize;
 
-/// A store-wide, strictly increasing transaction number. Zero is "before everything".
+/// A store-wide, strictly increasing transaction number. An empty store is at revision zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision(pub u64);
 
@@ -14,14 +14,14 @@ impl std::fmt::Display for Revision {
     }
 }
 
-/// A live value with the revisions that made it.
+/// A key and its value, with their creation and modification revisions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// The key.
     pub key: Bytes,
     /// The value.
     pub value: Bytes,
-    /// The revision at which the key last came into being.
+    /// The revision at which the key was most recently created.
     pub created: Revision,
     /// The revision of its newest change.
     pub modified: Revision,
@@ -78,7 +78,7 @@ impl KeyRange {
 pub struct RangeOptions {
     /// Read the snapshot of this revision; `None` reads the newest.
     pub at: Option<Revision>,
-    /// At most this many entries.
+    /// Maximum number of entries to return.
     pub limit: Option<NonZeroUsize>,
 }
 
@@ -89,11 +89,11 @@ pub struct RangeResult {
     pub entries: Vec<Entry>,
     /// The revision of the snapshot.
     pub revision: Revision,
-    /// Whether the limit cut off further entries.
+    /// Whether more entries exist beyond the limit.
     pub more: bool,
 }
 
-/// What must hold of a key for a transaction to apply.
+/// A precondition on one key of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// The key has no live value.
@@ -130,9 +130,9 @@ pub enum Op {
 /// most one operation of a transaction.
 #[derive(Clone, Debug, Default)]
 pub struct Txn {
-    /// What must hold.
+    /// The preconditions, each with the key that it applies to.
     pub conditions: Vec<(Bytes, Condition)>,
-    /// What then changes.
+    /// The operations to apply.
     pub ops: Vec<Op>,
 }
 
@@ -213,30 +213,30 @@ pub enum WatchItem {
     Progress(Revision),
 }
 
-/// A live watch; dropping it ends it.
+/// A stream of watch items. Dropping it cancels the watch.
 pub type WatchStream = BoxStream<'static, Result<WatchItem, Error>>;
 
 /// Why a store operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The revision is older than the kept history.
-    #[error("revision {requested} has been compacted; the oldest kept is {oldest}")]
+    /// The revision is older than the retained history.
+    #[error("revision {requested} has been compacted; the oldest available is {oldest}")]
     Compacted {
-        /// What was asked for.
+        /// The requested revision.
         requested: Revision,
-        /// What is kept.
+        /// The oldest readable revision.
         oldest: Revision,
     },
-    /// The revision has not happened.
+    /// The revision is greater than the current one.
     #[error("revision {requested} is in the future; the newest is {newest}")]
     Future {
-        /// What was asked for.
+        /// The requested revision.
         requested: Revision,
-        /// What exists.
+        /// The current revision.
         newest: Revision,
     },
-    /// The watcher read slower than changes arrived and was cut off.
+    /// The watch was terminated because its consumer fell too far behind.
     #[error("the watch fell behind and was cut off; list again")]
     WatchLagged,
     /// Another process has the files open.
@@ -245,15 +245,15 @@ pub enum Error {
         /// The store's path.
         path: String,
     },
-    /// No room is left on the device; the transaction was not applied.
+    /// The disk is full. The transaction was not applied.
     #[error("no space left for the store")]
     OutOfSpace,
     /// An entry or a transaction is larger than the store's limit.
-    #[error("{bytes} bytes are more than the {limit} that the store takes at once")]
+    #[error("{bytes} bytes exceed the store's limit of {limit} bytes")]
     TooLarge {
-        /// Its size.
+        /// The actual size in bytes.
         bytes: usize,
-        /// What would fit.
+        /// The maximum size in bytes.
         limit: usize,
     },
     /// A transaction was malformed (empty key, key changed twice).

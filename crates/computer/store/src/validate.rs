@@ -1,15 +1,15 @@
-//! The rules every transaction must meet before any driver looks at it.
+//! Transaction validation shared by all drivers.
 
 use crate::{Error, KeyRange, Op, Txn};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
-/// What a driver accepts.
+/// A driver's size limits.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// Bytes of one key and its value.
+    /// Maximum combined size of a key and its value.
     pub(crate) entry_bytes: usize,
-    /// Bytes of all keys and values of one transaction.
+    /// Maximum total size of a transaction's keys and values.
     pub(crate) txn_bytes: usize,
 }
 

@@ -1,10 +1,9 @@
 //! Watches, shared by the drivers that run in this process.
 //!
-//! A driver publishes each committed transaction once, to the [`Hub`]. The hub keeps a bounded
-//! ring of recent transactions and hands each one to the watchers whose range it touches, found
-//! through an index, so a watcher of other keys costs nothing. A watch that starts before the
-//! ring reads the driver's own log ([`ChangeLog`]) at the pace of its consumer until it meets the
-//! ring. A watch is a plain stream: it owns no task.
+//! A driver publishes each committed transaction to the [`Hub`]. The hub keeps recent transactions in a bounded ring
+//! buffer and uses an index to deliver each one only to watchers of the changed keys. A watch whose start revision is
+//! older than the ring first reads the driver's [`ChangeLog`], at its consumer's pace, until it catches up. A watch is
+//! a plain stream and owns no task.
 
 mod hub;
 mod index;
@@ -18,19 +17,18 @@ pub(crate) use stream::{ChangeLog, Chunk, Watch};
 use crate::{Change, Revision};
 use std::time::Duration;
 
-/// Bounds of watching.
+/// Limits for watches.
 #[derive(Clone, Copy, Debug)]
 pub struct WatchOptions {
-    /// Recent transactions kept in memory for watches that start slightly in the past.
+    /// Maximum number of recent transactions buffered for watches that start at a slightly older revision.
     pub ring_transactions: usize,
-    /// Bytes of keys and values that the kept transactions may hold.
+    /// Maximum total size of those recent transactions.
     pub ring_bytes: usize,
-    /// Transactions that may wait for one slow consumer before it is cut off.
+    /// Maximum number of transactions queued for one consumer. Exceeding it terminates the watch.
     pub buffer_transactions: usize,
-    /// Bytes of keys and values that may wait for one slow consumer. A single larger transaction
-    /// is still delivered.
+    /// Maximum total size of the transactions queued for one consumer. A single larger transaction is still delivered.
     pub buffer_bytes: usize,
-    /// Longest silence of a watch before it reports progress.
+    /// Interval between progress notifications on an idle watch.
     pub progress_interval: Duration,
 }
 

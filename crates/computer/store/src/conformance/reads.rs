@@ -1,6 +1,6 @@
-//! Promises about reading, now and in the past.
+//! Conformance cases for reads at the current and at past revisions.
 
-use super::{all_keys, bytes, delete, delete_prefix, done, get, list, put, value};
+use super::{all_keys, bytes, commit, delete, delete_prefix, get, list, put, value};
 use crate::{Error, KeyRange, Op, RangeOptions, Revision, Store};
 use bytes::Bytes;
 use std::num::NonZeroUsize;
@@ -10,14 +10,14 @@ fn limited(limit: usize, at: Option<Revision>) -> RangeOptions {
 }
 
 pub(super) async fn ranges_are_ordered_and_limited(store: &dyn Store) {
-    let revision = done(store, ["b", "a/2", "a/10", "c", "a/1"].map(|key| put(key, key)).into()).await;
+    let revision = commit(store, ["b", "a/2", "a/10", "c", "a/1"].map(|key| put(key, key)).into()).await;
     let keys = |entries: &[(String, String)]| entries.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>();
     let (entries, more) = list(store, &KeyRange::prefix("a/"), RangeOptions::default()).await;
     assert_eq!((keys(&entries), more), (vec!["a/1".into(), "a/10".into(), "a/2".into()], false));
     let (entries, more) = list(store, &KeyRange::prefix("a/"), limited(2, None)).await;
     assert_eq!((keys(&entries), more), (vec!["a/1".into(), "a/10".into()], true));
     let (_, more) = list(store, &KeyRange::prefix("a/"), limited(3, None)).await;
-    assert!(!more, "a limit that is just reached cuts off nothing");
+    assert!(!more, "`more` is false when the count equals the limit");
     let (entries, _) = list(store, &KeyRange { start: bytes("a/2"), end: None }, RangeOptions::default()).await;
     assert_eq!(keys(&entries), ["a/2", "b", "c"]);
     let (entries, _) = list(store, &KeyRange::key("a/1"), RangeOptions::default()).await;
@@ -25,10 +25,10 @@ pub(super) async fn ranges_are_ordered_and_limited(store: &dyn Store) {
     let inverted = KeyRange { start: bytes("z"), end: Some(bytes("a")) };
     assert_eq!(list(store, &inverted, RangeOptions::default()).await, (vec![], false));
     let result = store.range(&all_keys(), RangeOptions::default()).await;
-    assert_eq!(result.map(|result| result.revision), Ok(revision), "a range tells its revision");
+    assert_eq!(result.map(|result| result.revision), Ok(revision), "a range reports its revision");
 }
 
-pub(super) async fn the_past_stays_readable(store: &dyn Store) {
+pub(super) async fn past_revisions_are_readable(store: &dyn Store) {
     let mut expected = vec![vec![]];
     let steps: [Vec<Op>; 7] = [
         vec![put("a", "1"), put("b", "1")],
@@ -40,7 +40,7 @@ pub(super) async fn the_past_stays_readable(store: &dyn Store) {
         vec![put("b", "4")],
     ];
     for ops in steps {
-        done(store, ops).await;
+        commit(store, ops).await;
         expected.push(list(store, &all_keys(), RangeOptions::default()).await.0);
     }
     assert_eq!(expected[3], [("a".into(), "2".into()), ("c".into(), "1".into())]);
@@ -60,9 +60,9 @@ pub(super) async fn the_past_stays_readable(store: &dyn Store) {
     assert_eq!(old.map(|entry| (entry.created, entry.modified)), Some((Revision(1), Revision(2))));
 }
 
-pub(super) async fn pages_of_one_revision_fit_together(store: &dyn Store) {
+pub(super) async fn pagination_at_one_revision_is_consistent(store: &dyn Store) {
     let names: Vec<_> = (0..20).map(|number| format!("k/{number:02}")).collect();
-    done(store, names.iter().map(|name| put(name, "old")).collect()).await;
+    commit(store, names.iter().map(|name| put(name, "old")).collect()).await;
     let at = Some(store.revision());
     let mut range = KeyRange::prefix("k/");
     let mut seen = Vec::new();
@@ -70,24 +70,24 @@ pub(super) async fn pages_of_one_revision_fit_together(store: &dyn Store) {
         let (page, more) = list(store, &range, limited(3, at)).await;
         seen.extend(page);
         // Changes between the pages must not be seen.
-        done(store, vec![put("k/00a", "new"), delete("k/10"), put("k/19", "new"), put("k/99", "new")]).await;
-        done(store, vec![delete("k/15")]).await;
+        commit(store, vec![put("k/00a", "new"), delete("k/10"), put("k/19", "new"), put("k/99", "new")]).await;
+        commit(store, vec![delete("k/15")]).await;
         if !more {
             break;
         }
         let last = &seen.last().expect("a page with more to come has entries").0;
-        range.start = KeyRange::key(bytes(last)).end.expect("one key has an end");
+        range.start = KeyRange::key(bytes(last)).end.expect("a single-key range has an upper bound");
     }
     assert_eq!(seen, names.into_iter().map(|name| (name, "old".to_owned())).collect::<Vec<_>>());
 }
 
-pub(super) async fn large_ranges_are_whole(store: &dyn Store) {
+pub(super) async fn large_ranges_are_complete(store: &dyn Store) {
     const COUNT: usize = 3000;
     for first in (0..COUNT).step_by(500) {
-        done(store, (first..first + 500).map(|number| put(&format!("n/{number:05}"), "v")).collect()).await;
+        commit(store, (first..first + 500).map(|number| put(&format!("n/{number:05}"), "v")).collect()).await;
     }
     let at = Some(store.revision());
-    done(store, vec![delete_prefix("n/00"), put("n/99999", "v")]).await;
+    commit(store, vec![delete_prefix("n/00"), put("n/99999", "v")]).await;
     for (at, count) in [(at, COUNT), (None, COUNT - 1000 + 1)] {
         let (entries, more) = list(store, &KeyRange::prefix("n/"), RangeOptions { at, limit: None }).await;
         assert_eq!((entries.len(), more), (count, false));
@@ -97,9 +97,9 @@ pub(super) async fn large_ranges_are_whole(store: &dyn Store) {
     }
 }
 
-pub(super) async fn compacted_and_future_revisions_are_refused(store: &dyn Store) {
+pub(super) async fn compacted_and_future_revisions_are_rejected(store: &dyn Store) {
     for number in 0..10 {
-        done(store, vec![put("a", &number.to_string()), put(&format!("b/{number}"), "v")]).await;
+        commit(store, vec![put("a", &number.to_string()), put(&format!("b/{number}"), "v")]).await;
     }
     let newest = store.revision();
     let future = Error::Future { requested: Revision(newest.0 + 1), newest };
@@ -115,11 +115,11 @@ pub(super) async fn compacted_and_future_revisions_are_refused(store: &dyn Store
     assert_eq!(store.get(b"a", Some(Revision(5))).await, Err(compacted.clone()));
     let options = RangeOptions { at: Some(Revision(5)), limit: None };
     assert_eq!(store.range(&all_keys(), options).await.map(|_| ()), Err(compacted));
-    assert_eq!(value(store, "a", Some(Revision(6))).await.as_deref(), Some("5"), "the oldest kept is readable");
+    assert_eq!(value(store, "a", Some(Revision(6))).await.as_deref(), Some("5"), "the oldest revision is readable");
     assert_eq!(value(store, "b/0", None).await.as_deref(), Some("v"), "live values stay");
-    store.compact(Revision(2)).await.expect("compacting what is compacted changes nothing");
+    store.compact(Revision(2)).await.expect("compacting an already compacted revision is a no-op");
     assert_eq!(store.compacted(), Revision(6));
-    store.compact(newest).await.expect("everything before the newest can go");
+    store.compact(newest).await.expect("compaction up to the newest revision succeeds");
     assert_eq!(value(store, "a", Some(newest)).await.as_deref(), Some("9"));
     let all = store.range(&KeyRange::prefix(Bytes::new()), RangeOptions::default()).await;
     assert_eq!(all.map(|result| result.entries.len()), Ok(11));

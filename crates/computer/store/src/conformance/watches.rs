@@ -1,6 +1,6 @@
-//! Promises about watching.
+//! Conformance cases for watches.
 
-use super::{LAG_TRANSACTIONS, all_keys, bytes, delete, delete_prefix, done, get, next, next_changes, put, watch};
+use super::{LAG_TRANSACTIONS, all_keys, bytes, commit, delete, delete_prefix, get, next, next_changes, put, watch};
 use crate::{Change, Error, KeyRange, Op, RangeOptions, Revision, Store, WatchItem, WatchStream};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -29,14 +29,14 @@ async fn expect(watch: &mut WatchStream, revision: Revision, changes: &[&str]) {
 
 pub(super) async fn live_changes_arrive_in_order(store: &dyn Store) {
     let mut stream = watch(store, &all_keys(), Revision(0)).await;
-    let first = done(store, vec![put("b", "1"), put("a", "1")]).await;
+    let first = commit(store, vec![put("b", "1"), put("a", "1")]).await;
     expect(&mut stream, first, &["b: none -> 1", "a: none -> 1"]).await;
-    let second = done(store, vec![put("a", "2")]).await;
-    let third = done(store, vec![delete("b"), delete("none")]).await;
+    let second = commit(store, vec![put("a", "2")]).await;
+    let third = commit(store, vec![delete("b"), delete("none")]).await;
     expect(&mut stream, second, &["a: 1 -> 2"]).await;
     expect(&mut stream, third, &["b: 1 -> none"]).await;
-    done(store, vec![delete("none")]).await;
-    let fourth = done(store, vec![put("b", "2"), delete_prefix("a")]).await;
+    commit(store, vec![delete("none")]).await;
+    let fourth = commit(store, vec![put("b", "2"), delete_prefix("a")]).await;
     let (_, changes) = next_changes(&mut stream).await;
     let entry = get(store, "b", None).await.expect("b was put");
     assert_eq!(changes[0], Change::Put { entry, previous: None }, "a put carries the entry as it is read");
@@ -44,16 +44,16 @@ pub(super) async fn live_changes_arrive_in_order(store: &dyn Store) {
     assert_eq!(fourth.0, third.0 + 1);
 }
 
-pub(super) async fn only_the_range_is_seen(store: &dyn Store) {
-    done(store, vec![put("a/0", "0")]).await;
+pub(super) async fn changes_are_filtered_by_range(store: &dyn Store) {
+    commit(store, vec![put("a/0", "0")]).await;
     let start = store.revision();
     let mut prefix = watch(store, &KeyRange::prefix("a/"), start).await;
     let mut key = watch(store, &KeyRange::key("a/2"), start).await;
     let mut between = watch(store, &KeyRange { start: bytes("a/2"), end: Some(bytes("b/1")) }, start).await;
     let mut inverted = watch(store, &KeyRange { start: bytes("b"), end: Some(bytes("a")) }, start).await;
-    let first = done(store, vec![put("a/1", "1"), put("a/2", "1"), put("b/0", "1"), put("b/1", "1")]).await;
-    done(store, vec![put("c", "1")]).await;
-    let third = done(store, vec![put("a/2", "2"), put("a/20", "2")]).await;
+    let first = commit(store, vec![put("a/1", "1"), put("a/2", "1"), put("b/0", "1"), put("b/1", "1")]).await;
+    commit(store, vec![put("c", "1")]).await;
+    let third = commit(store, vec![put("a/2", "2"), put("a/20", "2")]).await;
     expect(&mut prefix, first, &["a/1: none -> 1", "a/2: none -> 1"]).await;
     expect(&mut prefix, third, &["a/2: 1 -> 2", "a/20: none -> 2"]).await;
     expect(&mut key, first, &["a/2: none -> 1"]).await;
@@ -63,12 +63,12 @@ pub(super) async fn only_the_range_is_seen(store: &dyn Store) {
     assert!(matches!(next(&mut inverted).await, Ok(WatchItem::Progress(_))), "an empty range sees no change");
 }
 
-pub(super) async fn the_past_is_replayed(store: &dyn Store) {
-    done(store, vec![put("a", "1"), put("b", "1")]).await;
-    done(store, vec![put("a", "2")]).await;
-    done(store, vec![delete("a")]).await;
-    done(store, vec![put("other", "1")]).await;
-    done(store, vec![put("a", "3"), delete("b")]).await;
+pub(super) async fn history_is_replayed(store: &dyn Store) {
+    commit(store, vec![put("a", "1"), put("b", "1")]).await;
+    commit(store, vec![put("a", "2")]).await;
+    commit(store, vec![delete("a")]).await;
+    commit(store, vec![put("other", "1")]).await;
+    commit(store, vec![put("a", "3"), delete("b")]).await;
     let expected: [(u64, &[&str]); 4] = [
         (1, &["a: none -> 1", "b: none -> 1"]),
         (2, &["a: 1 -> 2"]),
@@ -82,14 +82,14 @@ pub(super) async fn the_past_is_replayed(store: &dyn Store) {
             expect(&mut stream, Revision(*revision), changes).await;
         }
         match next(&mut stream).await {
-            Ok(WatchItem::Progress(at)) => assert_eq!(at, Revision(5), "a watch tells when it has caught up"),
-            other => panic!("progress must follow the past, not {other:?}"),
+            Ok(WatchItem::Progress(at)) => assert_eq!(at, Revision(5), "a watch reports progress once caught up"),
+            other => panic!("expected progress after the replay, got {other:?}"),
         }
     }
 }
 
-/// Watches that begin at every stage of the work all see the same history.
-pub(super) async fn no_gap_no_duplicate_under_writers(store: Arc<dyn Store>) {
+/// Watches started at different points during concurrent writes all see the same history.
+pub(super) async fn no_gaps_or_duplicates_with_concurrent_writers(store: Arc<dyn Store>) {
     const WRITERS: usize = 4;
     const WRITES: usize = 150;
     let writers: Vec<_> = (0..WRITERS)
@@ -99,7 +99,7 @@ pub(super) async fn no_gap_no_duplicate_under_writers(store: Arc<dyn Store>) {
                 for number in 0..WRITES {
                     let own = format!("w/{writer}/{}", number % 7);
                     let op = if number % 5 == 4 { delete(&own) } else { put(&own, &number.to_string()) };
-                    done(&*store, vec![op, put("w/last", &format!("{writer}/{number}"))]).await;
+                    commit(&*store, vec![op, put("w/last", &format!("{writer}/{number}"))]).await;
                 }
             })
         })
@@ -129,7 +129,8 @@ pub(super) async fn no_gap_no_duplicate_under_writers(store: Arc<dyn Store>) {
 
 /// Lists at a revision and applies every change after it, checking order and continuity.
 async fn follow(store: &dyn Store, range: &KeyRange, after: Revision, last: Revision) -> BTreeMap<Bytes, crate::Entry> {
-    let list = store.range(range, RangeOptions { at: Some(after), limit: None }).await.expect("the past is kept");
+    let list =
+        store.range(range, RangeOptions { at: Some(after), limit: None }).await.expect("the revision is retained");
     let mut state: BTreeMap<_, _> = list.entries.into_iter().map(|entry| (entry.key.clone(), entry)).collect();
     let mut stream = watch(store, range, after).await;
     let mut at = after;
@@ -140,12 +141,12 @@ async fn follow(store: &dyn Store, range: &KeyRange, after: Revision, last: Revi
                 assert_eq!(revision, at, "progress never runs ahead of the changes");
                 continue;
             }
-            Err(why) => panic!("a watch failed: {why}"),
+            Err(error) => panic!("a watch failed: {error}"),
         };
         assert_eq!(revision.0, at.0 + 1, "every transaction arrives once and in order");
         at = revision;
         for change in changes {
-            assert_eq!(change.previous(), state.get(change.key()), "a change tells what was before");
+            assert_eq!(change.previous(), state.get(change.key()), "a change carries the previous entry");
             match change {
                 Change::Put { entry, .. } => state.insert(entry.key.clone(), entry),
                 Change::Delete { previous } => state.remove(&previous.key),
@@ -155,15 +156,15 @@ async fn follow(store: &dyn Store, range: &KeyRange, after: Revision, last: Revi
     state
 }
 
-pub(super) async fn compacted_and_future_starts_are_refused(store: &dyn Store) {
+pub(super) async fn compacted_and_future_start_revisions_are_rejected(store: &dyn Store) {
     for number in 0..10 {
-        done(store, vec![put("a", &number.to_string())]).await;
+        commit(store, vec![put("a", &number.to_string())]).await;
     }
     store.compact(Revision(6)).await.expect("compacting works");
-    let refused = store.watch(&all_keys(), Revision(5)).await.map(|_| ());
-    assert_eq!(refused, Err(Error::Compacted { requested: Revision(5), oldest: Revision(6) }));
-    let refused = store.watch(&all_keys(), Revision(11)).await.map(|_| ());
-    assert_eq!(refused, Err(Error::Future { requested: Revision(11), newest: Revision(10) }));
+    let rejected = store.watch(&all_keys(), Revision(5)).await.map(|_| ());
+    assert_eq!(rejected, Err(Error::Compacted { requested: Revision(5), oldest: Revision(6) }));
+    let rejected = store.watch(&all_keys(), Revision(11)).await.map(|_| ());
+    assert_eq!(rejected, Err(Error::Future { requested: Revision(11), newest: Revision(10) }));
     let mut stream = watch(store, &all_keys(), Revision(6)).await;
     for number in 7..=10u64 {
         let change = format!("a: {} -> {}", number - 2, number - 1);
@@ -171,18 +172,18 @@ pub(super) async fn compacted_and_future_starts_are_refused(store: &dyn Store) {
     }
 }
 
-pub(super) async fn a_lagging_watch_is_cut_off(store: Arc<dyn Store>) {
+pub(super) async fn lagging_watch_is_terminated(store: Arc<dyn Store>) {
     let mut slow = watch(&*store, &KeyRange::prefix("k/"), Revision(0)).await;
-    assert_eq!(next(&mut slow).await, Ok(WatchItem::Progress(Revision(0))), "a watch of nothing has caught up");
-    let mut elsewhere = watch(&*store, &KeyRange::prefix("other/"), Revision(0)).await;
-    assert_eq!(next(&mut elsewhere).await, Ok(WatchItem::Progress(Revision(0))));
+    assert_eq!(next(&mut slow).await, Ok(WatchItem::Progress(Revision(0))), "a watch on an empty store is caught up");
+    let mut unrelated = watch(&*store, &KeyRange::prefix("other/"), Revision(0)).await;
+    assert_eq!(next(&mut unrelated).await, Ok(WatchItem::Progress(Revision(0))));
     const WRITERS: usize = 50;
     let writers: Vec<_> = (0..WRITERS)
         .map(|writer| {
             let store = store.clone();
             tokio::spawn(async move {
                 for number in 0..LAG_TRANSACTIONS / WRITERS {
-                    done(&*store, vec![put(&format!("k/{writer}"), &number.to_string())]).await;
+                    commit(&*store, vec![put(&format!("k/{writer}"), &number.to_string())]).await;
                 }
             })
         })
@@ -191,20 +192,20 @@ pub(super) async fn a_lagging_watch_is_cut_off(store: Arc<dyn Store>) {
         writer.await.expect("no writer waits for a slow watch");
     }
     let mut seen = 0;
-    let why = loop {
+    let error = loop {
         match next(&mut slow).await {
             Ok(WatchItem::Changes { revision, .. }) => {
                 seen += 1;
-                assert_eq!(revision, Revision(seen), "what still arrives has no gap");
+                assert_eq!(revision, Revision(seen), "delivered revisions are contiguous");
             }
             Ok(WatchItem::Progress(_)) => {}
-            Err(why) => break why,
+            Err(error) => break error,
         }
     };
-    assert_eq!(why, Error::WatchLagged);
-    assert!(has_ended(&mut slow).await, "a cut-off watch has ended");
-    let last = done(&*store, vec![put("other/a", "1")]).await;
-    expect(&mut elsewhere, last, &["other/a: none -> 1"]).await;
+    assert_eq!(error, Error::WatchLagged);
+    assert!(has_ended(&mut slow).await, "the stream ends after the lag error");
+    let last = commit(&*store, vec![put("other/a", "1")]).await;
+    expect(&mut unrelated, last, &["other/a: none -> 1"]).await;
 }
 
 async fn has_ended(stream: &mut WatchStream) -> bool {
@@ -216,15 +217,15 @@ pub(super) async fn progress_is_reported(store: &dyn Store) {
     assert_eq!(next(&mut stream).await, Ok(WatchItem::Progress(Revision(0))));
     let mut last = Revision(0);
     for number in 0..3 {
-        let revision = done(store, vec![put("loud", &number.to_string())]).await;
-        // A report may have been due just before the write.
+        let revision = commit(store, vec![put("loud", &number.to_string())]).await;
+        // A progress notification from before the write may still be pending.
         while last < revision {
             match next(&mut stream).await {
                 Ok(WatchItem::Progress(at)) => {
                     assert!(at >= last, "progress never goes back");
                     last = at;
                 }
-                other => panic!("only progress can come, not {other:?}"),
+                other => panic!("expected progress, got {other:?}"),
             }
         }
         assert_eq!(last, revision);
@@ -242,7 +243,7 @@ pub(super) async fn many_watches_see_their_own_key(store: &dyn Store) {
         streams.push(watch(store, &range, Revision(0)).await);
     }
     let ops = (0..COUNT).map(|number| Op::Put { key: format!("k/{number:04}").into(), value: "v".into() });
-    let revision = done(store, ops.collect()).await;
+    let revision = commit(store, ops.collect()).await;
     for (number, stream) in streams.iter_mut().enumerate() {
         expect(stream, revision, &[&format!("k/{number:04}: none -> v")]).await;
     }

@@ -1,4 +1,4 @@
-//! The store's files: the lock that keeps other processes out, and the storage below the B-trees.
+//! The store's directory, its lock file, and the storage backend through which redb accesses the data file.
 
 use super::Options;
 use super::journal::{self, Journal};
@@ -13,12 +13,12 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
-const DATA: &str = "store.redb";
-const SHRUNK: &str = "store.redb.new";
-const JOURNAL: &str = "journal";
-const LOCK: &str = "lock";
+const DATA_FILE: &str = "store.redb";
+const TEMP_FILE: &str = "store.redb.new";
+const JOURNAL_FILE: &str = "journal";
+const LOCK_FILE: &str = "lock";
 
-/// The directory of a store, held by this process while the value lives.
+/// A store directory, exclusively locked until dropped.
 #[derive(Debug)]
 pub(super) struct Directory {
     path: PathBuf,
@@ -26,8 +26,7 @@ pub(super) struct Directory {
 }
 
 impl Drop for Directory {
-    /// Closing alone would not do: a child process that is just being started may still hold a
-    /// copy of the descriptor.
+    /// Unlocks explicitly, because a child process between fork and exec may still hold a copy of the descriptor.
     fn drop(&mut self) {
         if let Err(cause) = self.lock.unlock() {
             tracing::warn!(%cause, path = %self.path.display(), "cannot release the store's lock");
@@ -38,13 +37,13 @@ impl Drop for Directory {
 impl Directory {
     /// Creates the directory if needed and takes its lock.
     pub(super) fn lock(path: &Path) -> Result<Self, Error> {
-        let failed = |what: &str, cause: io::Error| failure(&format!("{what} in {}", path.display()), &cause);
+        let failed = |context: &str, cause: io::Error| failure(&format!("{context} in {}", path.display()), &cause);
         std::fs::create_dir_all(path).map_err(|cause| failed("cannot create the store directory", cause))?;
         let lock = OpenOptions::new()
             .create(true)
             .truncate(false)
             .write(true)
-            .open(path.join(LOCK))
+            .open(path.join(LOCK_FILE))
             .map_err(|cause| failed("cannot open the lock file", cause))?;
         match lock.try_lock() {
             Ok(()) => Ok(Self { path: path.to_owned(), lock }),
@@ -53,23 +52,23 @@ impl Directory {
         }
     }
 
-    /// Refuses a store of which a file is missing: going on would forget what was acknowledged. The data file is made
-    /// first, and is empty until there is a journal.
+    /// Fails if the data file or the journal is missing, because continuing would lose acknowledged writes. In a new
+    /// store the data file is created first and stays empty until the journal exists.
     pub(super) fn check(&self) -> Result<(), Error> {
         let length = |name| match std::fs::metadata(self.path.join(name)) {
             Ok(file) => Ok(Some(file.len())),
             Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(cause) => Err(failure(&format!("cannot look at {name} in {}", self.path.display()), &cause)),
+            Err(cause) => Err(failure(&format!("cannot stat {name} in {}", self.path.display()), &cause)),
         };
         let missing = |name: &str, help: &str| {
-            Err(Error::Failed(format!("{name} is missing in {}: bring it back, or {help}", self.path.display())))
+            Err(Error::Failed(format!("{name} is missing in {}: restore it, or {help}", self.path.display())))
         };
-        match (length(DATA)?, length(JOURNAL)?) {
-            (None, Some(_)) => missing(DATA, "remove the directory to begin anew"),
+        match (length(DATA_FILE)?, length(JOURNAL_FILE)?) {
+            (None, Some(_)) => missing(DATA_FILE, "remove the directory to start with an empty store"),
             (Some(1..), None) => {
-                missing(JOURNAL, "make an empty file of that name to go on without what was written last")
+                missing(JOURNAL_FILE, "create an empty file with that name to continue without the most recent writes")
             }
-            (None, None) => File::create_new(self.path.join(DATA))
+            (None, None) => File::create_new(self.path.join(DATA_FILE))
                 .map(drop)
                 .map_err(|cause| failure(&format!("cannot create the data file in {}", self.path.display()), &cause)),
             (Some(_), _) => Ok(()),
@@ -78,56 +77,56 @@ impl Directory {
 
     /// Rejects a journal in an unknown format. Must run before any file is modified.
     pub(super) fn check_journal_format(&self) -> Result<(), Error> {
-        let path = self.path.join(JOURNAL);
+        let path = self.path.join(JOURNAL_FILE);
         journal::check_format(&path).map_err(|cause| failure(&format!("cannot open {}", path.display()), &cause))
     }
 
-    /// Removes what was left behind when a data file was being made or shrunk.
-    pub(super) fn clean(&self) -> Result<(), Error> {
-        match std::fs::remove_file(self.path.join(SHRUNK)) {
+    /// Removes the temporary file left by an interrupted creation or shrink.
+    pub(super) fn remove_temp(&self) -> Result<(), Error> {
+        match std::fs::remove_file(self.path.join(TEMP_FILE)) {
             Ok(()) => Ok(()),
             Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(cause) => Err(failure(&format!("cannot remove a left-over in {}", self.path.display()), &cause)),
+            Err(cause) => Err(failure(&format!("cannot remove a temporary file in {}", self.path.display()), &cause)),
         }
     }
 
     /// Opens the data file, creating an empty one if there is none.
     pub(super) fn open_data(&self, options: &Options) -> Result<OpenFile, Error> {
-        self.open_data_in(Room::Ample, options)
+        self.open_data_with(Allocation::Preallocate, options)
     }
 
-    /// The same, on a device with or without room.
-    pub(super) fn open_data_in(&self, room: Room, options: &Options) -> Result<OpenFile, Error> {
-        let path = self.path.join(DATA);
+    /// Like `open_data`, with the given allocation policy.
+    pub(super) fn open_data_with(&self, allocation: Allocation, options: &Options) -> Result<OpenFile, Error> {
+        let path = self.path.join(DATA_FILE);
         let data =
-            std::fs::metadata(&path).map_err(|cause| failure(&format!("cannot look at {}", path.display()), &cause))?;
+            std::fs::metadata(&path).map_err(|cause| failure(&format!("cannot stat {}", path.display()), &cause))?;
         if data.len() == 0 {
-            // Made elsewhere and moved here whole: redb refuses a file that it was laying out when it was killed.
-            self.clean()?;
-            drop(OpenFile::open(&self.path.join(SHRUNK), options.cache_bytes, room)?);
+            // Initialize a temporary file and rename it: redb rejects a file whose initialization was interrupted.
+            self.remove_temp()?;
+            drop(OpenFile::open(&self.path.join(TEMP_FILE), options.cache_bytes, allocation)?);
             self.replace_data()?;
         }
-        let opened = OpenFile::open(&path, options.cache_bytes, room)?;
+        let opened = OpenFile::open(&path, options.cache_bytes, allocation)?;
         self.sync()?;
         Ok(opened)
     }
 
     /// Opens the journal, creating an empty one if there is none.
     pub(super) fn open_journal(&self, options: &Options) -> Result<Journal, Error> {
-        let path = self.path.join(JOURNAL);
+        let path = self.path.join(JOURNAL_FILE);
         Journal::open(&path, options.journal_bytes)
             .map_err(|cause| failure(&format!("cannot open {}", path.display()), &cause))
     }
 
     /// Opens the file that will replace the data file.
-    pub(super) fn open_shrunk(&self, cache_bytes: usize) -> Result<OpenFile, Error> {
-        self.clean()?;
-        OpenFile::open(&self.path.join(SHRUNK), cache_bytes, Room::Ample)
+    pub(super) fn open_temp(&self, cache_bytes: usize) -> Result<OpenFile, Error> {
+        self.remove_temp()?;
+        OpenFile::open(&self.path.join(TEMP_FILE), cache_bytes, Allocation::Preallocate)
     }
 
-    /// Puts the shrunk file, which must be synchronised, in the place of the data file.
+    /// Renames the temporary file over the data file. The caller must have fsynced it.
     pub(super) fn replace_data(&self) -> Result<(), Error> {
-        std::fs::rename(self.path.join(SHRUNK), self.path.join(DATA))
+        std::fs::rename(self.path.join(TEMP_FILE), self.path.join(DATA_FILE))
             .map_err(|cause| failure(&format!("cannot replace the data file in {}", self.path.display()), &cause))?;
         self.sync()
     }
@@ -135,35 +134,35 @@ impl Directory {
     fn sync(&self) -> Result<(), Error> {
         File::open(&self.path)
             .and_then(|directory| directory.sync_all())
-            .map_err(|cause| failure(&format!("cannot synchronise {}", self.path.display()), &cause))
+            .map_err(|cause| failure(&format!("cannot fsync {}", self.path.display()), &cause))
     }
 }
 
-/// Bytes of a full device that are left to deletions, which write before they give anything back.
-const RESERVE: u64 = 1 << 20;
+/// Disk space reserved for deletions, which must write new pages before they free old ones.
+const DELETION_RESERVE_BYTES: u64 = 1 << 20;
 
-/// The room on the device, as far as a growing file is concerned. It grows by up to its own size.
+/// How disk blocks are allocated when the data file grows. redb may double the file in one step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Room {
-    /// It takes the blocks for all of that at once, or does not grow.
-    Ample,
-    /// It grows, and takes blocks as it needs them. One may turn out to be missing; the step fails as a whole then.
-    Scarce,
+pub(super) enum Allocation {
+    /// Allocate all blocks up front, or fail without growing.
+    Preallocate,
+    /// Fall back to a sparse file if the disk is full. A later write may then fail, which aborts its transaction.
+    AllowSparse,
 }
 
 /// An open database file.
 pub(super) struct OpenFile {
     pub(super) db: Database,
     file: Arc<Storage>,
-    readers: Reader,
+    readers: ReaderGuard,
 }
 
-/// Held while a file is being read.
+/// Counts as an active reader of the file until dropped.
 #[derive(Clone, Default)]
-pub(super) struct Reader(Arc<()>);
+pub(super) struct ReaderGuard(Arc<()>);
 
 impl OpenFile {
-    fn open(path: &Path, cache_bytes: usize, room: Room) -> Result<Self, Error> {
+    fn open(path: &Path, cache_bytes: usize, allocation: Allocation) -> Result<Self, Error> {
         let file = OpenOptions::new()
             .create(true)
             .truncate(false)
@@ -171,125 +170,124 @@ impl OpenFile {
             .write(true)
             .open(path)
             .map_err(|cause| failure(&format!("cannot open {}", path.display()), &cause))?;
-        let size = file.metadata().map_err(|cause| failure(&format!("cannot examine {}", path.display()), &cause))?;
+        let size = file.metadata().map_err(|cause| failure(&format!("cannot stat {}", path.display()), &cause))?;
         let file = Arc::new(Storage {
             file,
             retired: RwLock::new(false),
-            moved: AtomicU64::new(0),
-            makes_do: AtomicBool::new(room == Room::Scarce),
+            io_bytes: AtomicU64::new(0),
+            allow_sparse: AtomicBool::new(allocation == Allocation::AllowSparse),
             has_holes: AtomicBool::new(size.blocks() * 512 < size.len()),
         });
         let db = Database::builder()
             .set_cache_size(cache_bytes)
             .create_with_backend(Backend(file.clone()))
             .map_err(|cause| store_error("cannot open the data file", cause.into()))?;
-        Ok(Self { db, file, readers: Reader::default() })
+        Ok(Self { db, file, readers: ReaderGuard::default() })
     }
 
-    /// Writes what the last commit left in memory. As long as there is such a page, redb looks for it in every part of
-    /// its cache whenever it reads one that is not cached; only a commit that frees nothing leaves none.
-    pub(super) fn write_cached(&self) -> Result<(), redb::Error> {
+    /// Writes out the dirty pages left by the last commit. While any exist, redb searches every cache shard for them on
+    /// each cache miss. Only a commit that frees no pages leaves none, hence the empty transaction.
+    pub(super) fn write_dirty_pages(&self) -> Result<(), redb::Error> {
         Ok(self.begin_write()?.commit()?)
     }
 
-    /// Starts a transaction that will leave the file ready to be opened fast after a crash.
+    /// Starts a write transaction with quick repair enabled, so that the file opens fast after a crash.
     pub(super) fn begin_write(&self) -> Result<WriteTransaction, redb::Error> {
         let mut txn = self.db.begin_write()?;
         txn.set_quick_repair(true);
         Ok(txn)
     }
 
-    /// From now on this handle changes nothing, so the file can be opened again. Reads in
-    /// progress go on.
+    /// Makes all further writes through this handle fail, so that the file can be reopened. Reads continue to work.
     pub(super) fn retire(&self) {
         *self.file.retired.write().unwrap_or_else(PoisonError::into_inner) = true;
     }
 
-    /// Says what to do when the device has less room than the file wants to grow by.
-    pub(super) fn expect(&self, room: Room) {
-        self.file.makes_do.store(room == Room::Scarce, Ordering::Relaxed);
+    /// Sets the allocation policy for future growth.
+    pub(super) fn set_allocation(&self, allocation: Allocation) {
+        self.file.allow_sparse.store(allocation == Allocation::AllowSparse, Ordering::Relaxed);
     }
 
-    /// Whether there is room beyond what deletions may need: on the device, or in the file, by what it holds.
+    /// Returns whether at least `DELETION_RESERVE_BYTES` is free, on disk or inside the file given `content` bytes of data.
     pub(super) fn has_reserve(&self, content: u64) -> bool {
-        let (taken, free) = self.room();
+        let (allocated, free) = self.disk_usage();
         // Values leave up to half of their pages empty.
-        free.max(taken.saturating_sub(content.saturating_mul(2))) >= RESERVE
+        free.max(allocated.saturating_sub(content.saturating_mul(2))) >= DELETION_RESERVE_BYTES
     }
 
-    /// Whether the file will take so many bytes of changes whatever they are, when something else on the device has taken
-    /// `others` bytes first.
-    pub(super) fn has_room(&self, changes: u64, others: u64) -> bool {
-        let (taken, free) = self.room();
-        // It grows by up to its own size, or not at all; and what is free inside may be in pieces too small.
-        free.saturating_sub(others) >= taken.max(2 * changes).max(RESERVE)
+    /// Returns whether `changes` bytes are certain to fit after other files have used `others` more bytes of the disk.
+    pub(super) fn has_space(&self, changes: u64, others: u64) -> bool {
+        let (allocated, free) = self.disk_usage();
+        // The file may need to double, and its free pages may be too fragmented to use.
+        free.saturating_sub(others) >= allocated.max(2 * changes).max(DELETION_RESERVE_BYTES)
     }
 
-    /// Bytes that the file has on the device, and that it could still take.
-    fn room(&self) -> (u64, u64) {
+    /// Returns the bytes allocated to the file and the bytes free on its file system.
+    fn disk_usage(&self) -> (u64, u64) {
         (self.disk_bytes().unwrap_or(u64::MAX), free_bytes(&self.file.file).unwrap_or(0))
     }
 
-    /// Whether the device has all its blocks, which are taken now if there are any.
-    pub(super) fn is_whole(&self) -> bool {
-        !self.file.has_holes.load(Ordering::Relaxed) || self.file.fill()
+    /// Tries to allocate any holes in the file. Returns whether it is fully allocated.
+    pub(super) fn ensure_allocated(&self) -> bool {
+        !self.file.has_holes.load(Ordering::Relaxed) || self.file.fill_holes()
     }
 
-    /// To be held as long as something is read.
-    pub(super) fn reader(&self) -> Reader {
+    /// Returns a guard to hold for the duration of a read.
+    pub(super) fn reader(&self) -> ReaderGuard {
         self.readers.clone()
     }
 
-    /// Whether nothing is being read.
-    pub(super) fn is_unread(&self) -> bool {
+    pub(super) fn has_no_readers(&self) -> bool {
         Arc::strong_count(&self.readers.0) == 1
     }
 
-    /// Bytes read and written since it was opened: the cache holds no more.
-    pub(super) fn moved_bytes(&self) -> u64 {
-        self.file.moved.load(Ordering::Relaxed)
+    /// Returns the bytes read and written since the file was opened, an upper bound on the page cache's size.
+    pub(super) fn io_bytes(&self) -> u64 {
+        self.file.io_bytes.load(Ordering::Relaxed)
     }
 
-    /// Bytes the file takes on the device.
+    /// Returns the disk space allocated to the file.
     pub(super) fn disk_bytes(&self) -> Result<u64, Error> {
-        taken_bytes(&self.file.file).map_err(|cause| failure("cannot examine the data file", &cause))
+        allocated_bytes(&self.file.file).map_err(|cause| failure("cannot stat the data file", &cause))
     }
 }
 
 #[derive(Debug)]
 struct Storage {
     file: File,
-    /// Held shared by each change, so that none is under way once it is set.
+    /// Every write holds the read lock, so no write is in flight once this is set.
     retired: RwLock<bool>,
     /// Bytes read and written.
-    moved: AtomicU64,
-    makes_do: AtomicBool,
-    /// Whether it may be longer than its blocks.
+    io_bytes: AtomicU64,
+    allow_sparse: AtomicBool,
+    /// Whether the file may be sparse.
     has_holes: AtomicBool,
 }
 
 impl Storage {
-    /// Takes the blocks that are missing.
-    fn fill(&self) -> bool {
+    /// Allocates the file's holes. Returns whether that succeeded.
+    fn fill_holes(&self) -> bool {
         let filled = self.file.metadata().and_then(|file| allocate(&self.file, file.len())).is_ok();
         self.has_holes.store(!filled, Ordering::Relaxed);
         filled
     }
 
-    fn change<T>(&self, change: impl FnOnce() -> io::Result<T>) -> Result<T, BackendError> {
+    fn modify<T>(&self, modify: impl FnOnce() -> io::Result<T>) -> Result<T, BackendError> {
         let retired = self.retired.read().unwrap_or_else(PoisonError::into_inner);
         if *retired {
-            return Err(BackendError::Io(io::Error::other("the file has been opened again elsewhere")));
+            return Err(BackendError::Io(io::Error::other(
+                "the data file has been reopened; this handle is read-only",
+            )));
         }
-        change().map_err(BackendError::Io)
+        modify().map_err(BackendError::Io)
     }
 
     fn count(&self, bytes: usize) {
-        self.moved.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.io_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 }
 
-/// What redb reads and writes. Its own file type has no size limit and cannot be retired.
+/// Replaces redb's own file backend, which neither limits growth nor can be retired.
 #[derive(Debug)]
 struct Backend(Arc<Storage>);
 
@@ -303,18 +301,17 @@ impl StorageBackend for Backend {
         self.0.file.read_exact_at(out, offset)
     }
 
-    /// A grown file has its blocks at once. So a device without room is noticed here, before
-    /// anything was written, and all later writes inside the file find theirs.
+    /// Preallocates when growing, so that a full disk is detected here instead of in the middle of later writes.
     fn set_len(&self, len: u64) -> Result<(), io::Error> {
-        Ok(self.0.change(|| {
+        Ok(self.0.modify(|| {
             let old = self.0.file.metadata()?.len();
             if len <= old {
                 return self.0.file.set_len(len);
             }
             let Err(cause) = allocate(&self.0.file, len) else { return Ok(()) };
-            // Some file systems keep what they could allocate.
+            // Some file systems keep a partial allocation after a failure.
             self.0.file.set_len(old)?;
-            if !is_out_of_space(&cause) || !self.0.makes_do.load(Ordering::Relaxed) {
+            if !is_out_of_space(&cause) || !self.0.allow_sparse.load(Ordering::Relaxed) {
                 return Err(cause);
             }
             self.0.has_holes.store(true, Ordering::Relaxed);
@@ -323,21 +320,21 @@ impl StorageBackend for Backend {
     }
 
     fn sync_data(&self) -> Result<(), io::Error> {
-        Ok(self.0.change(|| self.0.file.sync_data())?)
+        Ok(self.0.modify(|| self.0.file.sync_data())?)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
         self.0.count(data.len());
-        Ok(self.0.change(|| self.0.file.write_all_at(data, offset))?)
+        Ok(self.0.modify(|| self.0.file.write_all_at(data, offset))?)
     }
 }
 
-/// Gives a file this length, and all its blocks where the file system can: as long as the reserve is left.
+/// Extends a file to `len`, preallocating where supported. Fails if less than `DELETION_RESERVE_BYTES` would remain free.
 fn allocate(file: &File, len: u64) -> io::Result<()> {
     if len == 0 {
         return Ok(());
     }
-    let needed = len.saturating_sub(taken_bytes(file)?).saturating_add(RESERVE);
+    let needed = len.saturating_sub(allocated_bytes(file)?).saturating_add(DELETION_RESERVE_BYTES);
     if free_bytes(file).is_some_and(|free| free < needed) {
         return Err(Errno::NOSPC.into());
     }
@@ -347,30 +344,30 @@ fn allocate(file: &File, len: u64) -> io::Result<()> {
     }
 }
 
-/// Bytes a file takes on its device.
-fn taken_bytes(file: &File) -> io::Result<u64> {
+/// Returns the disk space allocated to a file.
+fn allocated_bytes(file: &File) -> io::Result<u64> {
     Ok(file.metadata()?.blocks() * 512)
 }
 
-/// Bytes that a file's device could still take, unless its file system does not say.
+/// Returns the free space of the file system that holds `file`, if it reports any size.
 fn free_bytes(file: &File) -> Option<u64> {
-    let device = fstatvfs(file).ok().filter(|device| device.f_blocks > 0)?;
-    Some(device.f_bavail.saturating_mul(device.f_frsize))
+    let stats = fstatvfs(file).ok().filter(|stats| stats.f_blocks > 0)?;
+    Some(stats.f_bavail.saturating_mul(stats.f_frsize))
 }
 
-fn failure(what: &str, cause: &io::Error) -> Error {
-    if is_out_of_space(cause) { Error::OutOfSpace } else { Error::Failed(format!("{what}: {cause}")) }
+fn failure(context: &str, cause: &io::Error) -> Error {
+    if is_out_of_space(cause) { Error::OutOfSpace } else { Error::Failed(format!("{context}: {cause}")) }
 }
 
-/// Translates a redb error, naming what was attempted.
-pub(super) fn store_error(what: &str, cause: redb::Error) -> Error {
+/// Converts a redb error, prefixing its message with `context`.
+pub(super) fn store_error(context: &str, cause: redb::Error) -> Error {
     match cause {
-        redb::Error::Io(cause) => failure(what, &cause),
-        cause => Error::Failed(format!("{what}: {cause}")),
+        redb::Error::Io(cause) => failure(context, &cause),
+        cause => Error::Failed(format!("{context}: {cause}")),
     }
 }
 
-/// Whether the device, or what this process may take of it, is full.
+/// Returns whether the error indicates a full disk, an exceeded quota or a file size limit.
 pub(super) fn is_out_of_space(cause: &io::Error) -> bool {
     matches!(cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge)
 }

@@ -1,13 +1,14 @@
-//! The journal: what was written since the data file was last synchronised.
+//! The journal: a write-ahead log of the transactions committed since the last checkpoint.
 //!
-//! To synchronise the data file is to write pages all over it and to wait for the device twice. A
-//! group of transactions is durable sooner as one record in a file whose blocks exist; the data file
-//! then follows in memory, and on the device while the journal goes on. For that it has two halves: one
-//! is written, and begins again when the data file on the device has what the other one has.
+//! A durable commit to the data file writes scattered pages and needs two fsyncs. Appending one record to a
+//! preallocated file needs one sequential write and one fsync. The journal has two equal segments that are used
+//! alternately, so appends continue in one while the other is checkpointed. A segment is reused only after a checkpoint
+//! covers all of its records.
 //!
-//! A record is a salt, the revision before it, its length, a checksum, and operations. The salt, which the
-//! file begins with, is new whenever that is laid out anew, and known to nobody, so that no value can be made
-//! to look like a record. Records of earlier turns stay behind; their revisions tell that they are old.
+//! A record consists of a salt, the preceding revision, the payload length, a CRC-32 and the encoded transactions. The
+//! salt is also stored at the start of the file. It is random and changes whenever the file is reinitialized, so a
+//! client cannot craft a value that looks like a record. Old records are not erased; recovery recognizes them by their
+//! revision.
 //!
 //! The salt at the start of the file is followed by a magic string and the format version. Every future format must
 //! keep both at these offsets. Release 0.1.0 wrote format 1 with zeros in their place.
@@ -20,10 +21,10 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-const SALT: usize = 16;
-const HEAD: usize = SALT + 8 + 4 + 4;
-/// Where the first half begins: the block before it is never written again.
-const START: u64 = 4096;
+const SALT_BYTES: usize = 16;
+const RECORD_HEADER_BYTES: usize = SALT_BYTES + 8 + 4 + 4;
+/// Offset of the first segment. The header block before it is written only once.
+const FIRST_SEGMENT_OFFSET: u64 = 4096;
 
 const MAGIC: &[u8; 8] = b"SWCJRNL\0";
 const FORMAT_VERSION: u32 = 1;
@@ -36,125 +37,140 @@ const DELETE_RANGE: u8 = 3;
 #[derive(Debug)]
 pub(super) struct Journal {
     file: File,
-    half: u64,
-    salt: [u8; SALT],
-    /// Where the half begins that is being written.
-    begin: u64,
-    /// Where the next record goes.
+    segment_bytes: u64,
+    salt: [u8; SALT_BYTES],
+    /// Offset of the active segment.
+    segment_start: u64,
+    /// Offset of the next record.
     end: u64,
-    /// The revision at which this half began: the other one has nothing newer.
-    turned: u64,
-    /// Bytes of the other half that may still be needed.
-    left: u64,
-    /// Whether its blocks exist.
-    laid_out: bool,
+    /// The revision at the last segment switch. The previous segment contains nothing newer.
+    switch_revision: u64,
+    /// Bytes in the previous segment that recovery may still need.
+    previous_len: u64,
+    /// Whether the header is written and both segments are allocated.
+    preallocated: bool,
 }
 
 impl Journal {
     /// Opens the journal, creating an empty one if there is none.
     pub(super) fn open(path: &Path, max_bytes: u64) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).truncate(false).read(true).write(true).open(path)?;
-        let half = max_bytes / 2;
+        let segment_bytes = max_bytes / 2;
         let salt = rand::random();
-        Ok(Self { file, half, salt, begin: START, end: START, turned: 0, left: 0, laid_out: false })
+        Ok(Self {
+            file,
+            segment_bytes,
+            salt,
+            segment_start: FIRST_SEGMENT_OFFSET,
+            end: FIRST_SEGMENT_OFFSET,
+            switch_revision: 0,
+            previous_len: 0,
+            preallocated: false,
+        })
     }
 
-    /// Whether the data file on the device lacks something.
-    pub(super) fn is_ahead(&self) -> bool {
+    /// Returns whether the journal may hold records that are not checkpointed.
+    pub(super) fn has_records(&self) -> bool {
         self.len() > 0
     }
 
-    /// Bytes that may have to be applied again.
+    /// Returns the number of bytes that recovery may have to replay.
     pub(super) fn len(&self) -> u64 {
-        self.left + self.end - self.begin
+        self.previous_len + self.end - self.segment_start
     }
 
-    /// Bytes of the device that it will take as soon as it is written to.
-    pub(super) fn missing_bytes(&self) -> u64 {
-        if self.laid_out { 0 } else { START + 2 * self.half }
+    /// Returns the disk space that preallocation still needs.
+    pub(super) fn unallocated_bytes(&self) -> u64 {
+        if self.preallocated { 0 } else { FIRST_SEGMENT_OFFSET + 2 * self.segment_bytes }
     }
 
-    /// Whether there is room for transactions of so many bytes, on the device too, when the data file there has everything
-    /// up to the revision `synchronised`.
-    pub(super) fn has_room(&mut self, bytes: usize, synchronised: u64) -> io::Result<bool> {
-        let size = (HEAD + bytes) as u64;
-        let fits = size <= self.half && (self.fits(size) || self.turned <= synchronised);
-        Ok(fits && (self.laid_out || self.lay_out()?))
+    /// Returns whether a payload of `bytes` can be appended, given the last checkpoint. Preallocates the file if
+    /// needed.
+    pub(super) fn has_space(&mut self, bytes: usize, checkpointed_revision: u64) -> io::Result<bool> {
+        let size = (RECORD_HEADER_BYTES + bytes) as u64;
+        let fits = size <= self.segment_bytes && (self.fits(size) || self.switch_revision <= checkpointed_revision);
+        Ok(fits && (self.preallocated || self.preallocate()?))
     }
 
     fn fits(&self, size: u64) -> bool {
-        self.end + size <= self.begin + self.half
+        self.end + size <= self.segment_start + self.segment_bytes
     }
 
-    /// Makes transactions durable that follow the revision `after`. There must be room for them. Answers whether this
-    /// began the other half: the data file has to be synchronised up to that revision before the next.
+    /// Appends and fsyncs the transactions that follow revision `after`. The caller must have checked `has_space`.
+    ///
+    /// Returns `true` if the journal switched segments. `after` must then be checkpointed before the next switch.
     pub(super) fn append(&mut self, after: u64, transactions: &Transactions) -> io::Result<bool> {
         let Transactions(payload) = transactions;
         let length = u32::try_from(payload.len()).map_err(io::Error::other)?;
-        let mut record = Vec::with_capacity(HEAD + payload.len());
+        let mut record = Vec::with_capacity(RECORD_HEADER_BYTES + payload.len());
         record.extend(self.salt);
         record.extend(after.to_be_bytes());
         record.extend(length.to_be_bytes());
         record.extend(checksum(after, payload).to_be_bytes());
         record.extend(payload);
         let size = record.len() as u64;
-        let turns = !self.fits(size);
-        if turns {
-            self.left = self.end - self.begin;
-            self.begin = if self.begin == START { START + self.half } else { START };
-            (self.end, self.turned) = (self.begin, after);
+        let switches = !self.fits(size);
+        if switches {
+            self.previous_len = self.end - self.segment_start;
+            self.segment_start = if self.segment_start == FIRST_SEGMENT_OFFSET {
+                FIRST_SEGMENT_OFFSET + self.segment_bytes
+            } else {
+                FIRST_SEGMENT_OFFSET
+            };
+            (self.end, self.switch_revision) = (self.segment_start, after);
         }
         self.file.write_all_at(&record, self.end)?;
         self.file.sync_data()?;
         self.end += size;
-        Ok(turns)
+        Ok(switches)
     }
 
-    /// Writes the header, and zeros, so that records find their blocks.
-    fn lay_out(&mut self) -> io::Result<bool> {
+    /// Writes the header and zero-fills both segments, so that appends never allocate. Returns `false` on a full disk.
+    fn preallocate(&mut self) -> io::Result<bool> {
         let mut blocks = [&self.salt[..], MAGIC, &FORMAT_VERSION.to_be_bytes()].concat();
-        blocks.resize(usize::try_from(self.missing_bytes()).map_err(io::Error::other)?, 0);
+        blocks.resize(usize::try_from(self.unallocated_bytes()).map_err(io::Error::other)?, 0);
         match self.file.write_all_at(&blocks, 0).and_then(|()| self.file.sync_all()) {
-            Ok(()) => self.laid_out = true,
-            // What there is is left to others.
+            Ok(()) => self.preallocated = true,
+            // Leave the remaining space to the data file.
             Err(cause) if is_out_of_space(&cause) => self.file.set_len(0)?,
             Err(cause) => return Err(cause),
         }
-        Ok(self.laid_out)
+        Ok(self.preallocated)
     }
 
-    /// Begins again at the start: the data file on the device has everything.
+    /// Rewinds to the first segment. All records must have been checkpointed.
     pub(super) fn restart(&mut self) {
-        (self.begin, self.end, self.turned, self.left) = (START, START, 0, 0);
+        (self.segment_start, self.end, self.switch_revision, self.previous_len) =
+            (FIRST_SEGMENT_OFFSET, FIRST_SEGMENT_OFFSET, 0, 0);
     }
 
-    /// Gives its blocks back. The data file has everything.
+    /// Truncates the file to free its disk space. All records must have been checkpointed.
     pub(super) fn release(&mut self) -> io::Result<()> {
         self.restart();
-        self.laid_out = false;
+        self.preallocated = false;
         self.salt = rand::random();
         self.file.set_len(0)
     }
 
-    /// What the journal has, oldest first: a revision, and the transactions that follow it. The oldest may be from before
-    /// the data file was last synchronised, and some of those may be missing.
+    /// Returns all valid records, oldest first, each as its preceding revision and its transactions. Records from
+    /// before the last checkpoint may be included and may have gaps.
     ///
     /// # Errors
-    /// When it cannot be read.
+    /// If the file cannot be read or is corrupt.
     pub(super) fn read(&self) -> io::Result<Vec<(u64, Vec<Txn>)>> {
         let mut bytes = vec![0; usize::try_from(self.file.metadata()?.len()).map_err(io::Error::other)?];
         self.file.read_exact_at(&mut bytes, 0)?;
         let (mut rest, mut records) = (&bytes[..], Vec::new());
-        let salt = rest.get(..SALT).unwrap_or_default();
+        let salt = rest.get(..SALT_BYTES).unwrap_or_default();
         if salt.iter().all(|byte| *byte == 0) {
-            // Not even laid out, unless there is something else.
+            // A zero salt means that the file was never initialized, so the rest must be zero too.
             let empty = rest.iter().all(|byte| *byte == 0);
             return if empty { Ok(records) } else { Err(damaged()) };
         }
         while !rest.is_empty() {
-            match record(&mut rest, salt) {
+            match parse_record(&mut rest, salt) {
                 Some((after, payload)) => records.push((after, decode(payload).ok_or_else(damaged)?)),
-                // The rest of one that was partly written over, or of one whose writing was interrupted.
+                // Skip over a torn or partly overwritten record.
                 None => rest = &rest[1..],
             }
         }
@@ -169,9 +185,9 @@ pub(super) fn check_format(path: &Path) -> io::Result<()> {
     let mut header = Vec::new();
     match File::open(path) {
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(()),
-        file => file?.take(START).read_to_end(&mut header)?,
+        file => file?.take(FIRST_SEGMENT_OFFSET).read_to_end(&mut header)?,
     };
-    let after_salt = header.get(SALT..).unwrap_or_default();
+    let after_salt = header.get(SALT_BYTES..).unwrap_or_default();
     let version = after_salt.strip_prefix(MAGIC).and_then(<[u8]>::first_chunk).copied().map(u32::from_be_bytes);
     match version {
         Some(FORMAT_VERSION) => Ok(()),
@@ -184,15 +200,15 @@ pub(super) fn check_format(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Takes a whole record with that salt.
-fn record<'a>(rest: &mut &'a [u8], salt: &[u8]) -> Option<(u64, &'a [u8])> {
+/// Consumes one record from `rest` if its salt and checksum are valid.
+fn parse_record<'a>(rest: &mut &'a [u8], salt: &[u8]) -> Option<(u64, &'a [u8])> {
     let mut bytes = rest.strip_prefix(salt)?;
     let after = u64::from_be_bytes(*take(&mut bytes)?);
     let length = u32::from_be_bytes(*take(&mut bytes)?) as usize;
-    let wanted = u32::from_be_bytes(*take(&mut bytes)?);
+    let expected = u32::from_be_bytes(*take(&mut bytes)?);
     let (payload, next) = bytes.split_at_checked(length)?;
-    let whole = length > 0 && checksum(after, payload) == wanted;
-    whole.then(|| {
+    let valid = length > 0 && checksum(after, payload) == expected;
+    valid.then(|| {
         *rest = next;
         (after, payload)
     })
@@ -200,7 +216,7 @@ fn record<'a>(rest: &mut &'a [u8], salt: &[u8]) -> Option<(u64, &'a [u8])> {
 
 fn damaged() -> io::Error {
     io::Error::other(
-        "the journal is damaged: bring it back, or empty it (`truncate --size=0`) to go on without what it has",
+        "the journal is damaged: restore it, or empty it (`truncate --size=0`) to continue without its writes",
     )
 }
 
@@ -211,12 +227,12 @@ fn checksum(after: u64, payload: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// The operations of transactions, encoded.
+/// The payload of a record: the encoded operations of a batch of transactions.
 #[derive(Debug, Default)]
 pub(super) struct Transactions(Vec<u8>);
 
 impl Transactions {
-    /// Bytes of a transaction with so many operations on so many bytes of keys and values, at most.
+    /// Returns an upper bound on the encoded size of `ops` operations with `bytes` of keys and values.
     pub(super) fn size(ops: usize, bytes: usize) -> usize {
         4 + 10 * ops + bytes
     }
@@ -259,32 +275,32 @@ fn decode(mut payload: &[u8]) -> Option<Vec<Txn>> {
     let mut transactions = Vec::new();
     while !payload.is_empty() {
         let count = u32::from_be_bytes(*take(&mut payload)?);
-        let ops = (0..count).map(|_| operation(&mut payload)).collect::<Option<_>>()?;
+        let ops = (0..count).map(|_| decode_op(&mut payload)).collect::<Option<_>>()?;
         transactions.push(Txn { conditions: Vec::new(), ops });
     }
     Some(transactions)
 }
 
-fn operation(payload: &mut &[u8]) -> Option<Op> {
+fn decode_op(payload: &mut &[u8]) -> Option<Op> {
     let [kind] = *take(payload)?;
-    let key = text(payload)?;
+    let key = decode_bytes(payload)?;
     Some(match kind {
-        PUT => Op::Put { key, value: text(payload)? },
+        PUT => Op::Put { key, value: decode_bytes(payload)? },
         DELETE => Op::Delete { key },
         DELETE_RANGE => {
             let [bounded] = *take(payload)?;
-            let end = text(payload)?;
+            let end = decode_bytes(payload)?;
             Op::DeleteRange { range: KeyRange { start: key, end: (bounded == 1).then_some(end) } }
         }
         _ => return None,
     })
 }
 
-fn text(payload: &mut &[u8]) -> Option<Bytes> {
+fn decode_bytes(payload: &mut &[u8]) -> Option<Bytes> {
     let length = u32::from_be_bytes(*take(payload)?) as usize;
-    let (text, rest) = payload.split_at_checked(length)?;
+    let (bytes, rest) = payload.split_at_checked(length)?;
     *payload = rest;
-    Some(Bytes::copy_from_slice(text))
+    Some(Bytes::copy_from_slice(bytes))
 }
 
 fn take<'a, const N: usize>(bytes: &mut &'a [u8]) -> Option<&'a [u8; N]> {
@@ -295,7 +311,7 @@ fn take<'a, const N: usize>(bytes: &mut &'a [u8]) -> Option<&'a [u8; N]> {
 
 #[cfg(test)]
 mod tests {
-    //! What comes back, and what does not.
+    //! Tests of appending, segment reuse and recovery from torn writes.
 
     use super::*;
 
@@ -315,92 +331,96 @@ mod tests {
         transactions
     }
 
-    /// Appends if there is room while the data file on the device has everything up to a revision.
-    fn append(journal: &mut Journal, after: u64, values: &[&str], synchronised: u64) -> bool {
+    /// Appends a record if it fits, and returns whether it did.
+    fn append(journal: &mut Journal, after: u64, values: &[&str], checkpointed_revision: u64) -> bool {
         let transactions = encoded(values);
-        let room = journal.has_room(transactions.0.len(), synchronised).unwrap();
-        if room {
+        let fits = journal.has_space(transactions.0.len(), checkpointed_revision).unwrap();
+        if fits {
             journal.append(after, &transactions).unwrap();
         }
-        room
+        fits
     }
 
-    /// The revisions and values that the journal in a file has.
-    fn held(path: &Path) -> Vec<(u64, Vec<Vec<Op>>)> {
+    /// Reads the records of the journal at `path`.
+    fn read_records(path: &Path) -> Vec<(u64, Vec<Vec<Op>>)> {
         let records = Journal::open(path, 0).unwrap().read().unwrap();
         records.into_iter().map(|(after, txns)| (after, txns.into_iter().map(|txn| txn.ops).collect())).collect()
     }
 
     #[test]
-    fn what_is_appended_is_read() {
+    fn appended_records_are_read_back() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("journal");
         let mut journal = Journal::open(&path, 1 << 20).unwrap();
-        assert!(!journal.is_ahead() && held(&path).is_empty());
+        assert!(!journal.has_records() && read_records(&path).is_empty());
         assert!(append(&mut journal, 4, &["x", "y"], 0));
         assert!(append(&mut journal, 6, &["z"], 0));
-        assert_eq!(held(&path), [(4, vec![txn("x").ops, txn("y").ops]), (6, vec![txn("z").ops])]);
-        // A longer record, behind which the rest of an old one is left.
+        assert_eq!(read_records(&path), [(4, vec![txn("x").ops, txn("y").ops]), (6, vec![txn("z").ops])]);
+        // Overwrite the old records with one of a different length, which leaves a fragment behind it.
         journal.restart();
         assert!(append(&mut journal, 7, &["x", "y", "z"], 0));
-        assert_eq!(held(&path).last().unwrap(), &(7, vec![txn("x").ops, txn("y").ops, txn("z").ops]));
+        assert_eq!(read_records(&path).last().unwrap(), &(7, vec![txn("x").ops, txn("y").ops, txn("z").ops]));
         journal.release().unwrap();
-        assert!(!journal.is_ahead() && held(&path).is_empty());
+        assert!(!journal.has_records() && read_records(&path).is_empty());
         assert!(append(&mut journal, 8, &["x"], 0));
-        assert_eq!(held(&path).len(), 1);
+        assert_eq!(read_records(&path).len(), 1);
     }
 
     #[test]
-    fn a_half_begins_again_when_the_data_file_has_the_other_one() {
+    fn segment_is_reused_only_after_a_checkpoint() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("journal");
         let mut journal = Journal::open(&path, 1000).unwrap();
-        let (mut next, mut synchronised) = (0, 0);
-        for turn in 0..7 {
-            while append(&mut journal, next, &[&"x".repeat(next as usize % 90)], synchronised) {
+        let (mut next, mut checkpointed_revision) = (0, 0);
+        for round in 0..7 {
+            while append(&mut journal, next, &[&"x".repeat(next as usize % 90)], checkpointed_revision) {
                 next += 1;
             }
-            let refused = "x".repeat(next as usize % 90);
-            assert!(journal.len() <= 1000 && next > journal.turned, "turn {turn}");
-            let held: Vec<u64> = held(&path).into_iter().map(|(after, _)| after).collect();
-            let needed: Vec<u64> = (synchronised..next).collect();
-            assert!(held.ends_with(&needed), "turn {turn}: {held:?} instead of {needed:?}");
-            synchronised = journal.turned;
-            assert!(!append(&mut journal, next, &[&refused], synchronised - 1));
+            let rejected = "x".repeat(next as usize % 90);
+            assert!(journal.len() <= 1000 && next > journal.switch_revision, "round {round}");
+            let found: Vec<u64> = read_records(&path).into_iter().map(|(after, _)| after).collect();
+            let needed: Vec<u64> = (checkpointed_revision..next).collect();
+            assert!(found.ends_with(&needed), "round {round}: {found:?} instead of {needed:?}");
+            checkpointed_revision = journal.switch_revision;
+            assert!(!append(&mut journal, next, &[&rejected], checkpointed_revision - 1));
         }
         assert!(next > 20);
     }
 
-    /// A power cut leaves of what is being written any sectors, while others have what was there before.
+    /// Simulates power loss during an append: each sector randomly has its old or its new content.
     #[test]
-    fn a_power_cut_takes_nothing_that_was_acknowledged() {
+    fn power_loss_preserves_acknowledged_records() {
         const SECTOR: usize = 512;
         let directory = tempfile::tempdir().unwrap();
-        let (path, cut) = (directory.path().join("journal"), directory.path().join("cut"));
+        let (path, crashed) = (directory.path().join("journal"), directory.path().join("cut"));
         let mut journal = Journal::open(&path, 40 * SECTOR as u64).unwrap();
-        let mut synchronised = 0;
+        let mut checkpointed_revision = 0;
         for next in 0..200 {
             let before = std::fs::read(&path).unwrap();
             let values = ["x".repeat(rand::random_range(1..3 * SECTOR)), next.to_string()];
             let values = values.each_ref().map(String::as_str);
-            if !append(&mut journal, next, &values, synchronised) {
-                synchronised = journal.turned;
-                assert!(append(&mut journal, next, &values, synchronised));
+            if !append(&mut journal, next, &values, checkpointed_revision) {
+                checkpointed_revision = journal.switch_revision;
+                assert!(append(&mut journal, next, &values, checkpointed_revision));
             }
             let after = std::fs::read(&path).unwrap();
             if before.is_empty() {
                 continue;
             }
             let sectors = before.chunks(SECTOR).zip(after.chunks(SECTOR));
-            let left = sectors.map(|(old, new)| if rand::random() { old } else { new });
-            std::fs::write(&cut, left.collect::<Vec<_>>().concat()).unwrap();
-            let left: Vec<_> = held(&cut).into_iter().filter(|(after, _)| *after >= synchronised).collect();
-            assert!((synchronised..next).eq(left.iter().map(|(after, _)| *after).filter(|after| *after < next)));
-            // The last one is whole, or not there.
+            let surviving = sectors.map(|(old, new)| if rand::random() { old } else { new });
+            std::fs::write(&crashed, surviving.collect::<Vec<_>>().concat()).unwrap();
+            let surviving: Vec<_> =
+                read_records(&crashed).into_iter().filter(|(after, _)| *after >= checkpointed_revision).collect();
+            assert!(
+                (checkpointed_revision..next)
+                    .eq(surviving.iter().map(|(after, _)| *after).filter(|after| *after < next))
+            );
+            // The interrupted record is either complete or absent.
             let expected = values.map(|value| txn(value).ops).to_vec();
-            assert!(left.iter().filter(|(after, _)| *after >= next).all(|last| *last == (next, expected.clone())));
+            assert!(surviving.iter().filter(|(after, _)| *after >= next).all(|last| *last == (next, expected.clone())));
         }
-        assert!(synchronised > 100);
+        assert!(checkpointed_revision > 100);
     }
 
     /// Creates a store whose journal holds one unapplied transaction, and overwrites the header after the salt.
@@ -409,7 +429,7 @@ mod tests {
         drop(open_store(&directory).unwrap());
         let mut journal = Journal::open(&directory.path().join("journal"), 1000).unwrap();
         assert!(append(&mut journal, 0, &["x"], 0));
-        journal.file.write_all_at(header, SALT as u64).unwrap();
+        journal.file.write_all_at(header, SALT_BYTES as u64).unwrap();
         directory
     }
 
@@ -440,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_record_is_none() {
+    fn torn_record_is_skipped() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("journal");
         let mut journal = Journal::open(&path, 1 << 20).unwrap();
@@ -451,19 +471,19 @@ mod tests {
             let mut byte = [0];
             journal.file.read_exact_at(&mut byte, at).unwrap();
             journal.file.write_all_at(&[byte[0] ^ 1], at).unwrap();
-            assert_eq!(held(&path).len(), 1, "byte {at} is damaged");
+            assert_eq!(read_records(&path).len(), 1, "byte {at} is damaged");
             journal.file.write_all_at(&byte, at).unwrap();
         }
-        assert_eq!(held(&path).len(), 2);
+        assert_eq!(read_records(&path).len(), 2);
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
+    fn append_is_rejected_when_full() {
         let directory = tempfile::tempdir().unwrap();
         let mut journal = Journal::open(&directory.path().join("journal"), 1000).unwrap();
         assert!(!append(&mut journal, 1, &[&"x".repeat(500)], 0));
-        assert!(!journal.is_ahead());
+        assert!(!journal.has_records());
         while append(&mut journal, 1, &["x"], 0) {}
-        assert!(journal.is_ahead() && journal.end <= START + 1000);
+        assert!(journal.has_records() && journal.end <= FIRST_SEGMENT_OFFSET + 1000);
     }
 }

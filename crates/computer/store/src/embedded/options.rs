@@ -1,68 +1,64 @@
-//! Bounds of the embedded driver.
+//! Configuration of the embedded driver.
 
-use super::write::Keep;
+use super::write::Retention;
 use crate::WatchOptions;
 use std::time::Duration;
 
-/// Bounds of an [`Embedded`](super::Embedded) store.
+/// Limits and tuning parameters of an [`Embedded`](super::Embedded) store.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Bytes of file pages cached in memory. The kernel caches the file too, so a small cache costs little.
+    /// Capacity of redb's page cache. It can be small, because the kernel also caches the file.
     pub cache_bytes: usize,
-    /// Bytes of file pages that may stay cached when nothing is written for [`quiet`](Self::quiet);
-    /// if there may be more, all are dropped. The operating system still has them.
+    /// When the store becomes [idle](Self::quiet), the page cache is dropped if it may be larger than this.
     pub quiet_cache_bytes: usize,
-    /// Bytes of entries that stay in memory because they were read by their keys; forgotten when nothing is written for
-    /// [`quiet`](Self::quiet).
+    /// Capacity of the point-read cache, which is cleared when the store becomes [idle](Self::quiet).
     pub familiar_bytes: usize,
-    /// Bytes of one key and its value.
+    /// Maximum combined size of a key and its value.
     pub max_entry_bytes: usize,
-    /// Transactions that may wait for the writer; further callers wait in turn.
+    /// Maximum number of transactions in the write queue. Further callers wait.
     pub queue_transactions: usize,
-    /// Bytes of transactions that may wait for the writer, and of changes that may wait for the data file. A larger
-    /// transaction is invalid.
+    /// Maximum size of the write queue, and of the memtable. A larger transaction is rejected.
     pub queue_bytes: usize,
-    /// Transactions made durable by one synchronisation of the file.
+    /// Maximum number of transactions in one group commit.
     pub group_transactions: usize,
-    /// A writer whose last step took less than this stays on its thread of the runtime, which answers nobody else
-    /// meanwhile; if steps take longer, another thread takes over what else it has to do.
+    /// Latency threshold for inline commits. If the previous one was faster, the next one blocks its tokio worker
+    /// thread; otherwise it uses `block_in_place`.
     pub quick_step: Duration,
-    /// How long writes are gathered before the data file gets them. Nobody waits for it: who reads the past has it done
-    /// at once, and to do it costs as much as several writes.
+    /// Flush interval: how long writes accumulate in the memtable before they are applied to the data file. A read that
+    /// needs a flush triggers one immediately.
     pub draft_time: Duration,
-    /// The same, in bytes.
+    /// Flush threshold: the memtable size that triggers an immediate flush.
     pub draft_bytes: usize,
-    /// How long after the last write the data file is synchronised although the journal has room. Until then, reads of
-    /// what is not cached take longer.
+    /// Delay between the last flush and a checkpoint, even if the journal has space. Uncached reads are slower until
+    /// that checkpoint.
     pub settle: Duration,
-    /// Bytes of the journal, whose halves are written in turn while the data file is synchronised. Transactions that one half
-    /// cannot hold go to the data file; and what the journal has is applied again after a crash.
+    /// Size of the journal (write-ahead log), which bounds the replay after a crash. A batch larger than half of this
+    /// is committed directly to the data file.
     pub journal_bytes: u64,
-    /// Transactions of history kept; older ones are compacted away.
+    /// Maximum number of revisions retained. Older ones are compacted.
     pub history_revisions: u64,
-    /// Bytes of history kept; older history is compacted away.
+    /// Maximum size of the retained history. Older revisions are compacted.
     pub history_bytes: u64,
-    /// Changes of history removed in one step while the writer has nothing else to do.
+    /// Number of history records removed per batch of background compaction.
     pub trim_step: usize,
-    /// Changes of history read at once for a watch that starts in the past.
+    /// Number of history records read per batch for a watch that starts at an old revision.
     pub replay_step: usize,
-    /// How long there must be no write before memory that only serves recent writes is given back, and
-    /// the file is considered for shrinking.
+    /// Idle timeout: after this long without a write, the store frees its caches and may shrink the data file.
     pub quiet: Duration,
-    /// A file that takes less than this is never shrunk.
+    /// A data file smaller than this is never shrunk.
     pub shrink_min_bytes: u64,
-    /// The file is shrunk when it takes more than this many times its content.
+    /// The data file is shrunk when the ratio of its size to its content exceeds this.
     pub shrink_ratio: u64,
-    /// How long a read waits while the file is opened again after an I/O error.
+    /// How long a read waits for the data file to be reopened after an I/O error.
     pub reopen_wait: Duration,
-    /// Bounds of watching.
+    /// Limits for watches.
     pub watch: WatchOptions,
 }
 
 impl Options {
-    /// How much history is to stay.
-    pub(super) fn keep(&self) -> Keep {
-        Keep { revisions: self.history_revisions, bytes: self.history_bytes }
+    /// Returns the history retention limits.
+    pub(super) fn retention(&self) -> Retention {
+        Retention { revisions: self.history_revisions, bytes: self.history_bytes }
     }
 }
 

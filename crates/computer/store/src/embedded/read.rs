@@ -1,7 +1,7 @@
-//! Reads from one snapshot, now or in the past.
+//! Snapshot reads, at the current or at a past revision.
 
-use super::file::{OpenFile, Reader};
-use super::recent::Writes;
+use super::file::{OpenFile, ReaderGuard};
+use super::memtable::Writes;
 use super::schema::{HISTORY, LIVE, LOG, META, Record, State, corrupt, decode_live};
 use crate::watch::{Chunk, Event};
 use crate::{Change, Entry, Error, KeyRange, Revision};
@@ -11,54 +11,54 @@ use std::iter::Peekable;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Why a read failed: the store's own answer, or the file.
-pub(super) enum Failure {
-    Answer(Error),
+/// A read error: either one to return to the caller as is, or a redb error that may be retried.
+pub(super) enum ReadError {
+    Store(Error),
     File(redb::Error),
 }
 
-impl<E: Into<redb::Error>> From<E> for Failure {
+impl<E: Into<redb::Error>> From<E> for ReadError {
     fn from(cause: E) -> Self {
         Self::File(cause.into())
     }
 }
 
-/// One committed state of the store. Its pages are not reused while it lives, so keep it short.
+/// A consistent view of the store. Drop it promptly: redb cannot reuse its pages while it exists.
 pub(super) struct Snapshot {
     txn: ReadTransaction,
     pub(super) state: State,
-    /// What was written since, of the range that is read.
-    recent: Writes,
-    reader: Reader,
+    /// Unflushed writes to the range being read.
+    overlay: Writes,
+    reader: ReaderGuard,
 }
 
 impl Snapshot {
-    pub(super) fn open(file: &OpenFile) -> Result<Self, Failure> {
+    pub(super) fn open(file: &OpenFile) -> Result<Self, ReadError> {
         let txn = file.db.begin_read()?;
         let state = State::load(&txn.open_table(META)?)?;
-        Ok(Self { txn, state, recent: Writes::new(), reader: file.reader() })
+        Ok(Self { txn, state, overlay: Writes::new(), reader: file.reader() })
     }
 
-    /// Adds what was written of a range up to `revision`.
+    /// Overlays unflushed writes up to `revision`.
     pub(super) fn add(&mut self, revision: Revision, writes: Writes) {
         self.state.revision = self.state.revision.max(revision.0);
-        self.recent = writes;
+        self.overlay = writes;
     }
 
-    /// The revision to read at, `None` for the newest.
-    pub(super) fn check(&self, at: Option<Revision>) -> Result<Option<u64>, Failure> {
+    /// Checks that `at` is readable. Returns it if it is a past revision, and `None` if it is the newest.
+    pub(super) fn check(&self, at: Option<Revision>) -> Result<Option<u64>, ReadError> {
         let Some(requested) = at else { return Ok(None) };
         let (newest, oldest) = (Revision(self.state.revision), Revision(self.state.compacted));
         if requested > newest {
-            return Err(Failure::Answer(Error::Future { requested, newest }));
+            return Err(ReadError::Store(Error::Future { requested, newest }));
         }
         if requested < oldest {
-            return Err(Failure::Answer(Error::Compacted { requested, oldest }));
+            return Err(ReadError::Store(Error::Compacted { requested, oldest }));
         }
         Ok((requested < newest).then_some(requested.0))
     }
 
-    pub(super) fn get(&self, key: &[u8], at: Option<Revision>) -> Result<Option<Entry>, Failure> {
+    pub(super) fn get(&self, key: &[u8], at: Option<Revision>) -> Result<Option<Entry>, ReadError> {
         if let Some(at) = self.check(at)? {
             let later = self.txn.open_table(HISTORY)?.range((key, at + 1)..=(key, u64::MAX))?.next();
             if let Some(later) = later {
@@ -70,29 +70,29 @@ impl Snapshot {
         Ok(self.live()?.get(key)?)
     }
 
-    /// What is live, to be kept for longer than the snapshot.
-    pub(super) fn live(&self) -> Result<Live, Failure> {
-        Ok(Live { table: self.txn.open_table(LIVE)?, _reader: self.reader.clone() })
+    /// Opens the live table. The handle may outlive the snapshot.
+    pub(super) fn live(&self) -> Result<LiveTable, ReadError> {
+        Ok(LiveTable { table: self.txn.open_table(LIVE)?, _reader: self.reader.clone() })
     }
 
-    pub(super) fn range(&self, range: &KeyRange, at: Option<Revision>) -> Result<Scan, Failure> {
+    pub(super) fn range(&self, range: &KeyRange, at: Option<Revision>) -> Result<Scan, ReadError> {
         let past = match self.check(at)? {
             None => None,
             Some(at) => {
                 let start = Bound::Included((&range.start[..], 0));
                 let end = range.end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded((&end[..], 0)));
                 let changes = self.txn.open_table(HISTORY)?.range::<(&[u8], u64)>((start, end))?.peekable();
-                Some(Past { at, changes, log: self.txn.open_table(LOG)? })
+                Some(HistoryCursor { at, changes, log: self.txn.open_table(LOG)? })
             }
         };
         let end = range.end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
         let live = self.txn.open_table(LIVE)?.range::<&[u8]>((Bound::Included(&range.start[..]), end))?.peekable();
-        Ok(Scan { live, past, recent: self.recent.clone(), _reader: self.reader.clone() })
+        Ok(Scan { live, past, overlay: self.overlay.clone(), _reader: self.reader.clone() })
     }
 
-    /// Whole transactions after a revision, until `step` changes are read.
-    pub(super) fn changes_after(&self, after: Revision, step: usize) -> Result<Chunk, Failure> {
-        const STEP_BYTES: usize = 1 << 20;
+    /// Reads complete transactions after revision `after`, stopping once `max_changes` is reached.
+    pub(super) fn changes_after(&self, after: Revision, max_changes: usize) -> Result<Chunk, ReadError> {
+        const MAX_CHUNK_BYTES: usize = 1 << 20;
         self.check(Some(after))?;
         let log = self.txn.open_table(LOG)?;
         let history = self.txn.open_table(HISTORY)?;
@@ -104,7 +104,7 @@ impl Snapshot {
             let (at, record_bytes) = item?;
             let revision = at.value().0;
             if revision != current.0 {
-                if count >= step || bytes >= STEP_BYTES {
+                if count >= max_changes || bytes >= MAX_CHUNK_BYTES {
                     let through = Revision(current.0);
                     push(&mut events, current);
                     return Ok(Chunk { events, through });
@@ -121,12 +121,12 @@ impl Snapshot {
 }
 
 /// The live entries of one committed state.
-pub(super) struct Live {
+pub(super) struct LiveTable {
     table: ReadOnlyTable<&'static [u8], &'static [u8]>,
-    _reader: Reader,
+    _reader: ReaderGuard,
 }
 
-impl Live {
+impl LiveTable {
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Entry>, redb::Error> {
         let found = self.table.get(key)?;
         found.map(|bytes| decode_live(Bytes::copy_from_slice(key), bytes.value())).transpose()
@@ -142,11 +142,17 @@ fn push(events: &mut Vec<Arc<Event>>, (revision, changes): (u64, Vec<Change>)) {
 type Log = ReadOnlyTable<(u64, u32), &'static [u8]>;
 type History = ReadOnlyTable<(&'static [u8], u64), u32>;
 
-/// Completes a log record to the change it stands for.
-fn replay(revision: u64, change: Record, history: &History, log: &Log, live: &Live) -> Result<Change, redb::Error> {
+/// Reconstructs a change from its log record. The new value is in the key's next record, or else in the live table.
+fn replay(
+    revision: u64,
+    change: Record,
+    history: &History,
+    log: &Log,
+    live: &LiveTable,
+) -> Result<Change, redb::Error> {
     let Record { key, put, previous } = change;
     if !put {
-        let previous = previous.ok_or_else(|| corrupt("a deletion in the log lacks what it deleted"))?;
+        let previous = previous.ok_or_else(|| corrupt("a delete record in the log has no previous entry"))?;
         return Ok(Change::Delete { previous });
     }
     let next = history.range((&key[..], revision + 1)..=(&key[..], u64::MAX))?.next();
@@ -169,13 +175,13 @@ fn record(log: &Log, revision: u64, position: u32) -> Result<Record, redb::Error
 /// A range being read in key order. It owns its snapshot and can move between threads.
 pub(super) struct Scan {
     live: Peekable<Range<'static, &'static [u8], &'static [u8]>>,
-    past: Option<Past>,
-    /// What takes the place of live entries.
-    recent: Writes,
-    _reader: Reader,
+    past: Option<HistoryCursor>,
+    /// Unflushed writes, which override entries of the live table.
+    overlay: Writes,
+    _reader: ReaderGuard,
 }
 
-struct Past {
+struct HistoryCursor {
     at: u64,
     /// The changes of each key, oldest first.
     changes: Peekable<Range<'static, (&'static [u8], u64), u32>>,
@@ -183,8 +189,8 @@ struct Past {
 }
 
 impl Scan {
-    /// Reads until `entries` holds `count`; `false` when the range ended before.
-    pub(super) fn read_to(&mut self, entries: &mut Vec<Entry>, count: usize) -> Result<bool, Failure> {
+    /// Reads until `entries` has `count` items. Returns `false` if the range ends first.
+    pub(super) fn read_to(&mut self, entries: &mut Vec<Entry>, count: usize) -> Result<bool, ReadError> {
         while entries.len() < count {
             match self.next_entry()? {
                 Some(entry) => entries.push(entry),
@@ -194,8 +200,8 @@ impl Scan {
         Ok(true)
     }
 
-    /// How many entries are left. Those of the newest state are counted without being read.
-    pub(super) fn count(mut self) -> Result<usize, Failure> {
+    /// Counts the remaining entries. At the newest revision this does not decode them.
+    pub(super) fn count(mut self) -> Result<usize, ReadError> {
         let mut count = 0;
         if self.past.is_some() {
             while self.next_entry()?.is_some() {
@@ -210,7 +216,7 @@ impl Scan {
         Ok(count)
     }
 
-    fn next_entry(&mut self) -> Result<Option<Entry>, Failure> {
+    fn next_entry(&mut self) -> Result<Option<Entry>, ReadError> {
         loop {
             let Some(past) = &mut self.past else { return self.next_newest() };
             let live_key = match self.live.peek() {
@@ -241,32 +247,32 @@ impl Scan {
         }
     }
 
-    fn next_newest(&mut self) -> Result<Option<Entry>, Failure> {
-        while let Some((key, _)) = self.recent.front() {
+    fn next_newest(&mut self) -> Result<Option<Entry>, ReadError> {
+        while let Some((key, _)) = self.overlay.front() {
             match self.live.peek() {
                 Some(Ok((live, _))) if live.value() < &key[..] => return self.next_live(),
                 Some(Ok((live, _))) if live.value() == &key[..] => drop(self.live.next().transpose()?),
                 Some(Err(_)) => return self.next_live(),
                 Some(Ok(_)) | None => {}
             }
-            if let Some((_, Some(entry))) = self.recent.pop_front() {
+            if let Some((_, Some(entry))) = self.overlay.pop_front() {
                 return Ok(Some(entry));
             }
         }
         self.next_live()
     }
 
-    fn next_live(&mut self) -> Result<Option<Entry>, Failure> {
+    fn next_live(&mut self) -> Result<Option<Entry>, ReadError> {
         let Some(item) = self.live.next() else { return Ok(None) };
         let (key, bytes) = item?;
         Ok(Some(decode_live(Bytes::copy_from_slice(key.value()), bytes.value())?))
     }
 }
 
-impl Past {
-    /// Takes all changes of `key`. If one is later than the snapshot, answers with the entry
-    /// before the first such change.
-    fn undo(&mut self, key: &[u8]) -> Result<Option<Option<Entry>>, Failure> {
+impl HistoryCursor {
+    /// Consumes all changes to `key`. If any is newer than `self.at`, returns the key's state before the first of
+    /// those.
+    fn undo(&mut self, key: &[u8]) -> Result<Option<Option<Entry>>, ReadError> {
         let mut undone = None;
         while let Some(item) = self.changes.next_if(|item| item.as_ref().map_or(true, |(at, _)| at.value().0 == key)) {
             let (at, position) = item?;

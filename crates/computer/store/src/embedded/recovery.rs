@@ -1,65 +1,65 @@
-//! Opens the data file and brings it up to what the journal says.
+//! Crash recovery: opens the data file and replays the journal into it.
 
 use super::Options;
-use super::draft::Draft;
-use super::file::{Directory, OpenFile, Room, store_error};
+use super::file::{Allocation, Directory, OpenFile, store_error};
 use super::journal::Journal;
 use super::schema::{State, corrupt};
+use super::write_txn::WriteTxn;
 use crate::Error;
 use redb::Durability;
 
-/// Opens the data file, whole. After that it is durable, and the journal is empty.
+/// Opens the data file and replays the journal. On success the data file is fsynced and the journal is empty.
 pub(super) fn open(directory: &Directory, options: &Options, journal: &mut Journal) -> Result<OpenFile, Error> {
-    let failed = |cause| store_error("cannot bring the data file up to its journal", cause);
-    let mut attempt = |history, room| {
-        let file = directory.open_data_in(room, options)?;
-        // redb refuses everything after an error.
+    let failed = |cause| store_error("cannot replay the journal", cause);
+    let mut attempt = |history, allocation| {
+        let file = directory.open_data_with(allocation, options)?;
+        // A redb handle is unusable after an error.
         replay(&file, journal, history).inspect_err(|_| file.retire()).map_err(failed)?;
         Ok(file)
     };
-    let mut opened = attempt(History::Kept, Room::Ample);
-    for room in [Room::Ample, Room::Scarce] {
+    let mut opened = attempt(History::Retain, Allocation::Preallocate);
+    for allocation in [Allocation::Preallocate, Allocation::AllowSparse] {
         if !matches!(opened, Err(Error::OutOfSpace)) {
             break;
         }
-        opened = attempt(History::GivenUp, room);
+        opened = attempt(History::Discard, allocation);
     }
     opened
 }
 
-/// Creates the tables of a new file, and tells the state of an old one.
+/// Creates any missing tables and returns the store's metadata.
 pub(super) fn prepare(file: &OpenFile) -> Result<State, Error> {
     let prepare = || {
-        let mut draft = Draft::begin(file)?;
-        draft.change(|_| Ok(()))?;
-        draft.commit(Durability::Immediate)
+        let mut write_txn = WriteTxn::begin(file)?;
+        write_txn.with_tables(|_| Ok(()))?;
+        write_txn.commit(Durability::Immediate)
     };
     prepare().map_err(|cause| store_error("cannot prepare the data file", cause))
 }
 
-/// What becomes of the history of what is replayed.
+/// Whether replayed transactions record history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum History {
-    Kept,
-    /// There is no room for it.
-    GivenUp,
+    Retain,
+    /// Used when the disk is full.
+    Discard,
 }
 
 fn replay(file: &OpenFile, journal: &mut Journal, history: History) -> Result<(), redb::Error> {
     let records = journal.read().map_err(redb::Error::Io)?;
-    // One by one they need less room, because what a step replaces is free for the next.
-    let step = if history == History::GivenUp { 1 } else { records.len().max(1) };
-    for records in records.chunks(step) {
-        let mut draft = Draft::begin(file)?;
-        draft.change(|tables| {
-            if history == History::GivenUp {
+    // Committing one record at a time needs less space, because each commit frees pages for the next.
+    let records_per_commit = if history == History::Discard { 1 } else { records.len().max(1) };
+    for records in records.chunks(records_per_commit) {
+        let mut write_txn = WriteTxn::begin(file)?;
+        write_txn.with_tables(|tables| {
+            if history == History::Discard {
                 tables.without_history();
             }
             for (after, transactions) in records {
                 if *after > tables.state.revision {
-                    return Err(corrupt(&gap(tables.state.revision, *after)));
+                    return Err(corrupt(&gap_message(tables.state.revision, *after)));
                 }
-                // What is older is from before the file was last synchronised.
+                // Skip older records, which are already checkpointed.
                 if *after == tables.state.revision {
                     for transaction in transactions {
                         tables.apply(transaction)?;
@@ -68,16 +68,16 @@ fn replay(file: &OpenFile, journal: &mut Journal, history: History) -> Result<()
             }
             Ok(())
         })?;
-        if !draft.is_empty() {
-            draft.commit(Durability::Immediate)?;
+        if !write_txn.is_empty() {
+            write_txn.commit(Durability::Immediate)?;
         }
     }
     journal.release().map_err(redb::Error::Io)
 }
 
-fn gap(newest: u64, after: u64) -> String {
+fn gap_message(newest: u64, after: u64) -> String {
     format!(
-        "its journal has what follows revision {after}, but not all that follows {newest}: it is damaged, or belongs to \
-         another data file. Bring back the right one, or empty it (`truncate --size=0`) to go on without what it has"
+        "the journal is missing records between revisions {newest} and {after}: it is damaged, or belongs to \
+         another data file. Restore the correct journal, or empty it (`truncate --size=0`) to continue without its writes"
     )
 }

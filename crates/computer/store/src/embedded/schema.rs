@@ -1,26 +1,26 @@
-//! What is stored: the tables and how their records are encoded.
+//! The tables of the data file and their record encodings.
 //!
-//! The live value of each key is kept in key order, so a list is one sequential scan. The log
-//! keeps, per change, the entry that the change replaced: enough to undo it for reads in the
-//! past, and, with the next change of the same key or the live value, to replay it to a watch.
-//! Forgetting history is removing the oldest log records; live data is never touched by it.
+//! The live table holds the current value of each key in key order, so a list is one sequential scan. The log table is
+//! an undo log: for each change it holds the replaced entry, which serves reads at past revisions. To replay a change
+//! to a watch, the new value is taken from the key's next log record or from the live table. Compaction removes the
+//! oldest log records and never touches live data.
 
 use crate::{Entry, Revision};
 use bytes::Bytes;
 use redb::{ReadableTable, TableDefinition};
 
-/// Key to its live entry: created, modified (8 bytes each, big-endian), value.
+/// Maps a key to its created and modified revisions (8 bytes each, big-endian), followed by its value.
 pub(super) const LIVE: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("live");
-/// (revision, position in the transaction) to a [`Record`].
+/// Maps (revision, position in the transaction) to a [`Record`].
 pub(super) const LOG: TableDefinition<'static, (u64, u32), &[u8]> = TableDefinition::new("log");
-/// (key, revision) of each change in the log to its position.
+/// Indexes the log by key: maps (key, revision) to the position in the transaction.
 pub(super) const HISTORY: TableDefinition<'static, (&[u8], u64), u32> = TableDefinition::new("history");
-/// [`State`] under the empty name.
+/// Holds the [`State`] under the empty key.
 pub(super) const META: TableDefinition<'static, &str, [u64; State::FIELDS]> = TableDefinition::new("meta");
 
 const FORMAT: u64 = 1;
 
-/// What is known of the store as a whole.
+/// Store-wide metadata.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct State {
     pub(super) revision: u64,
@@ -43,12 +43,12 @@ impl State {
         Ok(Self { revision, compacted, history_bytes, live_bytes })
     }
 
-    /// Keeps so many revisions readable, or fewer.
+    /// Advances the compacted revision so that at most `keep` past revisions stay readable.
     pub(super) fn compact(&mut self, keep: u64) {
         self.compacted = self.compacted.max(self.revision.saturating_sub(keep));
     }
 
-    /// Bytes of everything that is kept.
+    /// Returns the total size of live data and history.
     pub(super) fn content(self) -> u64 {
         self.live_bytes + self.history_bytes
     }
@@ -58,10 +58,10 @@ impl State {
     }
 }
 
-const REVISIONS: usize = 16;
+const REVISIONS_BYTES: usize = 16;
 
 pub(super) fn encode_live(created: Revision, modified: Revision, value: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(REVISIONS + value.len());
+    let mut bytes = Vec::with_capacity(REVISIONS_BYTES + value.len());
     bytes.extend(created.0.to_be_bytes());
     bytes.extend(modified.0.to_be_bytes());
     bytes.extend(value);
@@ -89,7 +89,7 @@ const PREVIOUS: u8 = 2;
 impl Record {
     pub(super) fn encode(&self) -> Vec<u8> {
         let value = self.previous.as_ref().map_or(0, |entry| entry.value.len());
-        let mut bytes = Vec::with_capacity(5 + self.key.len() + REVISIONS + value);
+        let mut bytes = Vec::with_capacity(5 + self.key.len() + REVISIONS_BYTES + value);
         bytes.push(if self.put { PUT } else { 0 } | if self.previous.is_some() { PREVIOUS } else { 0 });
         // Keys are limited to far less than 4 GiB.
         bytes.extend((self.key.len() as u32).to_be_bytes());
@@ -109,7 +109,7 @@ impl Record {
         Ok(Self { key, put: flags & PUT != 0, previous })
     }
 
-    /// The key alone.
+    /// Decodes only the key of a record.
     pub(super) fn decode_key(bytes: &[u8]) -> Result<&[u8], redb::Error> {
         Ok(Self::split(bytes)?.1)
     }
@@ -123,15 +123,15 @@ impl Record {
     }
 }
 
-/// Bytes that one log record and its index entry count for.
+/// Returns the accounted size of a log record and its index entry.
 pub(super) fn history_cost(record: &[u8], key: &[u8]) -> u64 {
     const KEYS_AND_POSITION: usize = 8 + 4 + 8 + 4;
     (record.len() + key.len() + KEYS_AND_POSITION) as u64
 }
 
-/// Bytes that one live record counts for.
+/// Returns the accounted size of a live record.
 pub(super) fn live_cost(key: &[u8], value: &[u8]) -> u64 {
-    (key.len() + REVISIONS + value.len()) as u64
+    (key.len() + REVISIONS_BYTES + value.len()) as u64
 }
 
 fn take_u64(bytes: &[u8]) -> Result<(u64, &[u8]), redb::Error> {
@@ -139,6 +139,6 @@ fn take_u64(bytes: &[u8]) -> Result<(u64, &[u8]), redb::Error> {
     Ok((u64::from_be_bytes(*number), rest))
 }
 
-pub(super) fn corrupt(what: &str) -> redb::Error {
-    redb::Error::Corrupted(what.to_owned())
+pub(super) fn corrupt(message: &str) -> redb::Error {
+    redb::Error::Corrupted(message.to_owned())
 }

@@ -1,10 +1,10 @@
-//! What readers, watches and the writer share: the open file, and the way to read it.
+//! State shared by readers, watches and background threads, and the read path built on it.
 
-use super::clerk::Cabinet;
-use super::familiar::Known;
+use super::checkpointer::CheckpointControl;
 use super::file::{OpenFile, store_error};
-use super::read::{Failure, Scan, Snapshot};
-use super::recent::Recent;
+use super::memtable::Memtable;
+use super::read::{ReadError, Scan, Snapshot};
+use super::read_cache::Lookup;
 use super::schema::State;
 use super::{INLINE_ENTRIES, Options};
 use crate::watch::{ChangeLog, Chunk, Hub};
@@ -19,19 +19,19 @@ use tokio::time::{Instant, timeout_at};
 pub(super) struct Shared {
     pub(super) options: Options,
     pub(super) hub: Arc<Hub>,
-    pub(super) recent: Recent,
-    pub(super) cabinet: Cabinet,
-    /// Notified when there is something to do for the writer thread besides requests.
-    pub(super) bell: Notify,
+    pub(super) memtable: Memtable,
+    pub(super) checkpoints: CheckpointControl,
+    /// Wakes the writer thread to handle a failure or to start its idle timer.
+    pub(super) writer_wakeup: Notify,
     slot: RwLock<Slot>,
     compacted: AtomicU64,
-    /// Counts the changes of `slot`.
+    /// Incremented whenever `slot` changes.
     generation: watch::Sender<u64>,
 }
 
 enum Slot {
     Open(Arc<OpenFile>),
-    /// An I/O error, and the file cannot be opened again.
+    /// Reopening the file failed with this error.
     Broken(Error),
     Closed,
 }
@@ -41,9 +41,9 @@ impl Shared {
         Self {
             options,
             hub,
-            recent: Recent::new(options.familiar_bytes),
-            cabinet: Cabinet::default(),
-            bell: Notify::new(),
+            memtable: Memtable::new(options.familiar_bytes),
+            checkpoints: CheckpointControl::default(),
+            writer_wakeup: Notify::new(),
             slot: RwLock::new(Slot::Open(Arc::new(file))),
             compacted: AtomicU64::new(state.compacted),
             generation: watch::Sender::new(0),
@@ -54,150 +54,152 @@ impl Shared {
         Revision(self.compacted.load(Ordering::Acquire))
     }
 
-    /// Nobody reads from before that revision any more.
+    /// Advances the oldest readable revision.
     pub(super) fn compact(&self, revision: u64) {
         self.compacted.fetch_max(revision, Ordering::AcqRel);
     }
 
-    /// The file as it is now open.
+    /// Returns the currently open data file.
     pub(super) fn file(&self) -> Result<Arc<OpenFile>, Error> {
         match &*self.slot.read().unwrap_or_else(PoisonError::into_inner) {
             Slot::Open(file) => Ok(file.clone()),
-            Slot::Broken(why) => Err(why.clone()),
+            Slot::Broken(error) => Err(error.clone()),
             Slot::Closed => Err(Error::Closed),
         }
     }
 
-    /// Puts a file, or the reason why there is none, in the place of the open one. It has everything that is durable.
+    /// Installs a reopened data file, or the error from reopening it. The file must contain every durable write.
     pub(super) fn replace(&self, file: Result<OpenFile, Error>) {
         let new = match file {
             Ok(file) => Slot::Open(Arc::new(file)),
-            Err(why) => Slot::Broken(why),
+            Err(error) => Slot::Broken(error),
         };
-        // Outside the lock: closing a database writes.
-        drop(self.recent.forget(|| self.set(new)));
+        // Drop the old file outside the lock, because closing a database writes to disk.
+        drop(self.memtable.clear_after(|| self.set(new)));
     }
 
-    /// Opens the file again if nobody reads it now, which empties its cache. New readers wait
-    /// meanwhile, for a few milliseconds. Returns whether that was done.
+    /// Reopens the file to empty its page cache, unless it has readers. Returns whether it was reopened. New readers
+    /// block for a few milliseconds.
     ///
     /// # Errors
     /// When the file could not be opened; the next write tries again.
     pub(super) fn reopen_unused(&self, open: impl FnOnce() -> Result<OpenFile, Error>) -> Result<bool, Error> {
         let mut slot = self.slot.write().unwrap_or_else(PoisonError::into_inner);
-        // Whoever begins to read takes a share of the file under this lock first, so that nobody can
-        // begin now.
-        if !matches!(&*slot, Slot::Open(file) if Arc::strong_count(file) == 1 && file.is_unread()) {
+        // Readers clone the `Arc` under this lock, so no new read can start after this check.
+        if !matches!(&*slot, Slot::Open(file) if Arc::strong_count(file) == 1 && file.has_no_readers()) {
             return Ok(false);
         }
-        // Closed in order before it is opened: two handles would not know of each other's pages.
+        // Close cleanly before reopening: two redb handles would not see each other's page allocations.
         *slot = Slot::Closed;
         let opened = open();
-        let answer = opened.as_ref().map(|_| true).map_err(Clone::clone);
+        let result = opened.as_ref().map(|_| true).map_err(Clone::clone);
         *slot = match opened {
             Ok(file) => Slot::Open(Arc::new(file)),
-            Err(why) => Slot::Broken(why),
+            Err(error) => Slot::Broken(error),
         };
         drop(slot);
         self.generation.send_modify(|generation| *generation += 1);
-        answer
+        result
     }
 
     pub(super) fn close(&self) {
         self.hub.close();
         let file = self.file();
-        drop(self.recent.forget(|| self.set(Slot::Closed)));
-        // A read in progress may outlive the lock on the directory; its handle must not write
-        // then. Without one, dropping the handle closes the file in order.
+        drop(self.memtable.clear_after(|| self.set(Slot::Closed)));
+        // An in-flight read may outlive the directory lock, so its handle must not write on drop. If there is no such
+        // read, dropping the handle here closes the file cleanly.
         if let Ok(Err(shared)) = file.map(Arc::try_unwrap) {
             shared.retire();
         }
     }
 
-    /// The old one, to be dropped when no lock is held: closing a database writes.
+    /// Returns the previous slot. Drop it outside all locks, because closing a database writes to disk.
     fn set(&self, new: Slot) -> Slot {
         let old = std::mem::replace(&mut *self.slot.write().unwrap_or_else(PoisonError::into_inner), new);
         self.generation.send_modify(|generation| *generation += 1);
         old
     }
 
-    /// Waits until the data file shows what was written up to now.
-    pub(super) async fn shown(&self) {
-        self.recent.shown(|| self.cabinet.call(Duration::ZERO)).await;
+    /// Waits until all earlier writes are flushed to the data file.
+    pub(super) async fn wait_for_flush(&self) {
+        self.memtable.wait_for_flush(|| self.checkpoints.wake_after(Duration::ZERO)).await;
     }
 
-    /// Runs a read against what the data file shows.
+    /// Runs `read` on a snapshot of the data file, without the memtable.
     pub(super) async fn read<T>(
         &self,
-        read: impl Fn(&Snapshot) -> Result<T, Failure> + Send + Sync,
+        read: impl Fn(&Snapshot) -> Result<T, ReadError> + Send + Sync,
     ) -> Result<T, Error> {
-        self.attempt(|| {
+        self.retry_on_reopen(|| {
             let file = self.file()?;
             Ok(Snapshot::open(&file).and_then(|snapshot| read(&snapshot)))
         })
         .await
     }
 
-    /// Runs a read. If the file fails under it because the writer is opening it again, waits for that and repeats.
-    async fn attempt<T>(&self, read: impl Fn() -> Result<Result<T, Failure>, Error> + Send + Sync) -> Result<T, Error> {
+    /// Runs `read`. If it fails because the data file is being reopened, waits for the new file and retries.
+    async fn retry_on_reopen<T>(
+        &self,
+        read: impl Fn() -> Result<Result<T, ReadError>, Error> + Send + Sync,
+    ) -> Result<T, Error> {
         let deadline = Instant::now() + self.options.reopen_wait;
         let mut generation = self.generation.subscribe();
         loop {
             generation.mark_unchanged();
             let cause = match read()? {
-                Ok(answer) => return Ok(answer),
+                Ok(result) => return Ok(result),
                 Err(cause) => cause,
             };
-            let passing = is_replaced(&cause) && timeout_at(deadline, generation.changed()).await.is_ok();
+            let retry = is_replaced(&cause) && timeout_at(deadline, generation.changed()).await.is_ok();
             match cause {
-                _ if passing => {}
-                Failure::Answer(why) => return Err(why),
-                Failure::File(cause) => return Err(store_error("cannot read the data file", cause)),
+                _ if retry => {}
+                ReadError::Store(error) => return Err(error),
+                ReadError::File(cause) => return Err(store_error("cannot read the data file", cause)),
             }
         }
     }
 
     pub(super) async fn get(&self, key: &[u8], at: Option<Revision>) -> Result<Option<Entry>, Error> {
         if at.is_some() {
-            self.shown().await;
+            self.wait_for_flush().await;
             return self.read(|snapshot| snapshot.get(key, at)).await;
         }
-        if let Known::Entry(entry) = self.recent.get(key) {
+        if let Lookup::Hit(entry) = self.memtable.get(key) {
             return Ok(entry);
         }
-        self.attempt(|| Ok(self.recent.find(|| self.file(), key))).await
+        self.retry_on_reopen(|| Ok(self.memtable.find(|| self.file(), key))).await
     }
 
     pub(super) async fn range(&self, range: &KeyRange, options: RangeOptions) -> Result<RangeResult, Error> {
         let limit = options.limit.map_or(usize::MAX, usize::from);
-        // One beyond the limit tells whether there are more.
+        // Read one extra entry to find out whether there are more.
         let wanted = limit.saturating_add(1);
         if options.at.is_some() {
-            self.shown().await;
+            self.wait_for_flush().await;
         }
         let mut attempt = 1;
         loop {
             let open = || {
-                // Held until the file's snapshot is taken, which so has all that is not here any more.
-                let recent = self.recent.read();
+                // Hold the lock until the snapshot is taken, so that every write is in at least one of the two.
+                let memtable = self.memtable.read();
                 let file = self.file()?;
                 let snapshot = match options.at {
-                    None => recent.snapshot(&file, range),
+                    None => memtable.snapshot(&file, range),
                     Some(_) => Snapshot::open(&file),
                 };
-                drop(recent);
-                Ok(snapshot.and_then(|snapshot| begin(&snapshot, range, options, wanted)))
+                drop(memtable);
+                Ok(snapshot.and_then(|snapshot| read_inline(&snapshot, range, options, wanted)))
             };
-            let (revision, mut part) = self.attempt(open).await?;
+            let (revision, mut part) = self.retry_on_reopen(open).await?;
             if let Some(scan) = part.rest.take() {
                 part.entries = match read_rest(scan, part.entries, wanted).await {
                     Ok(entries) => entries,
-                    Err(cause) if is_replaced(&cause) && attempt < RANGE_ATTEMPTS => {
+                    Err(cause) if is_replaced(&cause) && attempt < MAX_RANGE_ATTEMPTS => {
                         attempt += 1;
                         continue;
                     }
-                    Err(Failure::File(cause)) => return Err(store_error("cannot read the data file", cause)),
-                    Err(Failure::Answer(why)) => return Err(why),
+                    Err(ReadError::File(cause)) => return Err(store_error("cannot read the data file", cause)),
+                    Err(ReadError::Store(error)) => return Err(error),
                 };
             }
             let more = part.entries.len() > limit;
@@ -212,44 +214,44 @@ impl Shared {
         if range.is_empty() {
             return Ok(0);
         }
-        self.shown().await;
+        self.wait_for_flush().await;
         let mut attempt = 1;
         loop {
             let scan = self.read(|snapshot| snapshot.range(range, at)).await?;
             match tokio::task::spawn_blocking(move || scan.count()).await {
                 Ok(Ok(count)) => return Ok(count),
-                Ok(Err(cause)) if is_replaced(&cause) && attempt < RANGE_ATTEMPTS => attempt += 1,
-                Ok(Err(Failure::File(cause))) => return Err(store_error("cannot read the data file", cause)),
-                Ok(Err(Failure::Answer(why))) => return Err(why),
+                Ok(Err(cause)) if is_replaced(&cause) && attempt < MAX_RANGE_ATTEMPTS => attempt += 1,
+                Ok(Err(ReadError::File(cause))) => return Err(store_error("cannot read the data file", cause)),
+                Ok(Err(ReadError::Store(error))) => return Err(error),
                 Err(cause) => return Err(Error::Failed(format!("counting a range was interrupted: {cause}"))),
             }
         }
     }
 }
 
-/// Whether the file was opened again under a read.
-fn is_replaced(cause: &Failure) -> bool {
-    matches!(cause, Failure::File(redb::Error::PreviousIo | redb::Error::DatabaseClosed))
+/// Returns whether a read failed because the data file is being reopened.
+fn is_replaced(cause: &ReadError) -> bool {
+    matches!(cause, ReadError::File(redb::Error::PreviousIo | redb::Error::DatabaseClosed))
 }
 
-/// How often a long range is begun anew when the file is opened again under it.
-const RANGE_ATTEMPTS: usize = 5;
+/// Maximum number of attempts at a long range read that is interrupted by a reopen.
+const MAX_RANGE_ATTEMPTS: usize = 5;
 
-struct Part {
+struct PartialRange {
     entries: Vec<Entry>,
-    /// Where the range goes on, if it may.
+    /// The unfinished scan, if more entries may be needed.
     rest: Option<Scan>,
 }
 
-fn begin(
+fn read_inline(
     snapshot: &Snapshot,
     range: &KeyRange,
     options: RangeOptions,
     wanted: usize,
-) -> Result<(Revision, Part), Failure> {
+) -> Result<(Revision, PartialRange), ReadError> {
     snapshot.check(options.at)?;
     let revision = options.at.unwrap_or(Revision(snapshot.state.revision));
-    let mut part = Part { entries: Vec::new(), rest: None };
+    let mut part = PartialRange { entries: Vec::new(), rest: None };
     if !range.is_empty() {
         let mut scan = snapshot.range(range, options.at)?;
         let full = scan.read_to(&mut part.entries, wanted.min(INLINE_ENTRIES))?;
@@ -260,21 +262,21 @@ fn begin(
     Ok((revision, part))
 }
 
-async fn read_rest(mut scan: Scan, mut entries: Vec<Entry>, wanted: usize) -> Result<Vec<Entry>, Failure> {
+async fn read_rest(mut scan: Scan, mut entries: Vec<Entry>, wanted: usize) -> Result<Vec<Entry>, ReadError> {
     let reading = tokio::task::spawn_blocking(move || {
         scan.read_to(&mut entries, wanted)?;
         Ok(entries)
     });
     match reading.await {
         Ok(result) => result,
-        Err(cause) => Err(Failure::Answer(Error::Failed(format!("reading a range was interrupted: {cause}")))),
+        Err(cause) => Err(ReadError::Store(Error::Failed(format!("reading a range was interrupted: {cause}")))),
     }
 }
 
 #[async_trait]
 impl ChangeLog for Shared {
     async fn read_after(&self, after: Revision) -> Result<Chunk, Error> {
-        self.shown().await;
+        self.wait_for_flush().await;
         self.read(|snapshot| snapshot.changes_after(after, self.options.replay_step)).await
     }
 }

@@ -1,7 +1,7 @@
-//! Gives file space back: copies the content to a new file that replaces the old one.
+//! Reclaims disk space by copying the data into a new file that replaces the old one.
 //!
-//! Readers and watches go on with the old file meanwhile, and a crash leaves either file whole.
-//! The copy is given up as soon as a write arrives, and tried again at the next quiet time.
+//! Readers and watches use the old file during the copy, and a crash leaves one of the two files intact. The copy is
+//! aborted when a write arrives and retried when the store is next idle.
 
 use super::file::{Directory, OpenFile, store_error};
 use super::schema::{HISTORY, LIVE, LOG, META, State};
@@ -9,16 +9,16 @@ use super::shared::Shared;
 use crate::Error;
 use redb::{Key, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition, Value, WriteTransaction};
 
-/// The copy needs few pages at once.
+/// Page cache size for the new file. A sequential copy needs few pages at a time.
 const COPY_CACHE_BYTES: usize = 8 << 20;
-/// Entries copied between two looks at whether someone wants to write.
-const COPY_STEP: usize = 256;
+/// Number of entries copied between checks for pending writes.
+const INTERRUPT_CHECK_ENTRIES: usize = 256;
 
-/// Decides when a copy is worth while.
+/// Decides when shrinking is worthwhile.
 #[derive(Default)]
 pub(super) struct Shrinker {
-    /// Bytes of file per copy result: no second copy before the file has grown again.
-    floor: u64,
+    /// The file must grow beyond this size before the next attempt.
+    threshold_bytes: u64,
 }
 
 impl Shrinker {
@@ -32,7 +32,7 @@ impl Shrinker {
         let options = &shared.options;
         let Ok(old) = shared.file() else { return Ok(()) };
         let size = old.disk_bytes()?;
-        if size <= options.shrink_min_bytes.max(self.floor) {
+        if size <= options.shrink_min_bytes.max(self.threshold_bytes) {
             return Ok(());
         }
         let read = old.db.begin_read().map_err(|cause| failed(cause.into()))?;
@@ -42,34 +42,34 @@ impl Shrinker {
         if size <= content.saturating_mul(options.shrink_ratio) {
             return Ok(());
         }
-        // Whatever comes of it, do not try again at the same size.
-        self.floor = size;
+        // Do not retry at the same size if the copy fails.
+        self.threshold_bytes = size;
         let copied = directory
-            .open_shrunk(COPY_CACHE_BYTES.min(options.cache_bytes))
+            .open_temp(COPY_CACHE_BYTES.min(options.cache_bytes))
             .and_then(|new| copy(&read, &new, &interrupted).map_err(failed));
         drop(read);
         match copied {
             Ok(true) => {}
             Ok(false) => {
-                self.floor = 0;
-                return directory.clean();
+                self.threshold_bytes = 0;
+                return directory.remove_temp();
             }
-            Err(why) => {
-                directory.clean()?;
-                return Err(why);
+            Err(error) => {
+                directory.remove_temp()?;
+                return Err(error);
             }
         }
         let replaced = directory.replace_data();
-        // Whether or not the replacement is durable, writing goes on in the file that now has
-        // the name. Nobody but this thread writes, so nothing was missed by the copy.
+        // Even if the rename failed or is not durable, continue with the file that now has the data file's name. This
+        // thread holds the write lock, so the copy missed no write.
         old.retire();
         let new = directory.open_data(options);
         let shrunk = new.as_ref().map_err(Error::clone).and_then(OpenFile::disk_bytes);
         shared.replace(new);
         replaced?;
         let shrunk = shrunk?;
-        self.floor = shrunk.saturating_mul(2);
-        tracing::debug!(from = size, to = shrunk, content, "wrote the store's file anew");
+        self.threshold_bytes = shrunk.saturating_mul(2);
+        tracing::debug!(from = size, to = shrunk, content, "shrank the data file");
         Ok(())
     }
 }
@@ -78,19 +78,19 @@ fn failed(cause: redb::Error) -> Error {
     store_error("cannot copy the data file", cause)
 }
 
-/// Copies everything; `false` when interrupted.
+/// Copies all tables. Returns `false` if interrupted.
 fn copy(from: &ReadTransaction, to: &OpenFile, interrupted: &impl Fn() -> bool) -> Result<bool, redb::Error> {
     let txn = to.begin_write()?;
-    let whole = copy_table(from, &txn, LIVE, interrupted)?
+    let complete = copy_table(from, &txn, LIVE, interrupted)?
         && copy_table(from, &txn, LOG, interrupted)?
         && copy_table(from, &txn, HISTORY, interrupted)?
         && copy_table(from, &txn, META, interrupted)?;
-    if whole {
+    if complete {
         txn.commit()?;
     } else {
         txn.abort()?;
     }
-    Ok(whole)
+    Ok(complete)
 }
 
 fn copy_table<K: Key + 'static, V: Value + 'static>(
@@ -102,7 +102,7 @@ fn copy_table<K: Key + 'static, V: Value + 'static>(
     let source = from.open_table(table)?;
     let mut target = to.open_table(table)?;
     for (count, item) in source.iter()?.enumerate() {
-        if count % COPY_STEP == 0 && interrupted() {
+        if count % INTERRUPT_CHECK_ENTRIES == 0 && interrupted() {
             return Ok(false);
         }
         let (key, value) = item?;

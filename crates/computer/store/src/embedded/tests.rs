@@ -1,4 +1,4 @@
-//! Tests of what this module promises.
+//! Tests of the embedded driver's encoding, recovery and idle behavior.
 #![allow(clippy::unwrap_used)]
 
 use super::file::Directory;
@@ -18,7 +18,7 @@ fn entry() -> Entry {
 }
 
 #[test]
-fn records_survive_encoding() {
+fn records_round_trip() {
     for (put, previous) in [(true, None), (true, Some(entry())), (false, Some(entry()))] {
         let record = Record { key: "key".into(), put, previous: previous.clone() };
         let decoded = Record::decode(&record.encode()).unwrap();
@@ -27,11 +27,12 @@ fn records_survive_encoding() {
 }
 
 #[test]
-fn damaged_records_are_errors() {
-    let whole = Record { key: "key".into(), put: true, previous: Some(entry()) }.encode();
-    let value = whole.len() - entry().value.len();
+fn truncated_records_are_corrupt() {
+    let encoded = Record { key: "key".into(), put: true, previous: Some(entry()) }.encode();
+    let value = encoded.len() - entry().value.len();
     for length in 0..value {
-        assert!(Record::decode(&whole[..length]).is_err(), "{length} bytes are no record");
+        let result = Record::decode(&encoded[..length]).map(drop);
+        assert!(matches!(result, Err(redb::Error::Corrupted(_))), "{length} bytes: {result:?}");
     }
 }
 
@@ -40,53 +41,53 @@ async fn put(store: &Embedded, value: &'static str) -> Result<Commit, Error> {
     store.commit(Txn { conditions: vec![], ops: vec![op] }).await
 }
 
-/// A handle that was retired stands for one that redb gave up after an I/O error.
+/// Retiring the handle simulates an I/O error.
 #[tokio::test]
-async fn a_failed_file_is_opened_again() {
+async fn data_file_is_reopened_after_an_io_error() {
     let directory = tempfile::tempdir().unwrap();
     let store = Embedded::open(directory.path(), Options::default()).unwrap();
     put(&store, "1").await.unwrap();
     store.shared.file().unwrap().retire();
-    assert!(matches!(store.compact(Revision(1)).await, Err(Error::Failed(_))), "the outcome is told as it is");
+    assert!(matches!(store.compact(Revision(1)).await, Err(Error::Failed(_))), "the I/O error is reported");
     assert_eq!(store.get(b"key", None).await.unwrap().unwrap().value, "1");
     assert_eq!(put(&store, "2").await, Ok(Commit::Done { revision: Revision(2) }));
     assert_eq!(store.get(b"key", Some(Revision(1))).await.unwrap().unwrap().value, "1");
 }
 
-/// What a power cut leaves when it comes at this moment: the files as they were last synchronised.
-async fn cut(store: &Embedded, directory: &Path) -> tempfile::TempDir {
-    let left = tempfile::tempdir().unwrap();
-    let _unchanged = store.shared.cabinet.open();
+/// Simulates a crash by copying the files of an open store to a new directory.
+async fn crash_copy(store: &Embedded, directory: &Path) -> tempfile::TempDir {
+    let copy = tempfile::tempdir().unwrap();
+    let _guard = store.shared.checkpoints.lock_data_file();
     for name in ["store.redb", "journal"] {
-        std::fs::copy(directory.join(name), left.path().join(name)).unwrap();
+        std::fs::copy(directory.join(name), copy.path().join(name)).unwrap();
     }
     assert!(store.revision() > Revision(0));
-    left
+    copy
 }
 
 #[tokio::test]
-async fn the_journal_has_what_the_file_lacks() {
+async fn recovery_replays_the_journal() {
     let directory = tempfile::tempdir().unwrap();
-    // Room for a few records, so that it is full now and then.
+    // The journal holds only a few records, so it fills up repeatedly.
     let options = Options { journal_bytes: 1000, settle: Duration::MAX, quiet: Duration::MAX, ..Options::default() };
     let store = Embedded::open(directory.path(), options).unwrap();
     let values: Vec<String> = (0..50).map(|number| number.to_string()).collect();
     for value in &values {
         put(&store, value.clone().leak()).await.unwrap();
-        let left = cut(&store, directory.path()).await;
-        let after = Embedded::open(left.path(), options).unwrap();
+        let copy = crash_copy(&store, directory.path()).await;
+        let after = Embedded::open(copy.path(), options).unwrap();
         assert_eq!(after.revision(), store.revision());
         assert_eq!(after.get(b"key", None).await.unwrap().unwrap().value, value.as_bytes());
         let past = after.get(b"key", Some(Revision(1))).await.unwrap().unwrap();
         assert_eq!(past.value, "0", "history is replayed too");
-        // It goes on from there.
+        // The recovered store accepts new writes.
         assert_eq!(put(&after, "on").await, Ok(Commit::Done { revision: Revision(store.revision().0 + 1) }));
     }
 }
 
-/// Whatever way a value takes to its readers: the journal is full every few writes, and the file shows them at once.
+/// A tiny journal and immediate flushes make reads alternate between the cache, the memtable and the data file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn who_reads_never_goes_back() {
+async fn reads_are_monotonic() {
     let directory = tempfile::tempdir().unwrap();
     let options = Options { journal_bytes: 400, draft_time: Duration::ZERO, ..Options::default() };
     let store = Arc::new(Embedded::open(directory.path(), options).unwrap());
@@ -98,10 +99,10 @@ async fn who_reads_never_goes_back() {
             tokio::spawn(async move {
                 let (mut last, mut reads) = (0, 0);
                 while !done.load(Ordering::SeqCst) {
-                    let least = acknowledged.load(Ordering::SeqCst).max(last);
+                    let minimum = acknowledged.load(Ordering::SeqCst).max(last);
                     let entry = store.get(b"key", None).await.unwrap().unwrap();
                     last = std::str::from_utf8(&entry.value).unwrap().parse().unwrap();
-                    assert!(last >= least, "{last} was read after {least}");
+                    assert!(last >= minimum, "{last} was read after {minimum}");
                     reads += 1;
                 }
                 reads
@@ -119,7 +120,7 @@ async fn who_reads_never_goes_back() {
 }
 
 #[tokio::test]
-async fn a_journal_of_another_file_is_refused() {
+async fn journal_of_another_store_is_rejected() {
     let (directory, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let options = Options { settle: Duration::MAX, quiet: Duration::MAX, ..Options::default() };
     let store = Embedded::open(directory.path(), options).unwrap();
@@ -128,42 +129,42 @@ async fn a_journal_of_another_file_is_refused() {
     put(&store, "2").await.unwrap();
     drop(Embedded::open(other.path(), options).unwrap());
     std::fs::copy(directory.path().join("journal"), other.path().join("journal")).unwrap();
-    let refused = Embedded::open(other.path(), options).map(|_| ()).unwrap_err();
-    assert!(refused.to_string().contains("not all that follows 0:"), "{refused}");
+    let error = Embedded::open(other.path(), options).map(|_| ()).unwrap_err();
+    assert!(error.to_string().contains("between revisions 0 and 1:"), "{error}");
 }
 
 #[tokio::test]
-async fn what_is_missing_or_damaged_is_not_passed_over() {
+async fn missing_or_damaged_files_are_reported() {
     let directory = tempfile::tempdir().unwrap();
     let options = Options { settle: Duration::MAX, quiet: Duration::MAX, ..Options::default() };
     let store = Embedded::open(directory.path(), options).unwrap();
     for value in ["1", "2", "3"] {
         put(&store, value).await.unwrap();
     }
-    let refused = |left: &tempfile::TempDir| Embedded::open(left.path(), options).map(drop).unwrap_err().to_string();
+    let error = |copy: &tempfile::TempDir| Embedded::open(copy.path(), options).map(drop).unwrap_err().to_string();
 
-    let left = cut(&store, directory.path()).await;
-    let journal = left.path().join("journal");
+    let copy = crash_copy(&store, directory.path()).await;
+    let journal = copy.path().join("journal");
     let mut bytes = std::fs::read(&journal).unwrap();
     let mut salt = bytes.windows(16).enumerate().filter(|(_, window)| *window == &bytes[..16]);
-    // The file begins with it, then each record does.
+    // The salt occurs in the file header and then at the start of each record.
     let (second, _) = salt.nth(2).unwrap();
     bytes[second + 40] ^= 1;
     std::fs::write(&journal, &bytes).unwrap();
-    assert!(refused(&left).contains("not all that follows 1:"), "{}", refused(&left));
-    // As the message says.
+    assert!(error(&copy).contains("between revisions 1 and 2:"), "{}", error(&copy));
+    // Apply the fix that the error message suggests.
     std::fs::write(&journal, "").unwrap();
-    assert_eq!(Embedded::open(left.path(), options).unwrap().revision(), Revision(0));
+    assert_eq!(Embedded::open(copy.path(), options).unwrap().revision(), Revision(0));
 
     for name in ["journal", "store.redb"] {
-        let left = cut(&store, directory.path()).await;
-        std::fs::remove_file(left.path().join(name)).unwrap();
-        assert!(refused(&left).contains(&format!("{name} is missing")), "{}", refused(&left));
+        let copy = crash_copy(&store, directory.path()).await;
+        std::fs::remove_file(copy.path().join(name)).unwrap();
+        assert!(error(&copy).contains(&format!("{name} is missing")), "{}", error(&copy));
     }
 }
 
 #[tokio::test]
-async fn an_unknown_format_is_refused() {
+async fn unknown_format_is_rejected() {
     let path = tempfile::tempdir().unwrap();
     drop(Embedded::open(path.path(), Options::default()).unwrap());
     let directory = Directory::lock(path.path()).unwrap();
@@ -172,12 +173,12 @@ async fn an_unknown_format_is_refused() {
     txn.open_table(super::schema::META).unwrap().insert("", [99, 0, 0, 0, 0]).unwrap();
     txn.commit().unwrap();
     drop((file, directory));
-    let refused = Embedded::open(path.path(), Options::default()).map(|_| ()).unwrap_err();
-    assert!(refused.to_string().contains("unknown format 99"), "{refused}");
+    let error = Embedded::open(path.path(), Options::default()).map(|_| ()).unwrap_err();
+    assert!(error.to_string().contains("unknown format 99"), "{error}");
 }
 
 #[test]
-fn a_file_of_something_else_is_refused() {
+fn invalid_data_file_or_path_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("store.redb"), vec![7; 100_000]).unwrap();
     assert!(matches!(Embedded::open(directory.path(), Options::default()), Err(Error::Failed(_))));
@@ -185,7 +186,7 @@ fn a_file_of_something_else_is_refused() {
 }
 
 #[tokio::test]
-async fn an_interrupted_shrink_leaves_no_trace() {
+async fn open_removes_an_interrupted_shrink() {
     let directory = tempfile::tempdir().unwrap();
     let left_over = directory.path().join("store.redb.new");
     std::fs::write(&left_over, "half a copy").unwrap();
@@ -196,10 +197,9 @@ async fn an_interrupted_shrink_leaves_no_trace() {
     assert_eq!(store.range(&all, RangeOptions::default()).await.unwrap().entries.len(), 1);
 }
 
-/// What history, cache and ring remember of keys that are deleted goes while nobody writes; nothing
-/// that is stored does, and a watch from the past still sees everything.
+/// An idle store frees its page cache and watch buffer. Data stays readable and history can still be replayed.
 #[tokio::test]
-async fn a_quiet_store_gives_memory_back() {
+async fn idle_store_frees_memory() {
     const ENTRIES: usize = 200;
     let directory = tempfile::tempdir().unwrap();
     let options = Options { quiet: Duration::from_millis(20), quiet_cache_bytes: 256 << 10, ..Options::default() };
@@ -211,17 +211,17 @@ async fn a_quiet_store_gives_memory_back() {
     }
     let delete = Op::DeleteRange { range: KeyRange::prefix("k/") };
     put(&store, "kept").await.unwrap();
-    // A reader that does not end keeps the file, and with it the cache, as it is.
+    // An open snapshot prevents the reopen that drops the page cache.
     let snapshot = Snapshot::open(&store.shared.file().unwrap()).ok().unwrap();
     store.commit(Txn { conditions: vec![], ops: vec![delete] }).await.unwrap();
-    let moved = || store.shared.file().unwrap().moved_bytes();
-    eventually("the recent transactions are forgotten", || store.shared.hub.recent() == (0, 0)).await;
-    let cached = moved();
+    let io_bytes = || store.shared.file().unwrap().io_bytes();
+    eventually("the watch buffer is freed", || store.shared.hub.ring_usage() == (0, 0)).await;
+    let cached = io_bytes();
     assert!(cached > options.quiet_cache_bytes as u64);
     assert_eq!(snapshot.get(&key(7), None).ok().unwrap().unwrap().value.len(), 8 << 10);
-    assert!(moved() >= cached, "the file that is being read was not opened again");
+    assert!(io_bytes() >= cached, "the file that is being read was not opened again");
     drop(snapshot);
-    eventually("the cache is emptied", || moved() < cached).await;
+    eventually("the cache is emptied", || io_bytes() < cached).await;
     assert_eq!(store.get(b"key", None).await.unwrap().unwrap().value, "kept");
     let replayed = store.watch(&KeyRange::prefix("k/"), Revision(0)).await.unwrap();
     let changes = replayed.take(ENTRIES + 1).map(|item| match item.unwrap() {
@@ -236,22 +236,23 @@ async fn a_quiet_store_gives_memory_back() {
 async fn eventually(what: &str, holds: impl Fn() -> bool) {
     let end = tokio::time::Instant::now() + Duration::from_secs(30);
     while !holds() {
-        assert!(tokio::time::Instant::now() < end, "not in time: {what}");
+        assert!(tokio::time::Instant::now() < end, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 #[tokio::test]
-async fn the_file_has_everything_soon_after_the_last_write() {
+async fn checkpoint_follows_the_last_write() {
     let directory = tempfile::tempdir().unwrap();
     let settle = Duration::from_millis(10);
     let options = Options { draft_time: settle, settle, quiet: Duration::MAX, ..Options::default() };
     let store = Embedded::open(directory.path(), options).unwrap();
     put(&store, "value").await.unwrap();
-    let cabinet = &store.shared.cabinet;
-    let begin = std::time::Instant::now();
-    while cabinet.synchronised() < store.revision().0 || cabinet.open().cached.is_some() {
-        assert!(begin.elapsed() < Duration::from_secs(60), "the device lacks something");
+    let checkpoints = &store.shared.checkpoints;
+    let start = std::time::Instant::now();
+    while checkpoints.checkpointed_revision() < store.revision().0 || checkpoints.lock_data_file().dirty_since.is_some()
+    {
+        assert!(start.elapsed() < Duration::from_secs(60), "timed out waiting for a checkpoint");
         tokio::time::sleep(settle).await;
     }
 }

@@ -1,6 +1,6 @@
 //! Writes to the tables of one redb transaction.
 
-use super::decide::{Current, decide};
+use super::evaluate::{StateView, evaluate};
 use super::schema::{HISTORY, LIVE, LOG, Record, State, decode_live, encode_live, history_cost, live_cost};
 use crate::watch::Event;
 use crate::{Change, Commit, Entry, KeyRange, Revision, Txn};
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use redb::{ReadableTable, Table, WriteTransaction};
 use std::ops::Bound;
 
-/// The tables, open for writing, and the state they will have.
+/// The tables of a write transaction, and the metadata to commit with them.
 pub(super) struct Tables<'txn> {
     live: Table<'txn, &'static [u8], &'static [u8]>,
     log: Table<'txn, (u64, u32), &'static [u8]>,
@@ -17,9 +17,9 @@ pub(super) struct Tables<'txn> {
     log_changes: bool,
 }
 
-/// How much history is to stay.
+/// Limits on retained history.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Keep {
+pub(super) struct Retention {
     pub(super) revisions: u64,
     pub(super) bytes: u64,
 }
@@ -35,22 +35,21 @@ impl<'txn> Tables<'txn> {
         })
     }
 
-    /// From now on changes leave no history, which needs less room: the newest revision is the
-    /// oldest that can be read.
+    /// Stops recording history, to save disk space. After the next change, only the newest revision is readable.
     pub(super) fn without_history(&mut self) {
         self.log_changes = false;
     }
 
-    /// Applies one transaction, whose form is valid, and tells what watchers will see.
+    /// Applies a validated transaction. Returns its outcome and its watch event.
     pub(super) fn apply(&mut self, txn: &Txn) -> Result<(Commit, Option<Event>), redb::Error> {
-        let (commit, event) = decide(txn, Revision(self.state.revision), self)?;
+        let (commit, event) = evaluate(txn, Revision(self.state.revision), self)?;
         if let Some(event) = &event {
             self.record(event)?;
         }
         Ok((commit, event))
     }
 
-    /// Records what the next transaction changes.
+    /// Writes the changes of an already evaluated transaction.
     pub(super) fn record(&mut self, event: &Event) -> Result<(), redb::Error> {
         for (position, change) in event.changes.iter().enumerate() {
             let key = change.key();
@@ -91,15 +90,15 @@ impl<'txn> Tables<'txn> {
         Ok(())
     }
 
-    /// Removes at most `steps` changes that are compacted, or that exceed what is to be kept. The
-    /// newest revision always stays readable. Answers how many were removed.
-    pub(super) fn trim(&mut self, keep: Keep, steps: usize) -> Result<usize, redb::Error> {
-        self.state.compact(keep.revisions);
+    /// Removes up to `max_records` log records that are compacted or exceed `retention`, and returns their number. The newest
+    /// revision always stays readable.
+    pub(super) fn trim(&mut self, retention: Retention, max_records: usize) -> Result<usize, redb::Error> {
+        self.state.compact(retention.revisions);
         let mut removed = 0;
-        while removed < steps {
+        while removed < max_records {
             let Some(first) = self.log.first()? else { break };
             let at = first.0.value();
-            if at.0 > self.state.compacted && self.state.history_bytes <= keep.bytes {
+            if at.0 > self.state.compacted && self.state.history_bytes <= retention.bytes {
                 break;
             }
             let key = Bytes::copy_from_slice(Record::decode_key(first.1.value())?);
@@ -115,7 +114,7 @@ impl<'txn> Tables<'txn> {
     }
 }
 
-impl Current for Tables<'_> {
+impl StateView for Tables<'_> {
     fn get(&self, key: &Bytes) -> Result<Option<Entry>, redb::Error> {
         self.live.get(&key[..])?.map(|bytes| decode_live(key.clone(), bytes.value())).transpose()
     }

@@ -1,13 +1,13 @@
-//! The writer thread: does what waits, in groups, and what is to be done while nothing does.
+//! The writer thread: group commit of queued requests, recovery from I/O errors, and maintenance when idle.
 
-use super::clerk::{self, Filing};
+use super::batch::{CommitBatch, CommitMode, Request};
+use super::checkpointer::{self, DataFileWriter};
 use super::file::{Directory, store_error};
-use super::pen::{Desk, Failed, Pen};
 use super::recovery;
 use super::schema::State;
 use super::shared::Shared;
 use super::shrink::Shrinker;
-use super::step::{Group, Mode, Request};
+use super::write_lock::{FailedCommit, WriteLock, WriterState};
 use crate::watch::ChangeLog;
 use crate::{Error, Revision};
 use std::panic::AssertUnwindSafe;
@@ -19,7 +19,7 @@ use tokio::time::timeout;
 pub(super) struct Writer {
     shared: Arc<Shared>,
     directory: Directory,
-    desk: Arc<Desk>,
+    write_lock: Arc<WriteLock>,
     requests: mpsc::Receiver<Request>,
     shrinker: Shrinker,
 }
@@ -28,108 +28,109 @@ impl Writer {
     pub(super) fn new(
         shared: Arc<Shared>,
         directory: Directory,
-        desk: Arc<Desk>,
+        write_lock: Arc<WriteLock>,
         requests: mpsc::Receiver<Request>,
     ) -> Self {
-        Self { shared, directory, desk, requests, shrinker: Shrinker::default() }
+        Self { shared, directory, write_lock, requests, shrinker: Shrinker::default() }
     }
 
-    /// Works until every sender is gone and the queue is empty.
+    /// Runs until all senders are dropped and the queue is empty.
     pub(super) fn run(mut self) {
         let shared = self.shared.clone();
-        let clerk = std::thread::Builder::new().name("store-clerk".into()).spawn(move || clerk::run(&shared));
-        match (&tokio::runtime::Builder::new_current_thread().enable_time().build(), &clerk) {
+        let checkpointer =
+            std::thread::Builder::new().name("store-checkpoint".into()).spawn(move || checkpointer::run(&shared));
+        match (&tokio::runtime::Builder::new_current_thread().enable_time().build(), &checkpointer) {
             (Ok(runtime), Ok(_)) => {
-                // The directory is locked until nobody writes any more.
+                // Catch panics, so that the directory stays locked until all writes have stopped.
                 if std::panic::catch_unwind(AssertUnwindSafe(|| runtime.block_on(self.serve()))).is_err() {
                     tracing::error!("the store's writer thread panicked; the store closes");
                 }
             }
             (Err(cause), _) | (_, Err(cause)) => {
-                tracing::error!(%cause, "the store cannot write: no thread or no timer for it");
+                tracing::error!(%cause, "cannot start the store's checkpointer thread or writer runtime");
             }
         }
         {
-            // Nobody writes any more, also if this thread left the pen in the middle of something.
-            let mut pen = self.desk.pen.blocking_lock();
-            (pen.torn, pen.failed) = (true, None);
+            // Prevent further inline commits, even if this thread panicked during a commit.
+            let mut writer_state = self.write_lock.writer_state.blocking_lock();
+            (writer_state.poisoned, writer_state.failed) = (true, None);
         }
-        self.shared.cabinet.close();
-        if clerk.is_ok_and(|clerk| clerk.join().is_err()) {
-            tracing::error!("the store's clerk panicked");
+        self.shared.checkpoints.close();
+        if checkpointer.is_ok_and(|checkpointer| checkpointer.join().is_err()) {
+            tracing::error!("the store's checkpointer thread panicked");
         }
         self.shared.close();
     }
 
     async fn serve(&mut self) {
-        let mut group = Vec::new();
+        let mut batch = Vec::new();
         let limit = self.shared.options.group_transactions.max(1);
-        let desk = self.desk.clone();
-        let mut rest = self.shared.options.quiet;
+        let write_lock = self.write_lock.clone();
+        let mut idle_timeout = self.shared.options.quiet;
         loop {
-            let called = async {
+            let wakeup = async {
                 tokio::select! {
                     biased;
-                    count = self.requests.recv_many(&mut group, limit) => Some(count),
-                    () = self.shared.bell.notified() => None,
+                    count = self.requests.recv_many(&mut batch, limit) => Some(count),
+                    () = self.shared.writer_wakeup.notified() => None,
                 }
             };
-            let called = timeout(rest, called).await;
-            let pen = &mut *desk.pen.lock().await;
-            if pen.torn {
-                tracing::error!("a write panicked; the store closes, and what was written is read when it is opened");
+            let wakeup = timeout(idle_timeout, wakeup).await;
+            let writer_state = &mut *write_lock.writer_state.lock().await;
+            if writer_state.poisoned {
+                tracing::error!("a commit panicked; closing the store, which will recover when it is next opened");
                 return;
             }
-            if let Some(failed) = pen.failed.take() {
-                self.settle(pen, failed).await;
+            if let Some(failed) = writer_state.failed.take() {
+                self.resolve_failed_commit(writer_state, failed).await;
             }
-            if let Some(cause) = self.shared.cabinet.take_failure()
-                && let Err(cause) = self.recover(pen, cause, Group::default()).await
+            if let Some(cause) = self.shared.checkpoints.take_failure()
+                && let Err(cause) = self.recover(writer_state, cause, CommitBatch::default()).await
             {
-                tracing::warn!(%cause, "the store's file had to be opened again");
+                tracing::warn!(%cause, "reopened the data file after a failed flush");
             }
-            rest = self.shared.options.quiet;
-            match called {
+            idle_timeout = self.shared.options.quiet;
+            match wakeup {
                 Ok(Some(0)) => {
-                    self.synchronise(pen).await;
+                    self.checkpoint(writer_state).await;
                     return;
                 }
                 Ok(Some(_)) => {
-                    pen.written = true;
-                    self.handle(pen, std::mem::take(&mut group)).await;
+                    writer_state.written = true;
+                    self.handle(writer_state, std::mem::take(&mut batch)).await;
                 }
                 Ok(None) => {}
-                // Callers wrote meanwhile.
-                Err(_) if std::mem::take(&mut pen.written) => {}
+                // Not idle yet: a write has happened since the last check.
+                Err(_) if std::mem::take(&mut writer_state.written) => {}
                 Err(_) => {
                     // An idle store has no timer running.
-                    rest = Duration::MAX;
-                    if self.synchronise(pen).await {
+                    idle_timeout = Duration::MAX;
+                    if self.checkpoint(writer_state).await {
                         self.shrink();
-                        self.rest(pen);
+                        self.release_memory(writer_state);
                     }
-                    // Who reads first will never write.
+                    // Keep retrying a failed reopen. Clients that read before writing would never trigger it.
                     if self.shared.file().is_err() {
-                        rest = self.shared.options.quiet;
+                        idle_timeout = self.shared.options.quiet;
                     }
                 }
             }
         }
     }
 
-    /// Makes the data file durable, so that nothing needs the journal. Answers whether it is.
-    async fn synchronise(&mut self, pen: &mut Pen) -> bool {
-        match self.commit(pen, &[], Mode::Lasting).await {
+    /// Flushes and fsyncs the data file, so that the journal is no longer needed. Returns whether that succeeded.
+    async fn checkpoint(&mut self, writer_state: &mut WriterState) -> bool {
+        match self.commit(writer_state, &[], CommitMode::Checkpoint).await {
             Ok(_) => true,
             Err(cause) => {
-                tracing::warn!(%cause, "cannot synchronise the store's file; its journal has what is missing");
+                tracing::warn!(%cause, "checkpoint failed; the writes remain in the journal");
                 false
             }
         }
     }
 
     fn shrink(&mut self) {
-        let _filing = self.shared.cabinet.open();
+        let _guard = self.shared.checkpoints.lock_data_file();
         let requests = &self.requests;
         let interrupted = || !requests.is_empty() || requests.is_closed();
         match self.shrinker.run(&self.shared, &self.directory, interrupted) {
@@ -138,161 +139,180 @@ impl Writer {
         }
     }
 
-    /// Gives memory back while nobody writes: what was cached and remembered of the last changes.
-    fn rest(&mut self, pen: &mut Pen) {
+    /// Frees the watch buffer, the read cache and the page cache of an idle store.
+    fn release_memory(&mut self, writer_state: &mut WriterState) {
         self.shared.hub.release();
-        let mut filing = self.shared.cabinet.open();
-        self.shared.recent.familiar.clear();
+        let mut file_writer = self.shared.checkpoints.lock_data_file();
+        self.shared.memtable.read_cache.clear();
         let options = &self.shared.options;
-        let cached = self.shared.file().map_or(0, |file| file.moved_bytes());
-        if cached <= options.quiet_cache_bytes as u64 {
+        let cache_bytes = self.shared.file().map_or(0, |file| file.io_bytes());
+        if cache_bytes <= options.quiet_cache_bytes as u64 {
             return;
         }
         match self.shared.reopen_unused(|| self.directory.open_data(options)) {
             Ok(true) => {
-                filing.cached = None;
+                file_writer.dirty_since = None;
                 tracing::debug!("emptied the store's cache");
             }
-            // Someone is reading: another time.
+            // A read is in progress. Retry after the next idle period.
             Ok(false) => {
-                pen.written = true;
-                self.shared.bell.notify_one();
+                writer_state.written = true;
+                self.shared.writer_wakeup.notify_one();
             }
-            Err(cause) => tracing::error!(%cause, "the store's file cannot be opened again; trying at the next write"),
+            Err(cause) => tracing::error!(%cause, "cannot reopen the data file; retrying at the next write"),
         }
     }
 
-    /// Does what is asked and answers.
-    async fn handle(&mut self, pen: &mut Pen, requests: Vec<Request>) {
-        pen.crowd = requests.len();
-        let done = self.commit(pen, &requests, Mode::Ordinary).await;
-        self.answer(pen, requests, done).await;
+    /// Commits a batch and replies to its requests.
+    async fn handle(&mut self, writer_state: &mut WriterState, requests: Vec<Request>) {
+        writer_state.last_batch_len = requests.len();
+        let result = self.commit(writer_state, &requests, CommitMode::Normal).await;
+        self.reply(writer_state, requests, result).await;
     }
 
-    /// Finds out what became of a caller's step, and answers.
-    async fn settle(&mut self, pen: &mut Pen, failed: Failed) {
-        let Failed { requests, group, cause } = failed;
-        let innocent = is_another_steps(&cause);
-        match self.recover(pen, cause, group).await {
-            Err(_) if innocent => self.handle(pen, requests).await,
-            done => self.answer(pen, requests, done).await,
+    /// Determines the outcome of a failed inline commit and replies.
+    async fn resolve_failed_commit(&mut self, writer_state: &mut WriterState, failed: FailedCommit) {
+        let FailedCommit { requests, batch, cause } = failed;
+        let retryable = is_previous_io_error(&cause);
+        match self.recover(writer_state, cause, batch).await {
+            Err(_) if retryable => self.handle(writer_state, requests).await,
+            result => self.reply(writer_state, requests, result).await,
         }
     }
 
-    async fn answer(&mut self, pen: &mut Pen, requests: Vec<Request>, done: Result<Group, Error>) {
-        match done {
-            Ok(group) => group.conclude(&self.shared, requests),
-            Err(why) => self.refuse(pen, requests, why).await,
+    async fn reply(
+        &mut self,
+        writer_state: &mut WriterState,
+        requests: Vec<Request>,
+        result: Result<CommitBatch, Error>,
+    ) {
+        match result {
+            Ok(batch) => batch.complete(&self.shared, requests),
+            Err(error) => self.retry_or_reject(writer_state, requests, error).await,
         }
     }
 
-    /// Answers requests of which nothing was applied. Without room, gives up history, then tries one by one.
-    async fn refuse(&mut self, pen: &mut Pen, requests: Vec<Request>, why: Error) {
-        if why != Error::OutOfSpace {
-            return requests.into_iter().for_each(|request| request.refuse(why.clone()));
+    /// Handles a batch that was not applied. If the disk is full, discards history and retries each request separately.
+    async fn retry_or_reject(&mut self, writer_state: &mut WriterState, requests: Vec<Request>, error: Error) {
+        if error != Error::OutOfSpace {
+            return requests.into_iter().for_each(|request| request.reject(error.clone()));
         }
-        self.give_up_history(pen).await;
+        self.discard_history(writer_state).await;
         for request in requests {
-            let alone = std::slice::from_ref(&request);
-            let mut done = self.commit(pen, alone, Mode::Emergency).await;
-            if matches!(done, Err(Error::OutOfSpace)) && request.is_deletion() {
-                done = self.commit(pen, alone, Mode::Deletion).await;
+            let single = std::slice::from_ref(&request);
+            let mut result = self.commit(writer_state, single, CommitMode::DiskFull).await;
+            if matches!(result, Err(Error::OutOfSpace)) && request.is_deletion() {
+                result = self.commit(writer_state, single, CommitMode::DiskFullDeletion).await;
             }
-            match done {
-                Ok(group) => group.conclude(&self.shared, [request]),
-                Err(why) => request.refuse(why),
+            match result {
+                Ok(batch) => batch.complete(&self.shared, [request]),
+                Err(error) => request.reject(error),
             }
         }
     }
 
-    /// Applies requests and trims history in one durable step, of which nobody knows yet. An error means that nothing
-    /// was applied, except after an I/O error that left the outcome unknown.
-    async fn commit(&mut self, pen: &mut Pen, requests: &[Request], mode: Mode) -> Result<Group, Error> {
-        let mut tried = false;
+    /// Applies the requests and trims history in one durable commit, without publishing or replying. An error means
+    /// that nothing was applied, unless an I/O error left the outcome unknown.
+    async fn commit(
+        &mut self,
+        writer_state: &mut WriterState,
+        requests: &[Request],
+        mode: CommitMode,
+    ) -> Result<CommitBatch, Error> {
+        let mut retried = false;
         loop {
             let file = match self.shared.file() {
                 Ok(file) => file,
                 // An earlier attempt to open the file failed; this one may succeed.
-                Err(_) => self.reopen(pen).await.and_then(|_| self.shared.file())?,
+                Err(_) => self.reopen(writer_state).await.and_then(|_| self.shared.file())?,
             };
-            // What goes to the journal first must find its blocks later, and what deletions need is left to them.
+            // Journaled writes need allocated blocks when they are flushed, and only deletions may use the reserve.
             let fits = match mode {
-                Mode::Ordinary | Mode::Lasting => file.is_whole(),
-                Mode::Emergency => {
+                CommitMode::Normal | CommitMode::Checkpoint => file.ensure_allocated(),
+                CommitMode::DiskFull => {
                     let state = self.shared.read(|snapshot| Ok(snapshot.state)).await?;
-                    file.is_whole() || file.has_reserve(state.content())
+                    file.ensure_allocated() || file.has_reserve(state.content())
                 }
-                Mode::Deletion => true,
+                CommitMode::DiskFullDeletion => true,
             };
             if !fits {
                 return Err(Error::OutOfSpace);
             }
-            let mut group = Group::default();
-            pen.torn = true;
-            let written = pen.book.write(&file, &self.shared, requests, mode, &mut group);
-            pen.torn = false;
+            let mut batch = CommitBatch::default();
+            writer_state.poisoned = true;
+            let written = writer_state.committer.write(&file, &self.shared, requests, mode, &mut batch);
+            writer_state.poisoned = false;
             drop(file);
             let cause = match written {
-                Ok(giving_up) => {
-                    pen.giving_up = giving_up;
-                    return Ok(group);
+                Ok(trim_pending) => {
+                    writer_state.trim_pending = trim_pending;
+                    return Ok(batch);
                 }
                 Err(cause) => cause,
             };
-            let innocent = is_another_steps(&cause);
-            let outcome = self.recover(pen, cause, group).await;
-            if outcome.is_ok() || !innocent || std::mem::replace(&mut tried, true) {
+            let retryable = is_previous_io_error(&cause);
+            let outcome = self.recover(writer_state, cause, batch).await;
+            if outcome.is_ok() || !retryable || std::mem::replace(&mut retried, true) {
                 return outcome;
             }
         }
     }
 
-    /// Removes all history, in small steps that need little room: that which is left to deletions.
-    async fn give_up_history(&mut self, pen: &mut Pen) {
-        pen.giving_up = true;
-        while pen.giving_up {
-            if let Err(cause) = self.commit(pen, &[], Mode::Deletion).await {
-                tracing::warn!(%cause, "the store cannot even give up history");
+    /// Removes all history, in commits small enough to fit in the space reserved for deletions.
+    async fn discard_history(&mut self, writer_state: &mut WriterState) {
+        writer_state.trim_pending = true;
+        while writer_state.trim_pending {
+            if let Err(cause) = self.commit(writer_state, &[], CommitMode::DiskFullDeletion).await {
+                tracing::warn!(%cause, "cannot discard history to free disk space");
                 return;
             }
         }
     }
 
-    /// After an error the outcome of a step is whatever the file says when it is opened again.
-    async fn recover(&mut self, pen: &mut Pen, cause: redb::Error, mut group: Group) -> Result<Group, Error> {
-        let why = store_error("cannot write the data file", cause);
-        tracing::debug!(%why, "a group of transactions failed; opening the store's file again");
-        pen.giving_up = false;
-        let state = self.reopen(pen).await.map_err(|cause| {
-            tracing::error!(%cause, "the store's file cannot be opened again; trying at the next write");
-            why.clone()
+    /// Reopens the data file after an error. The batch succeeded if the recovered file contains its last revision.
+    async fn recover(
+        &mut self,
+        writer_state: &mut WriterState,
+        cause: redb::Error,
+        mut batch: CommitBatch,
+    ) -> Result<CommitBatch, Error> {
+        let error = store_error("cannot write the data file", cause);
+        tracing::debug!(why = %error, "commit failed; reopening the data file");
+        writer_state.trim_pending = false;
+        let state = self.reopen(writer_state).await.map_err(|cause| {
+            tracing::error!(%cause, "cannot reopen the data file; retrying at the next write");
+            error.clone()
         })?;
-        if group.last_revision.is_none_or(|last| state.revision < last) {
-            return Err(why);
+        if batch.last_revision.is_none_or(|last| state.revision < last) {
+            return Err(error);
         }
-        // What was committed was published when the file was opened again.
-        group.events.clear();
-        Ok(group)
+        // `reopen` has already published these events.
+        batch.events.clear();
+        Ok(batch)
     }
 
-    /// Opens the file again, and publishes what turns out to be committed but was not published.
-    async fn reopen(&mut self, pen: &mut Pen) -> Result<State, Error> {
+    /// Reopens the data file, and publishes transactions that were committed but not yet published.
+    async fn reopen(&mut self, writer_state: &mut WriterState) -> Result<State, Error> {
         {
-            let mut filing = self.shared.cabinet.open();
+            let mut file_writer = self.shared.checkpoints.lock_data_file();
             if let Ok(old) = self.shared.file() {
                 old.retire();
             }
-            self.shared.replace(recovery::open(&self.directory, &self.shared.options, &mut pen.book.journal));
-            // Whatever it was, it was about the old one.
-            *filing = Filing::default();
-            self.shared.cabinet.take_failure();
+            self.shared.replace(recovery::open(
+                &self.directory,
+                &self.shared.options,
+                &mut writer_state.committer.journal,
+            ));
+            // The checkpointer's state and any pending error belong to the old handle.
+            *file_writer = DataFileWriter::default();
+            self.shared.checkpoints.take_failure();
         }
         let caught_up = self.catch_up().await;
-        if let Err(why) = &caught_up {
+        if let Err(error) = &caught_up {
             if let Ok(unreadable) = self.shared.file() {
                 unreadable.retire();
             }
-            self.shared.replace(Err(why.clone()));
+            self.shared.replace(Err(error.clone()));
         }
         caught_up
     }
@@ -300,12 +320,12 @@ impl Writer {
     async fn catch_up(&self) -> Result<State, Error> {
         let state = self.shared.read(|snapshot| Ok(snapshot.state)).await?;
         while self.shared.hub.revision().0 < state.revision {
-            // Nothing is recent after the file was opened again.
+            // The memtable is empty after a reopen, so this does not wait for a flush.
             match self.shared.read_after(self.shared.hub.revision()).await {
                 Ok(chunk) => self.shared.hub.publish(chunk.events, || ()),
-                // There was no room for history.
+                // History was discarded because the disk is full.
                 Err(Error::Compacted { .. }) => self.shared.hub.skip_to(Revision(state.revision)),
-                Err(why) => return Err(why),
+                Err(error) => return Err(error),
             }
         }
         self.shared.compact(state.compacted);
@@ -313,7 +333,7 @@ impl Writer {
     }
 }
 
-/// Whether a step only met what another one had left: it was not tried, and may succeed.
-fn is_another_steps(cause: &redb::Error) -> bool {
+/// Returns whether redb rejected the commit because of an earlier I/O error, in which case a retry may succeed.
+fn is_previous_io_error(cause: &redb::Error) -> bool {
     matches!(cause, redb::Error::PreviousIo)
 }

@@ -1,4 +1,4 @@
-//! The one place that committed transactions pass on their way to watchers.
+//! Fans out committed transactions to watchers.
 
 use super::index::Index;
 use super::{Event, WatchOptions};
@@ -8,7 +8,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Distributes transactions in revision order and remembers the recent ones.
+/// Delivers transactions in revision order and keeps the most recent ones in a ring buffer.
 ///
 /// Lock order: the hub, then a watcher's queue.
 pub(crate) struct Hub {
@@ -33,7 +33,7 @@ struct State {
 pub(super) struct Subscriber {
     pub(super) id: u64,
     pub(super) range: KeyRange,
-    /// Where it begins. Who has read what is about to be published is ahead of it.
+    /// Only later revisions are delivered. May be ahead of the hub, because reads see a commit before it is published.
     after: Revision,
     queue: Mutex<Queue>,
     pub(super) waker: AtomicWaker,
@@ -46,11 +46,11 @@ struct Queue {
     ended: Option<Error>,
 }
 
-/// What [`Hub::attach`] found.
+/// The result of [`Hub::attach`].
 pub(super) enum Attach {
-    /// The watch now receives everything after its start; the first part is here.
+    /// The watch is subscribed. `backlog` holds the matching transactions that were already published.
     Attached { subscriber: Arc<Subscriber>, backlog: VecDeque<Arc<Event>> },
-    /// The start is older than the ring.
+    /// The start revision is older than the ring.
     Behind,
 }
 
@@ -76,14 +76,16 @@ impl Hub {
         Revision(self.revision.load(Ordering::Acquire))
     }
 
-    /// Hands transactions, in revision order, to everyone concerned. Who made them is told by `answer`, when they
-    /// are seen by new watches and before the others are woken: those may be many, and have work to do.
-    pub(crate) fn publish(&self, events: Vec<Arc<Event>>, answer: impl FnOnce()) {
-        let Some(newest) = events.last() else { return answer() };
+    /// Delivers `events`, which must be in revision order, to the matching watchers.
+    ///
+    /// `acknowledge` runs after the revision has advanced but before watchers are woken, so that a large fan-out does not
+    /// delay the replies to writers.
+    pub(crate) fn publish(&self, events: Vec<Arc<Event>>, acknowledge: impl FnOnce()) {
+        let Some(newest) = events.last() else { return acknowledge() };
         let mut state = self.lock();
         state.last = newest.revision;
         self.revision.store(state.last.0, Ordering::Release);
-        answer();
+        acknowledge();
         for event in events {
             state.deliver(&event, self.options);
             state.ring_bytes += event.bytes;
@@ -96,7 +98,7 @@ impl Hub {
         }
     }
 
-    /// Goes on after a revision up to which nobody can tell what happened: who watches has to read again.
+    /// Advances to `revision` when the history up to it is lost. All current watches fail and must list again.
     pub(crate) fn skip_to(&self, revision: Revision) {
         let mut state = self.lock();
         (state.ring, state.ring_bytes) = (VecDeque::new(), 0);
@@ -107,7 +109,7 @@ impl Hub {
         }
     }
 
-    /// Forgets the recent transactions: a watch that starts in the past reads them from the change log.
+    /// Frees the ring buffer. Watches that start at an older revision then read the change log.
     pub(crate) fn release(&self) {
         let mut state = self.lock();
         state.ring = VecDeque::new();
@@ -115,14 +117,14 @@ impl Hub {
         state.ring_start = state.last;
     }
 
-    /// How many transactions are remembered, and their bytes.
+    /// Returns the number and total size of the transactions in the ring.
     #[cfg(test)]
-    pub(crate) fn recent(&self) -> (usize, usize) {
+    pub(crate) fn ring_usage(&self) -> (usize, usize) {
         let state = self.lock();
         (state.ring.len(), state.ring_bytes)
     }
 
-    /// Ends every watch, now and later.
+    /// Terminates all watches and rejects new ones.
     pub(crate) fn close(&self) {
         let mut state = self.lock();
         state.closed = true;
@@ -132,8 +134,8 @@ impl Hub {
         }
     }
 
-    /// Subscribes from `after` on, atomically with respect to [`Hub::publish`]: nothing is missed
-    /// and nothing comes twice.
+    /// Subscribes to revisions after `after`. Atomic with respect to [`Hub::publish`], so there are no gaps or
+    /// duplicates.
     pub(super) fn attach(&self, range: &KeyRange, after: Revision) -> Result<Attach, Error> {
         let mut state = self.lock();
         if state.closed {
@@ -143,8 +145,8 @@ impl Hub {
             return Ok(Attach::Behind);
         }
         let first = state.ring.partition_point(|event| event.revision <= after);
-        let concerns = |event: &&Arc<Event>| event.changes.iter().any(|change| range.contains(change.key()));
-        let backlog = state.ring.range(first..).filter(concerns).cloned().collect();
+        let in_range = |event: &&Arc<Event>| event.changes.iter().any(|change| range.contains(change.key()));
+        let backlog = state.ring.range(first..).filter(in_range).cloned().collect();
         let subscriber = Arc::new(Subscriber {
             id: state.next_id,
             range: range.clone(),
@@ -161,7 +163,7 @@ impl Hub {
         self.lock().index.remove(subscriber);
     }
 
-    /// The revision up to which `subscriber` has taken everything, if its queue is empty.
+    /// Returns the revision that `subscriber` has caught up to, if its queue is empty.
     pub(super) fn progress(&self, subscriber: &Subscriber) -> Option<Revision> {
         let state = self.lock();
         let queue = subscriber.lock();
@@ -173,8 +175,8 @@ impl Hub {
     }
 
     #[cfg(test)]
-    pub(super) fn watcher_room(&self) -> usize {
-        self.lock().index.room()
+    pub(super) fn index_capacity(&self) -> usize {
+        self.lock().index.capacity()
     }
 
     #[cfg(test)]
@@ -185,13 +187,13 @@ impl Hub {
 
 impl State {
     fn deliver(&mut self, event: &Arc<Event>, options: WatchOptions) {
-        let mut concerned: HashMap<u64, Arc<Subscriber>> = HashMap::new();
+        let mut matching: HashMap<u64, Arc<Subscriber>> = HashMap::new();
         for change in &event.changes {
             self.index.each(change.key(), |watcher| {
-                concerned.entry(watcher.id).or_insert_with(|| watcher.clone());
+                matching.entry(watcher.id).or_insert_with(|| watcher.clone());
             });
         }
-        for subscriber in concerned.into_values() {
+        for subscriber in matching.into_values() {
             if !subscriber.push(event, options) {
                 self.index.remove(&subscriber);
             }
@@ -200,7 +202,7 @@ impl State {
 }
 
 impl Subscriber {
-    /// Queues a transaction; `false` means that the consumer was too slow and is now cut off.
+    /// Queues a transaction. If the queue is full, terminates the watch and returns `false`.
     fn push(&self, event: &Arc<Event>, options: WatchOptions) -> bool {
         if event.revision <= self.after {
             return true;
@@ -220,18 +222,18 @@ impl Subscriber {
         true
     }
 
-    fn end(&self, why: Error) {
+    fn end(&self, error: Error) {
         let mut queue = self.lock();
-        *queue = Queue { ended: Some(why), ..Queue::default() };
+        *queue = Queue { ended: Some(error), ..Queue::default() };
         drop(queue);
         self.waker.wake();
     }
 
-    /// The next transaction, or why there will be none.
+    /// Returns the next queued transaction, or the error that terminated the watch.
     pub(super) fn pop(&self) -> Result<Option<Arc<Event>>, Error> {
         let mut queue = self.lock();
-        if let Some(why) = &queue.ended {
-            return Err(why.clone());
+        if let Some(error) = &queue.ended {
+            return Err(error.clone());
         }
         let event = queue.events.pop_front();
         if let Some(event) = &event {

@@ -1,4 +1,4 @@
-//! Finds the watchers that a key concerns without asking each of them.
+//! An index that finds the watchers of a key without scanning all watchers.
 
 use super::hub::Subscriber;
 use crate::KeyRange;
@@ -97,7 +97,7 @@ impl Index {
     }
 
     #[cfg(test)]
-    pub(super) fn room(&self) -> usize {
+    pub(super) fn capacity(&self) -> usize {
         self.keys.capacity() + self.prefixes.capacity() + self.others.capacity()
     }
 
@@ -107,7 +107,7 @@ impl Index {
     }
 }
 
-/// Removes one watcher and reports whether its bucket went with it.
+/// Removes a watcher. Returns `true` if that emptied and removed its bucket.
 fn remove_from(buckets: &mut HashMap<Bytes, Bucket>, start: &Bytes, id: u64) -> bool {
     let Some(bucket) = buckets.get_mut(start) else { return false };
     let removed = bucket.remove(&id).is_some();

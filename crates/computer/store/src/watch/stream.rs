@@ -1,4 +1,4 @@
-//! One watch: reads the log until it meets the ring, then follows the hub.
+//! A watch stream: replays the change log until it reaches the hub's ring buffer, then subscribes to the hub.
 
 use super::Event;
 use super::hub::{Attach, Hub, Subscriber};
@@ -12,20 +12,20 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::time::{Instant, Sleep, sleep};
 
-/// A driver's kept history.
+/// A driver's retained history.
 #[async_trait]
 pub(crate) trait ChangeLog: Send + Sync + 'static {
-    /// The next transactions after a revision, oldest first, as many as are sensible at once.
+    /// Returns a batch of transactions after revision `after`, oldest first. The driver chooses the batch size.
     ///
     /// # Errors
-    /// [`Error::Compacted`] when they are no longer kept.
+    /// [`Error::Compacted`] if they are no longer retained.
     async fn read_after(&self, after: Revision) -> Result<Chunk, Error>;
 }
 
-/// A piece of history.
+/// A batch of consecutive transactions.
 pub(crate) struct Chunk {
     pub(crate) events: Vec<Arc<Event>>,
-    /// There is nothing else up to this revision.
+    /// The last revision that the batch covers.
     pub(crate) through: Revision,
 }
 
@@ -34,11 +34,11 @@ pub(crate) struct Watch {
     hub: Arc<Hub>,
     log: Arc<dyn ChangeLog>,
     range: KeyRange,
-    /// Where reading or following goes on once `ready` is drained.
+    /// The revision to resume from once `ready` is drained.
     cursor: Revision,
     ready: VecDeque<Arc<Event>>,
     phase: Phase,
-    /// Whether progress is to be reported at the next quiet moment.
+    /// Whether to report progress as soon as no changes are pending.
     progress_due: bool,
     timer: Pin<Box<Sleep>>,
 }
@@ -63,20 +63,20 @@ impl Watch {
             progress_due: true,
             timer,
         };
-        // Now rather than when first polled: what happens in between must not be lost. A failure
-        // shows when it is polled.
+        // Attach eagerly, so that changes before the first poll are not lost. On failure, the first poll retries and
+        // returns the error.
         let _ = watch.attach();
         watch
     }
 
-    /// Follows the hub from `cursor` on, or else goes on reading.
+    /// Subscribes to the hub at `cursor`, or reads more of the log if `cursor` is older than the ring.
     fn attach(&mut self) -> Result<(), Error> {
         match self.hub.attach(&self.range, self.cursor)? {
             Attach::Attached { subscriber, backlog } => {
                 self.ready = backlog;
                 self.phase = Phase::Following(subscriber);
             }
-            Attach::Behind => self.phase = self.read_on(),
+            Attach::Behind => self.phase = self.read_next_chunk(),
         }
         Ok(())
     }
@@ -96,10 +96,10 @@ impl Watch {
         (!changes.is_empty()).then_some(WatchItem::Changes { revision: event.revision, changes })
     }
 
-    fn end(&mut self, why: Error) -> Poll<Option<Result<WatchItem, Error>>> {
+    fn end(&mut self, error: Error) -> Poll<Option<Result<WatchItem, Error>>> {
         self.unsubscribe();
         self.phase = Phase::Ended;
-        Poll::Ready(Some(Err(why)))
+        Poll::Ready(Some(Err(error)))
     }
 
     fn unsubscribe(&self) {
@@ -108,7 +108,7 @@ impl Watch {
         }
     }
 
-    fn read_on(&self) -> Phase {
+    fn read_next_chunk(&self) -> Phase {
         let log = self.log.clone();
         let after = self.cursor;
         Phase::Reading(Box::pin(async move { log.read_after(after).await }))
@@ -120,7 +120,7 @@ impl Watch {
             ready!(self.timer.as_mut().poll(cx));
             self.progress_due = true;
         }
-        // A transaction that arrived meanwhile goes first.
+        // Deliver any newly queued transaction first.
         let Some(revision) = self.hub.progress(subscriber) else { return Poll::Ready(None) };
         self.progress_due = false;
         let next = Instant::now() + self.hub.options.progress_interval;
@@ -140,21 +140,21 @@ impl Stream for Watch {
             }
             match &mut this.phase {
                 Phase::Attaching => {
-                    if let Err(why) = this.attach() {
-                        return this.end(why);
+                    if let Err(error) = this.attach() {
+                        return this.end(error);
                     }
                 }
                 Phase::Reading(chunk) => {
                     let chunk = match ready!(chunk.as_mut().poll(cx)) {
                         Ok(chunk) => chunk,
-                        // It was kept when the watch began, so the consumer was too slow.
+                        // The revision was available when the watch started, so the consumer was too slow.
                         Err(Error::Compacted { .. }) => return this.end(Error::WatchLagged),
-                        Err(why) => return this.end(why),
+                        Err(error) => return this.end(error),
                     };
                     this.cursor = chunk.through;
                     this.ready.extend(chunk.events);
                     this.phase = Phase::Attaching;
-                    // A long stretch without a change in range must not hold the thread.
+                    // Yield, so that a long run of non-matching changes does not starve other tasks.
                     match this.next_ready() {
                         Some(item) => return Poll::Ready(Some(Ok(item))),
                         None => {
@@ -173,7 +173,7 @@ impl Stream for Watch {
                                 return Poll::Ready(Some(Ok(item)));
                             }
                         }
-                        Err(why) => return this.end(why),
+                        Err(error) => return this.end(error),
                     }
                 }
                 Phase::Ended => return Poll::Ready(None),

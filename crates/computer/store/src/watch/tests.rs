@@ -1,4 +1,4 @@
-//! Tests of what this module promises.
+//! Tests of watch catch-up, buffering and progress notifications.
 #![allow(clippy::unwrap_used)]
 
 use super::{ChangeLog, Chunk, Event, Hub, Watch, WatchOptions};
@@ -18,7 +18,7 @@ fn event(revision: u64, keys: &[&str]) -> Arc<Event> {
     Arc::new(Event::new(Revision(revision), changes.collect()))
 }
 
-/// A log that has `kept` of the revisions up to `last`, each a change of key `a`.
+/// A fake log that retains the newest `kept` revisions up to `last`. Each one changes key `a`.
 struct Log {
     kept: u64,
     last: u64,
@@ -49,21 +49,21 @@ fn watch(hub: &Arc<Hub>, range: KeyRange, after: u64) -> Watch {
     Watch::new(hub.clone(), Arc::new(Log { kept: 10, last: 10 }), range, Revision(after))
 }
 
-/// What can be read without waiting.
+/// Drains the items that are ready without waiting.
 fn available(watch: &mut Watch) -> Vec<Result<u64, Error>> {
     let mut seen = Vec::new();
     while let Some(Some(item)) = watch.next().now_or_never() {
         match item {
             Ok(WatchItem::Changes { revision, .. }) => seen.push(Ok(revision.0)),
             Ok(WatchItem::Progress(_)) => {}
-            Err(why) => seen.push(Err(why)),
+            Err(error) => seen.push(Err(error)),
         }
     }
     seen
 }
 
 #[tokio::test]
-async fn log_and_ring_meet_without_gap() {
+async fn switch_from_log_to_ring_has_no_gap() {
     let hub = Arc::new(Hub::new(options(), Revision(10)));
     hub.publish((11..=13).map(|revision| event(revision, &["a"])).collect(), || ());
     for after in 0..=13 {
@@ -89,9 +89,9 @@ async fn a_released_ring_leaves_no_gap() {
     assert_eq!(available(&mut after), [Ok(8), Ok(9), Ok(10), Ok(11)]);
 }
 
-/// A list may tell of a transaction before the watchers hear of it.
+/// A list can return a revision before the hub has published it.
 #[tokio::test]
-async fn who_has_read_what_is_about_to_be_published_does_not_get_it_again() {
+async fn watch_ahead_of_the_hub_gets_no_duplicate() {
     let hub = Arc::new(Hub::new(options(), Revision(10)));
     let mut watch = watch(&hub, KeyRange::prefix("a"), 11);
     assert_eq!(watch.next().await, Some(Ok(WatchItem::Progress(Revision(11)))));
@@ -100,7 +100,7 @@ async fn who_has_read_what_is_about_to_be_published_does_not_get_it_again() {
 }
 
 #[tokio::test]
-async fn a_gap_in_history_ends_watches_and_no_later_ones() {
+async fn history_gap_terminates_only_existing_watches() {
     let hub = Arc::new(Hub::new(options(), Revision(10)));
     let mut before = watch(&hub, KeyRange::prefix("a"), 10);
     hub.skip_to(Revision(15));
@@ -112,7 +112,7 @@ async fn a_gap_in_history_ends_watches_and_no_later_ones() {
 }
 
 #[tokio::test]
-async fn a_reader_that_the_log_outruns_is_cut_off() {
+async fn watch_overtaken_by_compaction_is_terminated() {
     let hub = Arc::new(Hub::new(options(), Revision(10)));
     let log = Arc::new(Log { kept: 3, last: 10 });
     let mut watch = Watch::new(hub, log, KeyRange::prefix("a"), Revision(2));
@@ -121,13 +121,13 @@ async fn a_reader_that_the_log_outruns_is_cut_off() {
 }
 
 #[tokio::test]
-async fn only_the_slow_watch_of_the_changed_range_is_cut_off() {
+async fn only_the_lagging_watch_is_terminated() {
     let hub = Arc::new(Hub::new(options(), Revision(10)));
     let mut slow = watch(&hub, KeyRange::prefix("a/"), 10);
     let mut narrow = watch(&hub, KeyRange::key("a/2"), 10);
     let mut other = watch(&hub, KeyRange { start: "b".into(), end: Some("c".into()) }, 10);
     hub.publish((11..=13).map(|revision| event(revision, &["a/1"])).collect(), || ());
-    assert_eq!(available(&mut slow), [Ok(11), Ok(12), Ok(13)], "a full buffer is not too much");
+    assert_eq!(available(&mut slow), [Ok(11), Ok(12), Ok(13)], "an exactly full buffer does not overflow");
     hub.publish((14..=17).map(|revision| event(revision, &["a/1"])).collect(), || ());
     hub.publish(vec![event(18, &["a/2", "b/1"])], || ());
     assert_eq!(available(&mut slow), [Err(Error::WatchLagged)]);
@@ -153,7 +153,7 @@ async fn progress_is_exact_and_periodic() {
     let hub = Arc::new(Hub::new(options(), Revision(10)));
     let mut watch = watch(&hub, KeyRange::prefix("a"), 10);
     assert_eq!(watch.next().await, Some(Ok(WatchItem::Progress(Revision(10)))));
-    assert_eq!(watch.next().now_or_never(), None, "once is enough");
+    assert_eq!(watch.next().now_or_never(), None, "progress is not repeated before the interval");
     hub.publish(vec![event(11, &["b"])], || ());
     let start = tokio::time::Instant::now();
     assert_eq!(watch.next().await, Some(Ok(WatchItem::Progress(Revision(11)))));
@@ -176,11 +176,11 @@ async fn closing_ends_every_watch() {
 }
 
 #[tokio::test]
-async fn watchers_that_have_gone_leave_no_room_behind() {
+async fn index_shrinks_when_watches_are_dropped() {
     let hub = Arc::new(Hub::new(options(), Revision(10)));
     let ranges = (0..2000).map(|number| KeyRange::prefix(format!("r/core/pods/cluster-{number}/")));
     let all: Vec<_> = ranges.map(|range| watch(&hub, range, 10)).collect();
-    let full = hub.watcher_room();
+    let full = hub.index_capacity();
     drop(all);
-    assert!(hub.has_no_watchers() && full >= 2000 && hub.watcher_room() < 100, "{full} {}", hub.watcher_room());
+    assert!(hub.has_no_watchers() && full >= 2000 && hub.index_capacity() < 100, "{full} {}", hub.index_capacity());
 }

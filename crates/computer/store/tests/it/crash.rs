@@ -1,6 +1,6 @@
-//! Kills a writing process at random moments and checks what it left behind.
+//! Kills a writing process at random times and verifies the recovered store.
 //!
-//! `STORE_CRASH_ROUNDS` sets the number of kills, `STORE_CRASH_SEED` replays a run's choices.
+//! `STORE_CRASH_ROUNDS` sets the number of kills, and `STORE_CRASH_SEED` sets the random seed.
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -14,23 +14,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use store::{Change, Commit, Embedded, KeyRange, Op, RangeOptions, Revision, Store, Txn, WatchItem, embedded};
 
-const DIRECTORY: &str = "STORE_CRASH_DIRECTORY";
-const SEED: &str = "STORE_CRASH_SEED";
-const ROUNDS: &str = "STORE_CRASH_ROUNDS";
-/// Stores whose writers are killed side by side: much of a round waits for the disk.
+const DIRECTORY_VAR: &str = "STORE_CRASH_DIRECTORY";
+const SEED_VAR: &str = "STORE_CRASH_SEED";
+const ROUNDS_VAR: &str = "STORE_CRASH_ROUNDS";
+/// Number of stores tested in parallel, because a round mostly waits for the disk.
 const STORES: u64 = 4;
-/// Tasks of one writing process.
+/// Number of writer tasks per process.
 const WRITERS: u64 = 4;
-/// Keys that every transaction of one writer sets to the same value.
-const TOGETHER: u64 = 3;
-/// What a writing process says before it opens its store.
+/// Number of keys that each transaction sets to the same value, to check atomicity.
+const ATOMIC_KEYS: u64 = 3;
+/// The line that the child prints before it opens the store.
 const OPENING: &str = "opening";
-/// Stores that are killed while they are made.
-const MADE: u32 = 40;
-/// Room for one writer's keys that only some transactions set.
-const SINGLE: u64 = 40;
+/// Number of kills during store creation.
+const CREATION_ROUNDS: u32 = 40;
+/// Number of keys per writer that are put or deleted at random.
+const RANDOM_KEYS: u64 = 40;
 
-/// Small bounds, so that trimming and shrinking are under way when the kill comes.
+/// Small limits, so that kills interrupt trimming and shrinking.
 fn options() -> embedded::Options {
     embedded::Options {
         history_revisions: 300,
@@ -45,21 +45,21 @@ fn options() -> embedded::Options {
     }
 }
 
-fn together_key(writer: u64, number: u64) -> String {
-    format!("together/{writer}/{number}")
+fn atomic_key(writer: u64, number: u64) -> String {
+    format!("atomic/{writer}/{number}")
 }
 
-/// The child process: writes until it is killed and tells each acknowledged transaction.
-/// Without the variable this is not the child, and there is nothing to do.
+/// Entry point of the child process: writes until killed and prints each acknowledged transaction. Does nothing in a
+/// normal test run, where the environment variable is unset.
 #[test]
 fn writer_process() {
-    let Ok(directory) = std::env::var(DIRECTORY) else { return };
-    let seed: u64 = std::env::var(SEED).unwrap().parse().unwrap();
+    let Ok(directory) = std::env::var(DIRECTORY_VAR) else { return };
+    let seed: u64 = std::env::var(SEED_VAR).unwrap().parse().unwrap();
     println!("\n{OPENING}");
     let store = Arc::new(Embedded::open(directory, options()).unwrap());
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
-        // A quiet start is when the file is trimmed and shrunk.
+        // Sometimes start idle, which triggers trimming and shrinking.
         if seed.is_multiple_of(3) {
             tokio::time::sleep(Duration::from_millis(seed % 16)).await;
         }
@@ -73,20 +73,20 @@ async fn write(store: Arc<Embedded>, writer: u64, seed: u64) {
     loop {
         let token: u64 = random.random();
         let value = Bytes::from(vec![b'.'; random.random_range(0..3000)]);
-        let together = Bytes::from(format!("{token}"));
-        let mut ops: Vec<_> = (0..TOGETHER)
-            .map(|number| Op::Put { key: together_key(writer, number).into(), value: together.clone() })
+        let token_value = Bytes::from(format!("{token}"));
+        let mut ops: Vec<_> = (0..ATOMIC_KEYS)
+            .map(|number| Op::Put { key: atomic_key(writer, number).into(), value: token_value.clone() })
             .collect();
-        let single = format!("single/{writer}/{}", random.random_range(0..SINGLE));
+        let random_key = format!("random/{writer}/{}", random.random_range(0..RANDOM_KEYS));
         ops.push(match random.random_range(0..4) {
-            0 => Op::DeleteRange { range: KeyRange::prefix(single) },
-            1 => Op::Delete { key: single.into() },
-            _ => Op::Put { key: single.into(), value },
+            0 => Op::DeleteRange { range: KeyRange::prefix(random_key) },
+            1 => Op::Delete { key: random_key.into() },
+            _ => Op::Put { key: random_key.into(), value },
         });
         let Ok(Commit::Done { revision }) = store.commit(Txn { conditions: vec![], ops }).await else {
             panic!("the store failed without a kill")
         };
-        // One write call, so that a kill tears no line.
+        // Use a single write call, so that a kill cannot leave a partial line.
         let line = format!("\nacknowledged {writer} {revision} {token}\n");
         std::io::stdout().write_all(line.as_bytes()).unwrap();
         if random.random_range(0..20) == 0 {
@@ -103,8 +103,8 @@ struct Acknowledged {
 fn start_writer(directory: &Path, random: &mut StdRng) -> Child {
     Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "crash::writer_process", "--nocapture", "--test-threads=1"])
-        .env(DIRECTORY, directory)
-        .env(SEED, random.random::<u64>().to_string())
+        .env(DIRECTORY_VAR, directory)
+        .env(SEED_VAR, random.random::<u64>().to_string())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
@@ -146,7 +146,7 @@ fn run_and_kill(directory: &Path, random: &mut StdRng) -> (BTreeMap<u64, Acknowl
     (newest, count)
 }
 
-/// Waits by the clock: the moment of the kill is the input of this test.
+/// Busy-waits for precision, because the time of the kill is the test's input.
 fn kill_after(child: &mut Child, delay: Duration) {
     let end = Instant::now() + delay;
     while Instant::now() < end {
@@ -158,12 +158,12 @@ fn kill_after(child: &mut Child, delay: Duration) {
 async fn verify(store: &Embedded, newest: &BTreeMap<u64, Acknowledged>, before: Revision) {
     let revision = store.revision();
     assert!(revision >= before, "revisions went back from {before} to {revision}");
-    let range = store.range(&KeyRange::prefix("together/"), RangeOptions::default()).await.unwrap();
+    let range = store.range(&KeyRange::prefix("atomic/"), RangeOptions::default()).await.unwrap();
     let entries: BTreeMap<_, _> = range.entries.into_iter().map(|entry| (entry.key.clone(), entry)).collect();
     for writer in 0..WRITERS {
-        let find = |number| entries.get(together_key(writer, number).as_bytes());
+        let find = |number| entries.get(atomic_key(writer, number).as_bytes());
         let first = find(0);
-        for number in 1..TOGETHER {
+        for number in 1..ATOMIC_KEYS {
             let same = find(number).map(|entry| (&entry.value, entry.modified));
             assert_eq!(same, first.map(|entry| (&entry.value, entry.modified)), "writer {writer}: a torn transaction");
         }
@@ -175,21 +175,21 @@ async fn verify(store: &Embedded, newest: &BTreeMap<u64, Acknowledged>, before: 
         } else {
             assert!(entry.modified.0 > acknowledged.revision, "writer {writer}: an acknowledged write is lost");
             let then = Some(Revision(acknowledged.revision));
-            let entry = store.get(together_key(writer, 0).as_bytes(), then).await.unwrap().unwrap();
+            let entry = store.get(atomic_key(writer, 0).as_bytes(), then).await.unwrap().unwrap();
             assert_eq!(entry.value, acknowledged.token.to_string(), "writer {writer}: a wrong value");
         }
     }
     verify_history(store, revision).await;
 }
 
-/// The kept history has every revision, and leads from its oldest state to the live one.
+/// Checks that the retained history has no gaps, and that replaying it produces the live state.
 async fn verify_history(store: &Embedded, revision: Revision) {
     let mut at = store.compacted();
     let all = KeyRange::prefix(Bytes::new());
     let oldest = store.range(&all, RangeOptions { at: Some(at), limit: None }).await.unwrap();
     let mut state: BTreeMap<_, _> = oldest.entries.into_iter().map(|entry| (entry.key.clone(), entry)).collect();
     let mut watch = store.watch(&all, at).await.unwrap();
-    // Progress is told when everything kept has been delivered.
+    // The first progress notification marks the end of the replay.
     while let WatchItem::Changes { revision, changes } = watch.next().await.unwrap().unwrap() {
         assert_eq!(revision.0, at.0 + 1, "a revision is missing");
         at = revision;
@@ -207,30 +207,30 @@ async fn verify_history(store: &Embedded, revision: Revision) {
 }
 
 fn seed() -> u64 {
-    std::env::var(SEED).map_or_else(|_| rand::random(), |seed| seed.parse().unwrap())
+    std::env::var(SEED_VAR).map_or_else(|_| rand::random(), |seed| seed.parse().unwrap())
 }
 
 #[test]
-fn a_store_that_was_killed_while_it_was_made_opens() {
+fn store_opens_after_a_kill_during_creation() {
     let seed = seed();
     let mut random = StdRng::seed_from_u64(seed);
-    for round in 0..MADE {
+    for round in 0..CREATION_ROUNDS {
         let directory = tempfile::tempdir().unwrap();
         let mut child = start_writer(directory.path(), &mut random);
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        assert!(lines.any(|line| line.unwrap() == OPENING), "the writer did not come so far");
+        assert!(lines.any(|line| line.unwrap() == OPENING), "the child exited before opening the store");
         kill_after(&mut child, Duration::from_micros(random.random_range(0..10_000)));
         child.wait().unwrap();
         Embedded::open(directory.path(), options())
-            .unwrap_or_else(|why| panic!("{SEED}={seed}, round {round}: cannot open: {why}"));
+            .unwrap_or_else(|error| panic!("{SEED_VAR}={seed}, round {round}: cannot open: {error}"));
     }
 }
 
 #[test]
-fn killed_writers_lose_nothing() {
-    let rounds: u64 = std::env::var(ROUNDS).map_or(200, |rounds| rounds.parse().unwrap());
+fn acknowledged_writes_survive_kills() {
+    let rounds: u64 = std::env::var(ROUNDS_VAR).map_or(200, |rounds| rounds.parse().unwrap());
     let seed = seed();
-    println!("{SEED}={seed} {ROUNDS}={rounds}");
+    println!("{SEED_VAR}={seed} {ROUNDS_VAR}={rounds}");
     let acknowledged: usize = std::thread::scope(|scope| {
         let stores = (0..STORES).map(|store| {
             let rounds = rounds / STORES + u64::from(store < rounds % STORES);
@@ -239,10 +239,10 @@ fn killed_writers_lose_nothing() {
         let stores: Vec<_> = stores.collect();
         stores.into_iter().map(|store| store.join().unwrap()).sum()
     });
-    assert!(acknowledged as u64 > rounds, "the writers hardly wrote");
+    assert!(acknowledged as u64 > rounds, "too few transactions were acknowledged");
 }
 
-/// Kills the writers of one store again and again; returns how many transactions were acknowledged.
+/// Runs `rounds` kill-and-verify cycles on one store. Returns the number of acknowledged transactions.
 fn kill_writers(seed: u64, rounds: u64) -> usize {
     let mut random = StdRng::seed_from_u64(seed);
     let directory = tempfile::tempdir().unwrap();
@@ -252,10 +252,10 @@ fn kill_writers(seed: u64, rounds: u64) -> usize {
         let (newest, count) = run_and_kill(directory.path(), &mut random);
         acknowledged += count;
         let start = Instant::now();
-        // Without bounds on history, it holds still while it is verified.
+        // Disable the history limits, so that no compaction runs during verification.
         let unbounded = embedded::Options { history_revisions: u64::MAX, history_bytes: u64::MAX, ..options() };
         let store = Embedded::open(directory.path(), unbounded)
-            .unwrap_or_else(|why| panic!("seed {seed}, round {round}: cannot open: {why}"));
+            .unwrap_or_else(|error| panic!("seed {seed}, round {round}: cannot open: {error}"));
         slowest = slowest.max(start.elapsed());
         runtime.block_on(verify(&store, &newest, revision));
         revision = store.revision();

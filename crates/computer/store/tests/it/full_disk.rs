@@ -1,4 +1,4 @@
-//! A store without room: refuses writes, goes on reading, and recovers.
+//! On a full disk the store rejects writes, keeps serving reads, and recovers when space is freed.
 
 use bytes::Bytes;
 use std::path::Path;
@@ -17,19 +17,19 @@ async fn put(store: &Embedded, key: &str, bytes: usize) -> Result<Revision, Erro
     }
 }
 
-/// Writes until there is no room, checks that nothing is lost, and returns how many writes fit.
+/// Writes until the disk is full, checks that nothing is lost, and returns the number of successful writes.
 async fn fill(store: &Embedded) -> usize {
     let mut count = 0;
-    let why = loop {
+    let error = loop {
         match put(store, &format!("k/{count:05}"), 20_000).await {
             Ok(revision) => assert_eq!(revision.0, count as u64 + 1),
-            Err(why) => break why,
+            Err(error) => break error,
         }
         count += 1;
-        assert!(count < 5000, "the device does not get full");
+        assert!(count < 5000, "the disk never filled up");
     };
-    assert_eq!(why, Error::OutOfSpace);
-    assert_eq!(store.revision(), Revision(count as u64), "a refused write takes no revision");
+    assert_eq!(error, Error::OutOfSpace);
+    assert_eq!(store.revision(), Revision(count as u64), "a rejected write keeps the revision");
     for _ in 0..3 {
         assert_eq!(put(store, "big", 2 << 20).await, Err(Error::OutOfSpace));
         check(store, count).await;
@@ -43,7 +43,7 @@ async fn check(store: &Embedded, count: usize) {
     assert!(all.entries.iter().all(|entry| entry.value.len() == 20_000));
 }
 
-async fn writes_again(store: &Embedded, count: usize) {
+async fn assert_writable(store: &Embedded, count: usize) {
     let revision = put(store, "later", 1 << 20).await.unwrap();
     assert_eq!(revision.0, count as u64 + 1, "the next revision follows the last that was acknowledged");
     assert_eq!(store.get(b"later", None).await.unwrap().unwrap().value.len(), 1 << 20);
@@ -60,24 +60,24 @@ async fn delete_half(store: &Embedded, count: usize) {
     assert_eq!(store.get(b"k/00000", None).await, Ok(None));
 }
 
-/// What is acknowledged fits, also where each value takes twice its size.
+/// Acknowledged writes must fit even if page rounding doubles their size.
 #[tokio::test(flavor = "multi_thread")]
 async fn values_that_fill_half_a_page_are_not_lost() {
-    let Some(device) = Device::mount("size=10m") else { return };
-    let path = device.path().join("store");
+    let Some(disk) = Tmpfs::mount("size=10m") else { return };
+    let path = disk.path().join("store");
     let mut store = Embedded::open(&path, options()).unwrap();
-    let mut taken = Vec::new();
-    for (turn, bytes) in [66_000, 33_000, 16_500, 8_250, 4_120, 2_060, 100].into_iter().enumerate() {
+    let mut written = Vec::new();
+    for (round, bytes) in [66_000, 33_000, 16_500, 8_250, 4_120, 2_060, 100].into_iter().enumerate() {
         for number in 0.. {
-            let key = format!("{turn}/{number}");
+            let key = format!("{round}/{number}");
             match put(&store, &key, bytes).await {
-                Ok(_) => taken.push((key, bytes)),
-                Err(why) => {
-                    assert_eq!(why, Error::OutOfSpace);
+                Ok(_) => written.push((key, bytes)),
+                Err(error) => {
+                    assert_eq!(error, Error::OutOfSpace);
                     break;
                 }
             }
-            assert!(number < 50_000, "the device does not get full");
+            assert!(number < 50_000, "the disk never filled up");
         }
         for reopened in [false, true] {
             if reopened {
@@ -85,22 +85,22 @@ async fn values_that_fill_half_a_page_are_not_lost() {
                 store = Embedded::open(&path, options()).unwrap();
             }
             let all = store.range(&KeyRange::prefix(Bytes::new()), RangeOptions::default()).await.unwrap();
-            assert_eq!(all.entries.len(), taken.len(), "after {bytes} bytes did not fit");
+            assert_eq!(all.entries.len(), written.len(), "after {bytes} bytes did not fit");
         }
     }
-    for (key, bytes) in taken {
+    for (key, bytes) in written {
         assert_eq!(store.get(key.as_bytes(), None).await.unwrap().unwrap().value.len(), bytes);
     }
 }
 
-/// What is free in a full file may be in pieces too small for what comes: nothing is acknowledged that finds no place.
+/// Free pages may be too fragmented for a large value. Such a write must be rejected before it is acknowledged.
 #[tokio::test(flavor = "multi_thread")]
-async fn free_room_in_pieces_is_not_relied_on() {
-    let Some(device) = Device::mount("size=12m") else { return };
-    let path = device.path().join("store");
+async fn fragmented_free_space_is_not_relied_on() {
+    let Some(disk) = Tmpfs::mount("size=12m") else { return };
+    let path = disk.path().join("store");
     let options = embedded::Options { history_bytes: 0, ..options() };
     let mut store = Embedded::open(&path, options).unwrap();
-    // Each takes a page, and every fifth stays.
+    // Write one value per page, then delete four out of five.
     for number in 0..1500 {
         put(&store, &format!("k/{number:05}"), 3000).await.unwrap();
     }
@@ -111,7 +111,7 @@ async fn free_room_in_pieces_is_not_relied_on() {
     let mut large = 0;
     while put(&store, &format!("large/{large}"), 300_000).await.is_ok() {
         large += 1;
-        assert!(large < 30, "the device does not get full");
+        assert!(large < 30, "the disk never filled up");
     }
     for reopened in [false, true] {
         if reopened {
@@ -124,15 +124,15 @@ async fn free_room_in_pieces_is_not_relied_on() {
     put(&store, "k/00000", 100).await.unwrap();
 }
 
-/// The file grows in steps: it may leave much of a device, little, or nothing.
+/// The file grows in large increments, so these disk sizes leave different amounts of space unused.
 const SIZES: [&str; 3] = ["size=8m", "size=10m", "size=12m"];
 
 #[tokio::test]
-async fn history_goes_before_a_write_is_refused() {
+async fn history_is_discarded_before_a_write_is_rejected() {
     for size in SIZES {
-        let Some(device) = Device::mount(size) else { return };
+        let Some(disk) = Tmpfs::mount(size) else { return };
         let options = embedded::Options { history_bytes: 1 << 30, ..options() };
-        let store = Embedded::open(device.path().join("store"), options).unwrap();
+        let store = Embedded::open(disk.path().join("store"), options).unwrap();
         for _ in 0..1000 {
             put(&store, "same", 20_000).await.unwrap();
         }
@@ -141,20 +141,20 @@ async fn history_goes_before_a_write_is_refused() {
 }
 
 #[tokio::test]
-async fn deleting_makes_room_on_a_full_device() {
+async fn deletion_frees_space_on_a_full_disk() {
     for size in SIZES {
-        let Some(device) = Device::mount(size) else { return };
-        let store = Embedded::open(device.path().join("store"), options()).unwrap();
+        let Some(disk) = Tmpfs::mount(size) else { return };
+        let store = Embedded::open(disk.path().join("store"), options()).unwrap();
         let count = fill(&store).await;
         delete_half(&store, count).await;
     }
 }
 
-/// A store that filled its device itself is opened, read, and makes room again.
+/// A store that has filled its disk can still be opened and read, and deletions free space.
 #[tokio::test]
-async fn a_full_device_is_no_reason_not_to_start() {
-    let Some(device) = Device::mount("size=48m") else { return };
-    let path = device.path().join("store");
+async fn store_opens_on_a_full_disk() {
+    let Some(disk) = Tmpfs::mount("size=48m") else { return };
+    let path = disk.path().join("store");
     let mut store = Embedded::open(&path, options()).unwrap();
     let mut keys = Vec::new();
     for bytes in [200_000, 20_000, 2_000, 200] {
@@ -167,8 +167,8 @@ async fn a_full_device_is_no_reason_not_to_start() {
         store = Embedded::open(&path, options()).unwrap();
         assert_eq!(store.revision(), Revision(keys.len() as u64));
     }
-    let taken: usize = keys.iter().sum();
-    assert!(taken > 12 << 20, "only {taken} bytes fit");
+    let written: usize = keys.iter().sum();
+    assert!(written > 12 << 20, "only {written} bytes fit");
     for key in 0..50 {
         let op = Op::Delete { key: format!("k/{key}").into() };
         store.commit(Txn { conditions: vec![], ops: vec![op] }).await.unwrap();
@@ -176,24 +176,24 @@ async fn a_full_device_is_no_reason_not_to_start() {
     put(&store, "later", 1 << 20).await.unwrap();
 }
 
-/// A real device: a small file system in memory, which only root can mount.
+/// Another file fills the disk and is then removed.
 #[tokio::test]
-async fn full_device() {
-    let Some(device) = Device::mount("size=24m") else { return };
-    let store = Embedded::open(device.path().join("store"), options()).unwrap();
-    let ballast = device.path().join("ballast");
+async fn writes_resume_when_space_is_freed() {
+    let Some(disk) = Tmpfs::mount("size=24m") else { return };
+    let store = Embedded::open(disk.path().join("store"), options()).unwrap();
+    let ballast = disk.path().join("ballast");
     std::fs::write(&ballast, vec![0; 17 << 20]).unwrap();
     let count = fill(&store).await;
     std::fs::remove_file(ballast).unwrap();
-    writes_again(&store, count).await;
+    assert_writable(&store, count).await;
     drop(store);
-    let store = Embedded::open(device.path().join("store"), options()).unwrap();
+    let store = Embedded::open(disk.path().join("store"), options()).unwrap();
     assert_eq!(store.revision(), Revision(count as u64 + 1));
 }
 
-struct Device(tempfile::TempDir);
+struct Tmpfs(tempfile::TempDir);
 
-impl Device {
+impl Tmpfs {
     fn mount(size: &str) -> Option<Self> {
         let directory = tempfile::tempdir().unwrap();
         let size = std::ffi::CString::new(size).unwrap();
@@ -212,7 +212,7 @@ impl Device {
     }
 }
 
-impl Drop for Device {
+impl Drop for Tmpfs {
     fn drop(&mut self) {
         let _ = rustix::mount::unmount(self.0.path(), rustix::mount::UnmountFlags::DETACH);
     }

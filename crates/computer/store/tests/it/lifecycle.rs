@@ -8,7 +8,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 use store::{Embedded, Error, KeyRange, Op, RangeOptions, Revision, Store, Txn, WatchItem, WatchOptions, embedded};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn put_all(store: &Embedded, keys: std::ops::Range<usize>, bytes: usize) {
     let value = Bytes::from(vec![b'v'; bytes]);
@@ -17,21 +17,21 @@ async fn put_all(store: &Embedded, keys: std::ops::Range<usize>, bytes: usize) {
 }
 
 async fn eventually<F: Future<Output = bool>>(what: &str, holds: impl Fn() -> F) {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + WAIT_TIMEOUT;
     while !holds().await {
-        assert!(Instant::now() < end, "not within {PATIENCE:?}: {what}");
+        assert!(Instant::now() < end, "not within {WAIT_TIMEOUT:?}: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 #[tokio::test]
-async fn a_second_opening_is_refused() {
+async fn second_open_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let store = Embedded::open(directory.path(), embedded::Options::default()).unwrap();
-    let refused = Embedded::open(directory.path(), embedded::Options::default()).map(|_| ());
+    let rejected = Embedded::open(directory.path(), embedded::Options::default()).map(|_| ());
     let path = directory.path().display().to_string();
-    assert_eq!(refused, Err(Error::Locked { path: path.clone() }));
-    assert!(refused.unwrap_err().to_string().contains(&path), "the message names the path");
+    assert_eq!(rejected, Err(Error::Locked { path: path.clone() }));
+    assert!(rejected.unwrap_err().to_string().contains(&path), "the message names the path");
     drop(store);
     Embedded::open(directory.path(), embedded::Options::default()).unwrap();
 }
@@ -52,7 +52,7 @@ async fn closing_ends_watches_and_releases_the_files() {
 }
 
 #[tokio::test]
-async fn an_abandoned_commit_is_whole() {
+async fn cancelled_commit_is_atomic() {
     let directory = tempfile::tempdir().unwrap();
     let store = Embedded::open(directory.path(), embedded::Options::default()).unwrap();
     for number in 0..50 {
@@ -64,7 +64,7 @@ async fn an_abandoned_commit_is_whole() {
     }
     drop(store);
     let store = Embedded::open(directory.path(), embedded::Options::default()).unwrap();
-    assert_eq!(store.revision(), Revision(50), "what reached the queue is written before closing");
+    assert_eq!(store.revision(), Revision(50), "queued transactions are committed on close");
     let entries = store.range(&KeyRange::prefix(""), RangeOptions::default()).await.unwrap().entries;
     assert!(entries.len() == 2 && entries[0].value == entries[1].value);
 }
@@ -93,8 +93,8 @@ async fn history_is_bounded_by_count_and_bytes() {
 }
 
 #[tokio::test]
-async fn a_large_store_opens_at_once_after_a_kill() {
-    // Copying the files of an open store is what a kill leaves.
+async fn large_store_opens_quickly_after_a_kill() {
+    // Simulate a kill by copying the files of an open store.
     let (directory, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let store = Embedded::open(directory.path(), embedded::Options::default()).unwrap();
     for first in (0..100_000).step_by(10_000) {
@@ -102,7 +102,7 @@ async fn a_large_store_opens_at_once_after_a_kill() {
     }
     for name in ["store.redb", "journal"] {
         std::fs::copy(directory.path().join(name), copy.path().join(name)).unwrap();
-        // The device has what the process synchronised, so opening does not wait for that.
+        // Fsync the copy now, so that its writeback is not counted in the time to open.
         std::fs::File::open(copy.path().join(name)).unwrap().sync_all().unwrap();
     }
     let start = Instant::now();
@@ -113,7 +113,7 @@ async fn a_large_store_opens_at_once_after_a_kill() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deleted_space_is_given_back_while_readers_go_on() {
+async fn file_shrinks_with_concurrent_readers() {
     let directory = tempfile::tempdir().unwrap();
     let options = embedded::Options {
         history_bytes: 1 << 20,
@@ -140,7 +140,7 @@ async fn deleted_space_is_given_back_while_readers_go_on() {
             }
         }
     });
-    tokio::time::timeout(PATIENCE, reader).await.expect("the file shrinks").unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, reader).await.expect("the file shrinks").unwrap();
     put_all(&store, 0..1, 10).await;
     let last = store.revision();
     loop {

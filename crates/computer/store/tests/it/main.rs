@@ -1,4 +1,4 @@
-//! The store's drivers against what the trait promises.
+//! Integration tests of the store drivers.
 
 #![allow(clippy::unwrap_used)]
 

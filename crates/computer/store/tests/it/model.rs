@@ -1,4 +1,4 @@
-//! Random histories: the embedded driver must answer like the in-memory one.
+//! Model-based test: random operations must give the same results on the embedded and the in-memory driver.
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -22,7 +22,7 @@ enum Step {
     Reopen,
 }
 
-/// Few and short keys, so that they meet, with bytes that sort at the edges.
+/// Generates short keys from a small alphabet, so that they collide. Includes the lowest and the highest byte.
 fn key() -> impl Strategy<Value = Bytes> {
     proptest::collection::vec(prop_oneof![Just(0u8), Just(b'a'), Just(b'b'), Just(255u8)], 1..4).prop_map(Bytes::from)
 }
@@ -56,12 +56,12 @@ fn condition() -> impl Strategy<Value = (Bytes, Condition)> {
 
 fn step() -> impl Strategy<Value = Step> {
     let conditions = prop_oneof![4 => Just(vec![]), 1 => proptest::collection::vec(condition(), 1..3)];
-    let ago = || proptest::option::of(0..40u64);
+    let revision = || proptest::option::of(0..40u64);
     prop_oneof![
         10 => (conditions, proptest::collection::vec(op(), 0..4))
             .prop_map(|(conditions, ops)| Step::Commit(Txn { conditions, ops })),
-        3 => (key(), ago()).prop_map(|(key, at)| Step::Get { key, at }),
-        4 => (range(), ago(), 0..5usize).prop_map(|(range, at, limit)| Step::Range { range, at, limit }),
+        3 => (key(), revision()).prop_map(|(key, at)| Step::Get { key, at }),
+        4 => (range(), revision(), 0..5usize).prop_map(|(range, at, limit)| Step::Range { range, at, limit }),
         3 => (range(), 0..40u64).prop_map(|(range, after)| Step::Watch { range, after }),
         1 => (0..40u64).prop_map(Step::Compact),
         1 => Just(Step::Reopen),
@@ -73,7 +73,7 @@ fn watch_options() -> WatchOptions {
     WatchOptions { ring_transactions: 2, progress_interval: Duration::from_secs(60), ..WatchOptions::default() }
 }
 
-async fn watched(store: &dyn Store, range: &KeyRange, after: Revision) -> Result<Vec<WatchItem>, store::Error> {
+async fn replay(store: &dyn Store, range: &KeyRange, after: Revision) -> Result<Vec<WatchItem>, store::Error> {
     let mut stream = store.watch(range, after).await?;
     let mut items = Vec::new();
     loop {
@@ -117,7 +117,7 @@ async fn compare(steps: Vec<Step>) {
             }
             Step::Watch { range, after } => {
                 let after = Revision(after);
-                assert_eq!(watched(&store, &range, after).await, watched(&model, &range, after).await);
+                assert_eq!(replay(&store, &range, after).await, replay(&model, &range, after).await);
             }
             Step::Compact(revision) => {
                 let revision = Revision(revision);
@@ -134,20 +134,20 @@ async fn compare(steps: Vec<Step>) {
     for at in (model.compacted().0..=model.revision().0).map(Revision) {
         let options = RangeOptions { at: Some(at), limit: None };
         assert_eq!(store.range(&all, options).await, model.range(&all, options).await);
-        assert_eq!(watched(&store, &all, at).await, watched(&model, &all, at).await);
+        assert_eq!(replay(&store, &all, at).await, replay(&model, &all, at).await);
     }
     let content = store.content_bytes().await.unwrap();
-    assert_eq!(content.history == 0, model.compacted() == model.revision(), "what history holds is accounted");
+    assert_eq!(content.history == 0, model.compacted() == model.revision(), "history size accounting");
     store.compact(store.revision()).await.unwrap();
     store.commit(Txn { conditions: vec![], ops: vec![Op::DeleteRange { range: all.clone() }] }).await.unwrap();
-    assert_eq!(store.content_bytes().await.unwrap().live, 0, "what is live is accounted");
+    assert_eq!(store.content_bytes().await.unwrap().live, 0, "live size accounting");
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
-    fn embedded_answers_like_memory(steps in proptest::collection::vec(step(), 1..40)) {
-        // Callers write themselves where they can.
+    fn embedded_matches_memory(steps in proptest::collection::vec(step(), 1..40)) {
+        // Cover both write paths: inline commits happen only on a multi-threaded runtime.
         let mut builder = match steps.len() % 2 {
             0 => tokio::runtime::Builder::new_current_thread(),
             _ => tokio::runtime::Builder::new_multi_thread(),

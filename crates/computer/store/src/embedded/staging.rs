@@ -1,32 +1,32 @@
-//! What is stored at each moment of a group of transactions, of which readers know nothing yet.
+//! Stages the uncommitted changes of a batch, so that each transaction sees the effects of the earlier ones.
 
-use super::decide::{Current, decide};
+use super::evaluate::{StateView, evaluate};
 use super::file::OpenFile;
-use super::read::Failure;
-use super::recent::Recent;
+use super::memtable::Memtable;
+use super::read::ReadError;
 use super::schema::corrupt;
 use crate::watch::Event;
 use crate::{Commit, Entry, KeyRange, Revision, Txn};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-pub(super) struct Stage<'a> {
+pub(super) struct StagedWrites<'a> {
     file: &'a OpenFile,
-    recent: &'a Recent,
+    memtable: &'a Memtable,
     newest: Revision,
-    /// What the group has changed.
+    /// The batch's changes so far. `None` is a tombstone.
     changed: BTreeMap<Bytes, Option<Entry>>,
 }
 
-impl<'a> Stage<'a> {
-    /// Before the first of them. Nobody else writes meanwhile.
-    pub(super) fn new(file: &'a OpenFile, recent: &'a Recent, newest: Revision) -> Self {
-        Self { file, recent, newest, changed: BTreeMap::new() }
+impl<'a> StagedWrites<'a> {
+    /// Starts an empty batch at revision `newest`. The caller must hold the write lock.
+    pub(super) fn new(file: &'a OpenFile, memtable: &'a Memtable, newest: Revision) -> Self {
+        Self { file, memtable, newest, changed: BTreeMap::new() }
     }
 
-    /// Applies one transaction, whose form is valid, and tells what watchers will see.
+    /// Stages a validated transaction. Returns its outcome and its watch event.
     pub(super) fn apply(&mut self, txn: &Txn) -> Result<(Commit, Option<Event>), redb::Error> {
-        let (commit, event) = decide(txn, self.newest, self)?;
+        let (commit, event) = evaluate(txn, self.newest, self)?;
         if let Some(event) = &event {
             self.newest = event.revision;
             for change in &event.changes {
@@ -37,11 +37,11 @@ impl<'a> Stage<'a> {
     }
 }
 
-impl Current for Stage<'_> {
+impl StateView for StagedWrites<'_> {
     fn get(&self, key: &Bytes) -> Result<Option<Entry>, redb::Error> {
         match self.changed.get(key) {
             Some(entry) => Ok(entry.clone()),
-            None => self.recent.find(|| Ok(self.file), key).map_err(unexpected),
+            None => self.memtable.find(|| Ok(self.file), key).map_err(to_redb_error),
         }
     }
 
@@ -49,9 +49,9 @@ impl Current for Stage<'_> {
         if range.is_empty() {
             return Ok(Vec::new());
         }
-        let snapshot = self.recent.read().snapshot(self.file, range).map_err(unexpected)?;
+        let snapshot = self.memtable.read().snapshot(self.file, range).map_err(to_redb_error)?;
         let mut found = Vec::new();
-        snapshot.range(range, None).and_then(|mut scan| scan.read_to(&mut found, usize::MAX)).map_err(unexpected)?;
+        snapshot.range(range, None).and_then(|mut scan| scan.read_to(&mut found, usize::MAX)).map_err(to_redb_error)?;
         if self.changed.is_empty() {
             return Ok(found);
         }
@@ -66,10 +66,10 @@ impl Current for Stage<'_> {
     }
 }
 
-fn unexpected(failure: Failure) -> redb::Error {
+fn to_redb_error(failure: ReadError) -> redb::Error {
     match failure {
-        Failure::File(cause) => cause,
-        // Only reads of the past are refused.
-        Failure::Answer(why) => corrupt(&why.to_string()),
+        ReadError::File(cause) => cause,
+        // Not expected here: only reads at an explicit revision fail this way.
+        ReadError::Store(error) => corrupt(&error.to_string()),
     }
 }

@@ -1,23 +1,23 @@
-//! What becomes of a transaction, by what is stored before it.
+//! Evaluates a transaction against the current state, without modifying that state.
 
 use crate::watch::Event;
 use crate::{Change, Commit, Condition, Entry, KeyRange, Op, Revision, Txn};
 use bytes::Bytes;
 
-/// What is stored now.
-pub(super) trait Current {
-    /// The entry of a key.
+/// Read access to the current state of the store.
+pub(super) trait StateView {
+    /// Returns the entry for `key`.
     fn get(&self, key: &Bytes) -> Result<Option<Entry>, redb::Error>;
 
-    /// The entries of a range, in the order of their keys.
+    /// Returns the entries in `range`, in key order.
     fn range(&self, range: &KeyRange) -> Result<Vec<Entry>, redb::Error>;
 }
 
-/// The outcome of a transaction whose form is valid, and what it changes, if anything. `newest` is the revision before.
-pub(super) fn decide(
+/// Returns the outcome of a validated transaction and its changes, if any. `newest` is the current revision.
+pub(super) fn evaluate(
     txn: &Txn,
     newest: Revision,
-    current: &impl Current,
+    current: &impl StateView,
 ) -> Result<(Commit, Option<Event>), redb::Error> {
     for (key, condition) in &txn.conditions {
         let current = current.get(key)?;

@@ -1,39 +1,39 @@
-//! Changes of the data file that its readers do not see yet.
+//! An uncommitted redb write transaction, together with the store metadata that it will write.
 
 use super::file::OpenFile;
 use super::schema::{META, State};
 use super::write::Tables;
 use redb::{Durability, WriteTransaction};
 
-pub(super) struct Draft {
+pub(super) struct WriteTxn {
     txn: WriteTransaction,
-    /// What the file's readers see.
-    shown: State,
+    /// The metadata at the start of the transaction.
+    initial: State,
     pub(super) state: State,
 }
 
-impl Draft {
+impl WriteTxn {
     pub(super) fn begin(file: &OpenFile) -> Result<Self, redb::Error> {
         let txn = file.begin_write()?;
         let state = State::load(&txn.open_table(META)?)?;
-        Ok(Self { txn, shown: state, state })
+        Ok(Self { txn, initial: state, state })
     }
 
-    pub(super) fn change<T>(
+    pub(super) fn with_tables<T>(
         &mut self,
         change: impl FnOnce(&mut Tables<'_>) -> Result<T, redb::Error>,
     ) -> Result<T, redb::Error> {
         let mut tables = Tables::open(&self.txn, self.state)?;
-        let answer = change(&mut tables)?;
+        let result = change(&mut tables)?;
         self.state = tables.state;
-        Ok(answer)
+        Ok(result)
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.state == self.shown
+        self.state == self.initial
     }
 
-    /// Shows it to the file's readers.
+    /// Writes the metadata and commits, which makes the changes visible to readers.
     pub(super) fn commit(mut self, durability: Durability) -> Result<State, redb::Error> {
         self.txn.open_table(META)?.insert("", self.state.encode())?;
         self.txn.set_durability(durability)?;
