@@ -1,130 +1,130 @@
-//! What operators may order: each a change of the state, for one compare-and-swap, or a refusal that says what helps.
+//! Operator commands. Each returns either a new state to store by compare-and-swap, or an error with a suggested fix.
 
 use super::transaction::abort;
 use super::{Failure, Kind, Outcome, Phase, Request, State, Time, Transaction};
 use idunn_runtime::Name;
 
-/// Why an order is refused.
+/// The reason that a command is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// There is no such command.
-    #[error("{0} is neither waiting nor under way: `idunn status` lists what is")]
+    #[error("{0} is neither queued nor in progress: see `idunn status`")]
     Unknown(Name),
     /// The id was used already.
-    #[error("{0} was asked for already")]
+    #[error("{0} was already submitted")]
     Repeated(Name),
-    /// Too much waits.
-    #[error("{0} commands wait already: cancel one, or let them finish")]
+    /// The command queue is full.
+    #[error("{0} commands are already queued: cancel one, or let them finish")]
     Full(usize),
     /// Nothing is deployed that could be rolled back.
     #[error("{0} has no release to roll back: deploy the earlier revision instead")]
     NotStatic(Name),
-    /// A rollback and a moved link cannot be called off.
-    #[error("{0} moves a link, which cannot be called off: it ends by itself, and can be rolled back")]
+    /// A static target's symlink switch or rollback cannot be cancelled.
+    #[error("{0} is switching a symlink and cannot be cancelled: let it finish, then roll back")]
     Flipping(Name),
-    /// It has taken the target.
-    #[error("{0} has taken the target over: `idunn expire {0}` gives it up and restores the old process")]
+    /// The deployment already owns the target and can only be expired.
+    #[error("{0} has taken the target over: `idunn expire {0}` aborts it and restores the old process")]
     Taken(Name),
-    /// It is still private, and is cancelled instead.
-    #[error("{0} has changed nothing yet: `idunn cancel {0}` calls it off")]
+    /// The deployment does not own the target yet and should be cancelled instead.
+    #[error("{0} has changed nothing yet: `idunn cancel {0}` cancels it")]
     NotTaken(Name),
-    /// Its candidate may have written.
+    /// The candidate may have written data.
     #[error(
         "the candidate of {0} has held the write lease. The old release may not understand what it wrote, and does not even \
-         have it if the state was brought forward: `idunn expire {0} --accept-writes` goes back all the same"
+         have it if the state was migrated: `idunn expire {0} --accept-writes` rolls back anyway"
     )]
     MayHaveWritten(Name),
-    /// It is being given up.
-    #[error("{0} is being given up already; if that does not end, `idunn expire {0}` ends it unseen")]
+    /// The transaction is already aborting.
+    #[error("{0} is already aborting; if it is stuck, `idunn expire {0}` completes it without waiting")]
     Ending(Name),
-    /// It is over.
-    #[error("{0} is over; at most an old process still finishes what it had begun")]
+    /// The transaction has completed.
+    #[error("{0} has completed; the old process may still be draining")]
     Over(Name),
-    /// Nothing runs that could be taken down.
+    /// No service is admitted.
     #[error("no service of {0} is admitted, so there is nothing to take down or restart")]
     NothingRuns(Name),
-    /// It is down, and nothing is asked for that would bring it up.
+    /// The service is down, and no deployment is pending.
     #[error("{0} is down already: `idunn up {0}` brings it up again")]
     Down(Name),
-    /// Only what is down is removed.
-    #[error("{0} is in use: when `idunn down {0}` has taken it down and nothing is under way, it can be removed")]
+    /// The target must be down and idle before it can be removed.
+    #[error("{0} is in use: run `idunn down {0}` and wait for pending commands before removing it")]
     Up(Name),
-    /// Restarts are not for operators to give up.
+    /// Automatic restarts cannot be cancelled.
     #[error("{0} restarts the admitted release: engage the lifecycle brake to hold it, or deploy another release")]
     Restart(Name),
 }
 
-/// What an operator says of writes that a candidate may have made.
+/// Whether to roll back a deployment whose candidate may have written data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Writes {
-    /// Go back only if there can be none.
+    /// Roll back only if the candidate cannot have written.
     Refuse,
-    /// Go back though the old release will find them.
+    /// Roll back even though the old release may see the candidate's writes.
     Accept,
 }
 
 impl State {
-    /// Asks for something; `most` may wait.
+    /// Queues a command.
     ///
     /// # Errors
-    /// The id was used, too much waits, or it makes no sense as things are.
-    pub fn submit(&self, request: Request, most: usize) -> Result<Self, Refused> {
+    /// If the ID is in use, `max_queued` commands are already queued, or the command is invalid in the current state.
+    pub fn submit(&self, request: Request, max_queued: usize) -> Result<Self, Refused> {
         if self.knows(&request.id) {
             return Err(Refused::Repeated(request.id));
         }
-        if self.queue.len() >= most {
+        if self.queue.len() >= max_queued {
             return Err(Refused::Full(self.queue.len()));
         }
         let target = || self.target.clone();
-        // What else was asked for may change what is so now.
-        let rests = self.rests();
+        // Pending commands may change the state, so some checks apply only when there are none.
+        let is_idle = self.is_idle();
         match request.kind {
             Kind::Remove => self.check_removal()?,
             Kind::Rollback if self.site.is_none() && self.admitted.is_none() => {
                 return Err(Refused::NotStatic(target()));
             }
-            Kind::Down | Kind::Restart if rests && self.admitted.is_none() => {
+            Kind::Down | Kind::Restart if is_idle && self.admitted.is_none() => {
                 return Err(Refused::NothingRuns(target()));
             }
-            Kind::Down | Kind::Restart if rests && self.down.is_some() => return Err(Refused::Down(target())),
+            Kind::Down | Kind::Restart if is_idle && self.down.is_some() => return Err(Refused::Down(target())),
             _ => {}
         }
         Ok(self.changed(|state| state.queue.push(request)))
     }
 
-    /// Whether a command waits or is under way.
+    /// Returns whether the command is queued or in progress.
     #[must_use]
     pub fn knows(&self, id: &Name) -> bool {
-        let under_way = self.transactions().map(|tx| &tx.id);
-        under_way.chain(self.queue.iter().map(|waiting| &waiting.id)).any(|known| known == id)
+        let in_progress = self.transactions().map(|tx| &tx.id);
+        in_progress.chain(self.queue.iter().map(|waiting| &waiting.id)).any(|known| known == id)
     }
 
-    /// Whether what is left of the target may be removed now.
+    /// Checks that the target can be removed.
     ///
     /// # Errors
-    /// Its service is not down, or something is under way.
+    /// If its service is not down or a command is pending.
     pub fn check_removal(&self) -> Result<(), Refused> {
         let serves = self.admitted.is_some() && self.down.is_none();
-        if self.rests() && !serves { Ok(()) } else { Err(Refused::Up(self.target.clone())) }
+        if self.is_idle() && !serves { Ok(()) } else { Err(Refused::Up(self.target.clone())) }
     }
 
-    /// Whether nothing is asked for that is not over.
-    fn rests(&self) -> bool {
+    /// Returns whether no command is queued or in progress.
+    fn is_idle(&self) -> bool {
         self.deployment.as_ref().is_none_or(|tx| tx.phase == Phase::Complete) && self.queue.is_empty()
     }
 
-    /// Calls off what waits, or has taken nothing from the admitted generation.
+    /// Cancels a queued command, or a transaction that has not yet affected the admitted generation.
     ///
     /// # Errors
-    /// It is unknown, or too late.
+    /// If the command is unknown or can no longer be cancelled.
     pub fn cancel(&self, id: &Name, by: &str, now: Time) -> Result<Self, Refused> {
         if let Some(waiting) = self.queue.iter().position(|request| request.id == *id) {
             return Ok(self.changed(|state| drop(state.queue.remove(waiting))));
         }
-        let tx = self.under_way(id)?;
+        let tx = self.in_progress(id)?;
         if tx.kind == Kind::Remove {
-            // Something may still be there, so it does not count as removed. Who insists on that has it expire.
-            return Ok(Self { down: None, ..self.ended(by, now) });
+            // Resources may remain, so the target does not count as removed. `expire` forces that.
+            return Ok(Self { down: None, ..self.force_complete(by, now) });
         }
         if tx.taken.is_some() && tx.kind != Kind::Down {
             return Err(Refused::Taken(id.clone()));
@@ -133,21 +133,21 @@ impl State {
         if site && (tx.kind == Kind::Rollback || tx.phase > Phase::Sealing) {
             return Err(Refused::Flipping(id.clone()));
         }
-        Ok(self.without(by, now))
+        Ok(self.abort_deployment(by, now))
     }
 
-    /// Ends a deployment that has taken the target as if its time had run out, and goes back to the old process. What is
-    /// being given up or ended already is over at once, although something of it may still be there.
+    /// Aborts a deployment that owns the target, as if it had timed out, and restores the old process. A transaction
+    /// that is already aborting, stopping or removing completes immediately, even if resources remain.
     ///
     /// # Errors
-    /// It is unknown, has not taken the target, or may have written and that is not accepted.
+    /// If the transaction is unknown, does not own the target, or may have written and `writes` forbids that.
     pub fn expire(&self, id: &Name, by: &str, writes: Writes, now: Time) -> Result<Self, Refused> {
         if self.deployment.as_ref().is_some_and(|tx| tx.id == *id && tx.phase == Phase::Aborting) {
-            return Ok(self.ended(by, now));
+            return Ok(self.force_complete(by, now));
         }
-        let tx = self.under_way(id)?;
+        let tx = self.in_progress(id)?;
         if matches!(tx.phase, Phase::Ending | Phase::Removing) {
-            return Ok(self.ended(by, now));
+            return Ok(self.force_complete(by, now));
         }
         if tx.taken.is_none() {
             return Err(Refused::NotTaken(id.clone()));
@@ -155,10 +155,10 @@ impl State {
         if tx.leased && writes == Writes::Refuse {
             return Err(Refused::MayHaveWritten(id.clone()));
         }
-        Ok(self.without(by, now))
+        Ok(self.abort_deployment(by, now))
     }
 
-    fn under_way(&self, id: &Name) -> Result<&Transaction, Refused> {
+    fn in_progress(&self, id: &Name) -> Result<&Transaction, Refused> {
         match self.transactions().find(|tx| tx.id == *id) {
             None => Err(Refused::Unknown(id.clone())),
             Some(tx) if tx.phase == Phase::Complete => Err(Refused::Over(id.clone())),
@@ -168,7 +168,7 @@ impl State {
         }
     }
 
-    fn without(&self, by: &str, now: Time) -> Self {
+    fn abort_deployment(&self, by: &str, now: Time) -> Self {
         self.changed(|state| {
             if let Some(mut tx) = state.deployment.take() {
                 abort(state, &mut tx, Failure::Cancelled(by.to_owned()), now);
@@ -177,9 +177,9 @@ impl State {
         })
     }
 
-    /// Nobody waits any longer for what the transaction started or wants to end. The rest of the state still says what
-    /// may be there, and what may not is ended when it is seen.
-    fn ended(&self, by: &str, now: Time) -> Self {
+    /// Completes the transaction without waiting for cleanup. Reconciliation stops any leftover process once it is
+    /// observed.
+    fn force_complete(&self, by: &str, now: Time) -> Self {
         self.changed(|state| {
             if let Some(tx) = &mut state.deployment {
                 tx.outcome.get_or_insert_with(|| Outcome::FailedAfterFencing(Failure::Cancelled(by.to_owned())));

@@ -1,52 +1,56 @@
-//! Continuity: the admitted release, and nothing else, is started again when its process has ended or no longer answers.
+//! Crash recovery ("continuity"): restarts the admitted release when its process exits or fails its liveness probes.
 
-use super::view::{LOOK_AGAIN, Status, View};
+use super::view::{POLL_INTERVAL, Status, View};
 use super::{
     Condition, Effect, Incident, Kind, Membership, Note, Outcome, Phase, Restarts, Step, Time, Transaction, Via, Wait,
 };
 use std::time::Duration;
 
-/// So many restarts within an hour are an incident. They still go on.
-pub const MANY: usize = 6;
+/// Number of restarts within an hour that opens an incident. Restarts continue regardless.
+pub const CRASH_LOOP_THRESHOLD: usize = 6;
 
-const SHORTEST_PAUSE: Duration = Duration::from_secs(5);
-const LONGEST_PAUSE: Duration = Duration::from_secs(300);
+/// The former name of [`CRASH_LOOP_THRESHOLD`].
+#[deprecated(note = "renamed to `CRASH_LOOP_THRESHOLD`")]
+pub const MANY: usize = CRASH_LOOP_THRESHOLD;
 
-/// A process that ran this long was well.
-pub(super) const HEALTHY: Duration = Duration::from_secs(600);
+const INITIAL_RESTART_BACKOFF: Duration = Duration::from_secs(5);
+const MAX_RESTART_BACKOFF: Duration = Duration::from_secs(300);
 
-/// An answer of a process that is well holds for so long. Nobody wakes for the next question: it is asked when somebody
-/// looks at the target anyway.
-const WELL: Duration = Duration::from_secs(50);
+/// Uptime after which the restart backoff is reset.
+pub(super) const STABLE_UPTIME: Duration = Duration::from_secs(600);
 
-/// A process that was asked in vain is asked again after this.
-const DOUBT: Duration = Duration::from_secs(30);
+/// Minimum interval between successful liveness probes. No timer is set for it: the next probe runs when the target is
+/// next reconciled.
+const PROBE_PERIOD: Duration = Duration::from_secs(50);
 
-/// So many questions in vain, one after the other, are no slow moment: two minutes at least.
-const HOPELESS: u32 = 5;
+/// Delay before the next probe after a failed one.
+const PROBE_RETRY_PERIOD: Duration = Duration::from_secs(30);
 
-/// Begins a restart when the admitted process has ended, or runs but is beyond hope, no transaction has taken the target
-/// and it shall not be down.
+/// Consecutive failed probes before a restart. They span at least two minutes, so a brief stall is tolerated.
+const PROBE_FAILURE_THRESHOLD: u32 = 5;
+
+/// Begins a restart if the admitted process has exited or is unresponsive, unless a transaction owns the target or the
+/// target is down.
 pub(super) fn begin(view: &View<'_>) -> Option<Step> {
     let state = view.state;
     let admitted = state.admitted?;
     if state.owner().is_some() || state.restart.is_some() || state.down.is_some() {
         return None;
     }
-    let hangs = view.status(admitted.member.instance)? == Status::Runs;
-    if hangs && let Err(step) = check_hopeless(view, admitted.member) {
+    let still_running = view.status(admitted.member.instance)? == Status::Running;
+    if still_running && let Err(step) = check_unresponsive(view, admitted.member) {
         return step;
     }
-    // Neither a reboot nor a deployment that was given up is the service's fault.
-    let given_up = |tx: &Transaction| matches!(tx.outcome, Some(Outcome::FailedAfterFencing(_)));
-    let free = admitted.since.boot != view.now.boot || state.deployment.as_ref().is_some_and(given_up);
+    // Skip the backoff after a reboot or an aborted deployment, since the service did not crash.
+    let aborted = |tx: &Transaction| matches!(tx.outcome, Some(Outcome::FailedAfterFencing(_)));
+    let skip_backoff = admitted.since.boot != view.now.boot || state.deployment.as_ref().is_some_and(aborted);
     Some(view.write(|state| {
-        // The revision never comes again, so no other restart of this target has this name.
-        let id = format!("restart-{}", state.revision).parse().expect("a word and a number are a name");
-        if view.now.since(&admitted.since) >= HEALTHY {
+        // Revisions are never reused, so this ID is unique within the target.
+        let id = format!("restart-{}", state.revision).parse().expect("`restart-<number>` is a valid name");
+        if view.now.since(&admitted.since) >= STABLE_UPTIME {
             state.restarts.streak = 0;
         }
-        if hangs && !state.incidents.iter().any(|incident| incident.condition == Condition::Unresponsive) {
+        if still_running && !state.incidents.iter().any(|incident| incident.condition == Condition::Unresponsive) {
             state.incidents.push(Incident { condition: Condition::Unresponsive, opened: view.now });
         }
         state.fence(view.now);
@@ -60,7 +64,7 @@ pub(super) fn begin(view: &View<'_>) -> Option<Step> {
             sealed: Some(admitted.sealed),
             attempt: 1,
             slot: None,
-            pause: if free { Duration::ZERO } else { charge(&mut state.restarts, view.now) },
+            pause: if skip_backoff { Duration::ZERO } else { record_restart(&mut state.restarts, view.now) },
             taken: Some(view.now),
             leased: false,
             replaced: None,
@@ -69,40 +73,40 @@ pub(super) fn begin(view: &View<'_>) -> Option<Step> {
     }))
 }
 
-/// Finds out whether a process that runs does its work. It is asked at its private address, so no proxy is to blame, and
-/// it is stopped only when it may be started again.
-fn check_hopeless(view: &View<'_>, member: Membership) -> Result<(), Option<Step>> {
+/// Returns `Ok` if a running process has failed enough probes and the lifecycle brake allows a restart. Probes use the
+/// private address, so that a proxy failure cannot cause a restart.
+fn check_unresponsive(view: &View<'_>, member: Membership) -> Result<(), Option<Step>> {
     let challenge = || Some(Step::Do(Effect::Challenge { member, via: Via::Private }));
     let mut answers = view.observed.answers.iter().map(|answer| &answer.fact);
     let answer = answers.find(|answer| answer.instance == member.instance && answer.via == Via::Private);
     let Some(answer) = answer else { return Err(challenge()) };
     let age = view.now.since(&answer.asked);
-    let again = if answer.in_vain == 0 { WELL } else { DOUBT };
-    let rest = again.saturating_sub(age);
+    let period = if answer.in_vain == 0 { PROBE_PERIOD } else { PROBE_RETRY_PERIOD };
+    let remaining = period.saturating_sub(age);
     match answer.in_vain {
-        HOPELESS.. if age < WELL => check_brake(view).map_err(Some),
-        _ if rest.is_zero() => Err(challenge()),
+        PROBE_FAILURE_THRESHOLD.. if age < PROBE_PERIOD => check_brake(view).map_err(Some),
+        _ if remaining.is_zero() => Err(challenge()),
         0 => Err(None),
-        _ => Err(Some(Wait::on(Note::Silent, rest))),
+        _ => Err(Some(Wait::on(Note::Silent, remaining))),
     }
 }
 
-/// Counts a restart, and says how long to wait before it.
-pub(super) fn charge(restarts: &mut Restarts, now: Time) -> Duration {
-    let pause = SHORTEST_PAUSE.saturating_mul(1 << restarts.streak.min(10)).min(LONGEST_PAUSE);
+/// Records a restart and returns its backoff delay.
+pub(super) fn record_restart(restarts: &mut Restarts, now: Time) -> Duration {
+    let pause = INITIAL_RESTART_BACKOFF.saturating_mul(1 << restarts.streak.min(10)).min(MAX_RESTART_BACKOFF);
     restarts.streak = restarts.streak.saturating_add(1);
-    if restarts.charged.len() >= MANY {
+    if restarts.charged.len() >= CRASH_LOOP_THRESHOLD {
         restarts.charged.remove(0);
     }
     restarts.charged.push(now);
     pause
 }
 
-/// Holds a restart while the lifecycle brake does not admit it.
+/// Blocks a restart while the lifecycle brake is engaged or unreadable.
 pub(super) fn check_brake(view: &View<'_>) -> Result<(), Step> {
     match view.fresh(&view.observed.lifecycle) {
-        None => Err(Wait::on(Note::Unknown("the lifecycle brake"), LOOK_AGAIN)),
-        Some(stop) if !stop.admits() => Err(Wait::on(Note::Braked(stop.clone()), LOOK_AGAIN)),
+        None => Err(Wait::on(Note::Unknown("the lifecycle brake"), POLL_INTERVAL)),
+        Some(stop) if !stop.admits() => Err(Wait::on(Note::Braked(stop.clone()), POLL_INTERVAL)),
         Some(_) => Ok(()),
     }
 }

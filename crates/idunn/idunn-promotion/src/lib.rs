@@ -1,26 +1,35 @@
-//! The pure core of Idunn: from what is durable about a target, what was seen of it and the time, to the next step.
+//! Idunn's deployment state machine: a pure function from a target's durable state, observations and the time to the
+//! next step.
 //!
-//! The service asks [`next`], does that one step, observes again and asks again. Nothing else is needed to resume after
-//! a crash, because:
-//! - what a process may do follows from the durable state alone (`standing`), and effects only make the world so;
-//! - under one revision of the state every effect leads one way and may be done twice, and what was seen under an
-//!   earlier revision is not believed. So no late, repeated or lost observation can undo anything.
+//! The daemon calls [`next`], executes the step, observes again and repeats. The same loop resumes after a crash,
+//! because:
+//! - The durable state alone determines which process may run, write and receive traffic. Effects only reconcile the
+//!   host with it.
+//! - Within one state revision, effects are idempotent and never undo each other, and observations from earlier
+//!   revisions are ignored. Late, duplicate and lost observations are therefore harmless.
 //!
-//! Two processes never write: the holder of the write lease is struck out of the state before its lease is revoked, and
-//! the next is named only when the lease was seen to be gone and its lock free.
+//! There is never more than one writer. The holder of the write lease is removed from the state before its lease is
+//! revoked, and the next holder is recorded only after the lease is observed to be absent and its lock free.
+//!
+//! # Terms
+//!
+//! - A *target* is a service or static site that Idunn manages.
+//! - The *admitted* generation, or *incumbent*, is the one in service. A *candidate* is a process that may replace it.
+//! - A *challenge* is a health probe with a signed response, the process's *presence*.
+//! - The *projection* is the list of expected processes that Idunn publishes for Odin, the discovery service.
 
+mod commands;
 pub mod continuity;
-mod ending;
 mod incidents;
-mod keeping;
 mod observed;
 mod odin;
-mod orders;
+mod reconcile;
+mod retention;
 mod site;
-mod standing;
 mod state;
 mod step;
 mod stops;
+mod teardown;
 mod time;
 mod transaction;
 mod view;
@@ -28,12 +37,12 @@ mod view;
 #[cfg(test)]
 mod tests;
 
+pub use commands::{Refused, Writes};
 pub use observed::{
     Answer, Build, Fact, Health, Migration, Missing, Observed, Preflight, Presence, Process, Progress, Seen, Tried,
     Verdict, Via, WriteLease,
 };
-pub use orders::{Refused, Writes};
-pub use standing::projection;
+pub use reconcile::projection;
 pub use state::{
     Condition, Deadlines, Failure, Generation, Grant, Incident, Kind, Lease, Membership, Outcome, Phase, Product,
     Request, Restarts, Rollout, Sealed, Site, State, Terms, Transaction,
@@ -44,36 +53,36 @@ pub use time::Time;
 
 use view::View;
 
-/// A part of the decision. What serves people now comes before what will, and both before tidiness.
-type Concern = fn(&View<'_>) -> Option<Step>;
+/// One part of the decision. Reconcilers run in priority order: the live service, then deployments, then cleanup.
+type Reconciler = fn(&View<'_>) -> Option<Step>;
 
-const CONCERNS: [Concern; 11] = [
-    standing::lease,
-    standing::route,
-    standing::reinstate,
+const RECONCILERS: [Reconciler; 11] = [
+    reconcile::lease,
+    reconcile::route,
+    reconcile::reinstate,
     continuity::begin,
     |view| view.state.restart.as_ref().map(|tx| transaction::advance(view, tx)),
-    standing::sweep,
+    reconcile::sweep,
     |view| view.state.deployment.as_ref().map(|tx| transaction::advance(view, tx)),
     transaction::begin,
-    standing::publish,
+    reconcile::publish,
     incidents::next,
-    keeping::next,
+    retention::next,
 ];
 
 /// Decides the next step for a target.
 ///
-/// A concern that has to wait, or whose effect was done in vain a moment ago, does not hold up those after it.
+/// A reconciler that is waiting, or whose effect is in backoff, does not block the later ones.
 #[must_use]
 pub fn next(state: &State, observed: &Observed, now: Time) -> Step {
     let view = View { state, observed, now };
     let mut waits = Wait::default();
-    for concern in CONCERNS {
-        match concern(&view) {
+    for reconciler in RECONCILERS {
+        match reconciler(&view) {
             None => {}
             Some(Step::Wait(wait)) => waits.add(wait),
-            Some(Step::Do(effect)) => match view.rest(&effect) {
-                Some(rest) => waits.add(rest),
+            Some(Step::Do(effect)) => match view.backoff(&effect) {
+                Some(backoff) => waits.add(backoff),
                 None => return Step::Do(effect),
             },
             Some(write) => return write,

@@ -1,62 +1,62 @@
-//! What was seen of the world, each fact with what proves that it is not an old one.
+//! Observations of the host, each tagged with a state revision so that stale ones can be ignored.
 
 use super::{Effect, Grant, Membership, Sealed, Stop, Time};
 use idunn_runtime::{Digest, Name};
 
-/// A fact, or nothing if it is not known: a failed observation is "unknown", never "gone".
+/// An observation, or `None` if it failed. `None` always means "unknown", never "absent".
 pub type Fact<T> = Option<Seen<T>>;
 
-/// Something that was seen while the durable state had a certain revision.
+/// An observation made at a given revision of the durable state.
 ///
-/// It is believed only while the state still has it. Whatever is done under one revision leads one way and may be
-/// done twice, so a fact that is older than the last effect, but not than the last change of state, does no harm.
+/// It is valid only at that revision. It may predate the last effect, which is harmless because the effects of one
+/// revision are idempotent and never undo each other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen<T> {
-    /// The revision that the state had when the observation began.
+    /// The state revision when the observation began.
     pub revision: u64,
-    /// What was seen.
+    /// The observed value.
     pub fact: T,
 }
 
-/// What was seen of one target's world. Everything may be missing, late or repeated.
+/// All observations of one target. Any of them may be missing, late or repeated.
 #[derive(Clone, Debug, Default)]
 pub struct Observed {
-    /// Every process of this target that the workload driver knows, also those that nobody remembers.
+    /// All of the target's processes known to the workload driver, including those not in the durable state.
     pub processes: Fact<Vec<Process>>,
     /// The write lease.
     pub lease: Fact<WriteLease>,
-    /// What the proxy really leads to; nothing if it leads nowhere, or there is no proxy.
+    /// The proxy's current backend, or `None` if there is no backend or no proxy.
     pub route: Fact<Option<Membership>>,
-    /// The release that a static target's link names; nothing if it names none of ours.
+    /// The release that a static target's symlink points to, or `None` if it points to no known release.
     pub link: Fact<Option<Digest>>,
-    /// How the build of a transaction stands.
+    /// The status of the current build.
     pub build: Fact<Build>,
-    /// The installed releases, in the order in which they are retained: those for a rollback, then the newest.
+    /// The installed releases in retention order: rollback targets first, then the newest.
     pub releases: Fact<Vec<Digest>>,
-    /// How the state stands that the candidate of a deployment will write.
+    /// The status of the candidate's data migration.
     pub migration: Fact<Migration>,
-    /// Whether the candidate of a deployment writes to state of its own, made from the incumbent's, which is as it was.
+    /// Whether the candidate writes to a migrated copy of the data, leaving the incumbent's data untouched.
     pub apart: Fact<bool>,
     /// The transactions that have a source tree or staged files.
     pub workspaces: Fact<Vec<Name>>,
-    /// What Odin is shown: what was published last, read back.
+    /// The projection last published for Odin, as read back.
     pub projection: Fact<Vec<super::Projected>>,
-    /// The process that finishes what it has begun, once it is known that no client is connected to it any more.
+    /// The draining process, once all of its clients have disconnected.
     pub left: Fact<Digest>,
-    /// The last answers to challenges, one for each process and way. Those of processes that run stay when the state
-    /// changes: that somebody did not answer is true whatever was decided since.
+    /// The latest challenge result per process and path. Results for running processes survive state changes, so that
+    /// consecutive failures can be counted.
     pub answers: Vec<Seen<Answer>>,
-    /// The last preflights of routes, one for each process.
+    /// The latest route preflight per process.
     pub preflights: Vec<Seen<Preflight>>,
-    /// The deployment stops that the binding names.
+    /// The deployment stops configured in the binding.
     pub stops: Fact<Vec<Stop>>,
     /// The lifecycle brake.
     pub lifecycle: Fact<Stop>,
-    /// What a sealed release needs of other targets and does not have: nothing for one that needs nothing.
+    /// The sealed release's unmet dependencies on other targets.
     pub missing: Fact<Vec<Missing>>,
     /// A managed Odin's verdict on the deployment's candidate. `None` if the deployment does not need one.
     pub odin: Option<Seen<Verdict>>,
-    /// What was done since the state last changed.
+    /// The effects attempted since the last state change.
     pub tried: Vec<Seen<Tried>>,
 }
 
@@ -73,74 +73,74 @@ pub enum Verdict {
     Ready,
 }
 
-/// A process, by the name it has for ever.
+/// An observed process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Process {
-    /// Its name.
+    /// Its instance ID, which is never reused.
     pub instance: Digest,
-    /// Whether it runs. One that is being stopped still does.
+    /// Whether it is running. A process that is being stopped counts as running.
     pub runs: bool,
 }
 
-/// The write lease: a record, and a lock that is held by whoever writes.
+/// The observed write lease, which consists of a record and a lock held by the writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteLease {
-    /// There is no record, and the lock was free **after** that was seen. So nobody can write.
+    /// There is no record, and the lock was found free **afterwards**, so no process can write.
     Free,
-    /// There is no record, but somebody still holds the lock.
+    /// There is no record, but a process still holds the lock.
     Locked,
-    /// The record names this lease.
+    /// The record contains this grant.
     Granted(Grant),
 }
 
-/// How state stands that an older release wrote.
+/// The migration status of data written by an older release.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Migration {
-    /// It is as the candidate expects it.
+    /// The data is in the format that the candidate expects.
     Done,
-    /// It has to be brought forward first.
+    /// The data must be migrated first.
     Wanted,
-    /// It cannot be brought forward, and why.
+    /// The migration failed with this message.
     Failed(String),
 }
 
-/// How the build of a transaction stands.
+/// The build of one transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Build {
-    /// The transaction.
+    /// The transaction's ID.
     pub transaction: Name,
-    /// How it stands.
+    /// The build's status.
     pub progress: Progress,
 }
 
-/// How a build stands.
+/// The status of a build.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// It is being made.
+    /// The build is in progress.
     Running,
-    /// It cannot be made.
+    /// The build failed with this message.
     Failed(String),
-    /// It is made and sealed.
+    /// The release is built and sealed.
     Sealed(Sealed),
 }
 
-/// The answer to a challenge, whose signatures and nonce were verified.
+/// The result of a challenge, after verification of signatures and nonce.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// The process that was meant.
+    /// The challenged process.
     pub instance: Digest,
-    /// The way the question took.
+    /// The path over which the challenge was sent.
     pub via: Via,
-    /// When it was asked.
+    /// When the challenge was sent.
     pub asked: Time,
-    /// What that very process said, or why there was no valid answer.
+    /// The process's response, or the reason that there was no valid one.
     pub said: Result<Presence, String>,
-    /// How often in a row, this time included, it did not answer at all or said that it has failed.
+    /// Consecutive challenges, including this one, that got no response or a `Failed` one.
     pub in_vain: u32,
 }
 
 impl Answer {
-    /// The answer, counted on from the one before.
+    /// Continues the consecutive failure count of the previous result.
     #[must_use]
     pub fn after(self, before: Option<&Self>) -> Self {
         let before =
@@ -149,7 +149,7 @@ impl Answer {
     }
 }
 
-/// The way to a process.
+/// The network path to a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Via {
     /// Its private address.
@@ -158,12 +158,12 @@ pub enum Via {
     Route,
 }
 
-/// What a process says of itself.
+/// A process's self-reported status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Presence {
     /// Its health.
     pub health: Health,
-    /// The number of the write lease that it holds.
+    /// The epoch of the write lease that it holds.
     pub epoch: Option<u64>,
 }
 
@@ -172,45 +172,45 @@ pub struct Presence {
 pub enum Health {
     /// It is not yet ready to serve.
     Warming,
-    /// It serves.
+    /// It is serving.
     Active,
-    /// It serves, but not as it should.
+    /// It is serving with reduced functionality.
     Degraded,
     /// It cannot serve.
     Failed,
 }
 
-/// Something that a release needs of other targets, and that is not so.
+/// An unmet dependency of a release on another target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Missing {
-    /// The capability that it is about.
+    /// The required capability.
     pub capability: Name,
-    /// Whether the process may not even start without it.
+    /// Whether the dependency must be met before the process starts.
     pub before_start: bool,
-    /// What is not as it has to be, in a sentence.
+    /// A sentence that describes the problem.
     pub why: String,
-    /// The command that helps, if one does.
+    /// A command that fixes it, if there is one.
     pub help: Option<String>,
 }
 
-/// What a route driver says to a proposed route, without having changed anything.
+/// The result of a dry run of a route change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Preflight {
     /// The proposed backend.
     pub member: Membership,
-    /// Why it would be refused, if it would.
+    /// The reason that the route would be rejected, if any.
     pub refused: Option<String>,
 }
 
-/// An effect that was tried. If it is wanted again, it failed, or did not do what it should.
+/// An attempted effect. If the same effect is needed again, the attempt failed or has not taken effect.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Tried {
-    /// What was tried.
+    /// The effect.
     pub effect: Effect,
-    /// How often.
+    /// The number of attempts.
     pub times: u32,
-    /// When it last was.
+    /// The time of the last attempt.
     pub last: Time,
-    /// Why it failed then, if it did.
+    /// The last attempt's error, if any.
     pub error: Option<String>,
 }

@@ -1,6 +1,8 @@
 //! The conditions that a managed Odin adds to a deployment, and the rules for its outages.
 
-use super::transaction::{can_go_back, give_up, in_time, is_late, shortened, stop_clock};
+use super::transaction::{
+    abort_step, can_abort_safely, enforce_deadline, extend_deadline, is_overdue, truncate_message,
+};
 use super::view::View;
 use super::{Failure, Kind, Note, Phase, Step, Transaction, Verdict, Wait};
 use std::time::Duration;
@@ -18,15 +20,15 @@ pub(super) fn check(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
     if tx.kind == Kind::Restart || view.observed.odin.is_none() {
         return Ok(());
     }
-    let fail = |why: &str| give_up(view, tx, Failure::Unproven(tx.phase, shortened(why)));
+    let fail = |why: &str| abort_step(view, tx, Failure::Unproven(tx.phase, truncate_message(why)));
     let note = match view.fresh(&view.observed.odin) {
         None => Note::Unknown("Odin's report"),
         Some(Verdict::Unavailable(outage)) => {
             let note = Note::Missing(outage.clone());
             if tx.taken.is_none() {
-                return Err(stop_clock(view, tx, Wait::on(note, RETRY_INTERVAL)));
+                return Err(extend_deadline(view, tx, Wait::on(note, RETRY_INTERVAL)));
             }
-            if can_go_back(view, tx) && (is_late(view, tx) || view.now.since(&tx.since) >= OUTAGE_TIMEOUT) {
+            if can_abort_safely(view, tx) && (is_overdue(view, tx) || view.now.since(&tx.since) >= OUTAGE_TIMEOUT) {
                 return Err(fail(&outage.why));
             }
             note
@@ -35,11 +37,11 @@ pub(super) fn check(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
         Some(_) if tx.phase == Phase::Sealing => return Ok(()),
         Some(Verdict::Present(_)) if tx.phase != Phase::AwaitingReady => return Ok(()),
         Some(Verdict::Present(why) | Verdict::Disputed(why)) => {
-            if can_go_back(view, tx) && is_late(view, tx) {
+            if can_abort_safely(view, tx) && is_overdue(view, tx) {
                 return Err(fail(why));
             }
             Note::Unproven(tx.kind, tx.phase, why.clone())
         }
     };
-    Err(in_time(view, tx, Wait::on(note, RETRY_INTERVAL))?)
+    Err(enforce_deadline(view, tx, Wait::on(note, RETRY_INTERVAL))?)
 }

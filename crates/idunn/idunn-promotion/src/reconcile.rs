@@ -1,13 +1,13 @@
-//! What the durable state entitles processes to, and the effects that make it so: run, write, take traffic, be shown.
+//! Reconciles processes, the write lease, the route and Odin's projection with the durable state.
 
-use super::view::{LOOK_AGAIN, View};
+use super::view::{POLL_INTERVAL, View};
 use super::{Effect, Kind, Membership, Note, Outcome, Phase, Projected, Rollout, State, Step, Wait, WriteLease};
 use idunn_runtime::Digest;
 
 /// Whether a process may run.
 pub(super) fn may_run(state: &State, instance: Digest) -> bool {
     let stays =
-        || state.admitted.is_some_and(|admitted| admitted.member.instance == instance) && !incumbent_goes(state);
+        || state.admitted.is_some_and(|admitted| admitted.member.instance == instance) && !incumbent_must_stop(state);
     let needed = || {
         state.transactions().any(|tx| match &tx.outcome {
             None => tx.instance == instance,
@@ -18,8 +18,8 @@ pub(super) fn may_run(state: &State, instance: Digest) -> bool {
     stays() || needed()
 }
 
-/// Whether an operator, or the transaction that has taken the target, wants the admitted process gone.
-fn incumbent_goes(state: &State) -> bool {
+/// Returns whether the admitted process must stop, because of an operator or the transaction that owns the target.
+fn incumbent_must_stop(state: &State) -> bool {
     if state.down.is_some() && state.transactions().all(|tx| tx.phase != Phase::Draining) {
         return true;
     }
@@ -33,35 +33,35 @@ fn incumbent_goes(state: &State) -> bool {
     }
 }
 
-/// Ends processes that may not run, and removes what they leave.
+/// Stops processes that may not run, and cleans up after those that have exited.
 pub(super) fn sweep(view: &View<'_>) -> Option<Step> {
     let processes = view.fresh(&view.observed.processes)?;
     let admitted = view.state.admitted.map(|admitted| admitted.member.instance);
-    // What a process left tells where its route is, so it stays until that leads elsewhere.
+    // A process's records locate its route, so keep them until the route points elsewhere.
     let routed = view.fresh(&view.observed.route).copied().flatten().map(|member| member.instance);
     let needed = |instance: Digest| Some(instance) == admitted || Some(instance) == routed;
     let effect = |process: &super::Process| match process.runs {
         true => Effect::Stop(process.instance),
         false => Effect::Remove(process.instance),
     };
-    // What the admitted process left tells why it ended, so it stays until there is another.
+    // The admitted process's records show why it exited, so keep them until it is replaced.
     let unwanted = processes
         .iter()
         .filter(|process| !may_run(view.state, process.instance) && (process.runs || !needed(process.instance)))
         .map(effect);
-    first_that_may_be_tried(view, unwanted)
+    first_runnable(view, unwanted)
 }
 
-/// The first effect that does not have to rest, so that one that cannot be done holds up no other.
-pub(super) fn first_that_may_be_tried(view: &View<'_>, effects: impl Iterator<Item = Effect>) -> Option<Step> {
-    let mut resting = None;
+/// Prefers the first effect that is not in backoff, so that a failing effect does not block the others.
+pub(super) fn first_runnable(view: &View<'_>, effects: impl Iterator<Item = Effect>) -> Option<Step> {
+    let mut in_backoff = None;
     for effect in effects {
-        if view.rest(&effect).is_none() {
+        if view.backoff(&effect).is_none() {
             return Some(Step::Do(effect));
         }
-        resting = Some(effect);
+        in_backoff = Some(effect);
     }
-    resting.map(Step::Do)
+    in_backoff.map(Step::Do)
 }
 
 /// Whether this target has a write lease at all.
@@ -70,7 +70,7 @@ pub(super) fn has_lease(state: &State) -> bool {
     state.lease.epoch > 0 || sealed.into_iter().any(|sealed| sealed.terms.leased)
 }
 
-/// Makes the write lease in the world the one that is recorded.
+/// Grants or revokes the write lease to match the durable state.
 pub(super) fn lease(view: &View<'_>) -> Option<Step> {
     let state = view.state;
     if !has_lease(state) {
@@ -78,7 +78,7 @@ pub(super) fn lease(view: &View<'_>) -> Option<Step> {
     }
     match (*view.fresh(&view.observed.lease)?, state.lease.grant()) {
         (WriteLease::Granted(seen), recorded) if recorded != Some(seen) => Some(Step::Do(Effect::Revoke)),
-        // Nobody could write when this holder was recorded, and nobody else was named since.
+        // This is safe: the lease was free when this holder was recorded, and the holder has not changed since.
         (WriteLease::Free | WriteLease::Locked, Some(grant)) if view.runs(grant.instance) => {
             Some(Step::Do(Effect::Grant(grant)))
         }
@@ -87,24 +87,26 @@ pub(super) fn lease(view: &View<'_>) -> Option<Step> {
     }
 }
 
-/// A lease was revoked, and somebody still holds its lock: who does not let go in time is stopped.
+/// Waits for the lock of a revoked lease to be released, and stops its possible holders after a timeout.
 fn release_lock(view: &View<'_>) -> Step {
     let state = view.state;
     let sealed = state.admitted.map(|admitted| admitted.sealed).or_else(|| state.owner()?.sealed);
-    let patience = sealed.map_or(LOOK_AGAIN, |sealed| sealed.terms.deadlines.letting_go);
-    if let Some(rest) = patience.checked_sub(view.now.since(&state.lease.since)).filter(|rest| !rest.is_zero()) {
-        return Wait::on(Note::Locked, rest);
+    let timeout = sealed.map_or(POLL_INTERVAL, |sealed| sealed.terms.deadlines.letting_go);
+    if let Some(remaining) =
+        timeout.checked_sub(view.now.since(&state.lease.since)).filter(|remaining| !remaining.is_zero())
+    {
+        return Wait::on(Note::Locked, remaining);
     }
-    // A candidate that is under way has not had the lease yet: while it has, it is recorded.
-    let innocent = |instance| state.transactions().any(|tx| tx.phase.is_forward() && tx.instance == instance);
+    // A current candidate cannot hold the lock: if it had the lease, it would still be the recorded holder.
+    let is_candidate = |instance| state.transactions().any(|tx| tx.phase.is_forward() && tx.instance == instance);
     let holders = view.fresh(&view.observed.processes).into_iter().flatten();
     let stops = holders
-        .filter(|process| process.runs && !innocent(process.instance))
+        .filter(|process| process.runs && !is_candidate(process.instance))
         .map(|process| Effect::Stop(process.instance));
-    first_that_may_be_tried(view, stops).unwrap_or_else(|| Wait::on(Note::Locked, LOOK_AGAIN))
+    first_runnable(view, stops).unwrap_or_else(|| Wait::on(Note::Locked, POLL_INTERVAL))
 }
 
-/// Gives the lease back to an admitted process from which a transaction took it.
+/// Returns the lease to the admitted process after an aborted transaction revoked it.
 pub(super) fn reinstate(view: &View<'_>) -> Option<Step> {
     let state = view.state;
     let admitted = state.admitted.filter(|admitted| admitted.sealed.terms.leased)?;
@@ -123,33 +125,33 @@ pub(super) fn reinstate(view: &View<'_>) -> Option<Step> {
     free.then(|| view.write(|state| state.lease_to(instance, view.now)))
 }
 
-/// Leads the stable endpoint to the process that is entitled to it.
+/// Points the stable endpoint at the process that should receive traffic.
 pub(super) fn route(view: &View<'_>) -> Option<Step> {
     let state = view.state;
     let admitted = state.serving().filter(|admitted| admitted.sealed.terms.routed);
     let admitted = admitted.map(|admitted| admitted.member);
-    let proved = state.owner().filter(|tx| matches!(tx.phase, Phase::Routing | Phase::Committing));
-    let entitled = match proved {
+    let promoting = state.owner().filter(|tx| matches!(tx.phase, Phase::Routing | Phase::Committing));
+    let desired = match promoting {
         Some(tx) => tx.membership().filter(|_| tx.sealed.is_some_and(|sealed| sealed.terms.routed)),
         None => admitted.filter(|member| view.runs(member.instance) && may_run(state, member.instance)),
     };
-    match (*view.fresh(&view.observed.route)?, entitled) {
+    match (*view.fresh(&view.observed.route)?, desired) {
         (seen, Some(member)) => (seen != Some(member)).then_some(Step::Do(Effect::Route(member))),
-        // Where the admitted process was, the next is expected soon. Nobody else listens there meanwhile.
+        // Keep the route to an exited admitted process until its replacement is ready. Its address stays reserved.
         (Some(seen), None) => (Some(seen) != admitted).then_some(Step::Do(Effect::Withdraw)),
         (None, None) => None,
     }
 }
 
-/// A private address at which nobody listens and to which the stable endpoint does not lead.
+/// Finds a private address that has no listener and is not the route's backend.
 ///
 /// # Errors
-/// The step to take before there is one.
+/// Returns the step to take first if no address is available.
 pub(super) fn free_slot(view: &View<'_>, slots: u8) -> Result<u8, Step> {
-    let unknown = |what| Wait::on(Note::Unknown(what), LOOK_AGAIN);
-    // Where an intruder listens is not known.
-    if view.intruder().ok_or_else(|| unknown("processes"))?.is_some() {
-        return Err(Wait::on(Note::Ending, LOOK_AGAIN));
+    let unknown = |what| Wait::on(Note::Unknown(what), POLL_INTERVAL);
+    // A stray process could be listening on any address.
+    if view.stray_process().ok_or_else(|| unknown("processes"))?.is_some() {
+        return Err(Wait::on(Note::Ending, POLL_INTERVAL));
     }
     let routed = *view.fresh(&view.observed.route).ok_or_else(|| unknown("the route"))?;
     let state = view.state;
@@ -161,11 +163,11 @@ pub(super) fn free_slot(view: &View<'_>, slots: u8) -> Result<u8, Step> {
     match (0..slots).find(|slot| !taken(*slot) && routed.is_none_or(|member| member.slot != *slot)) {
         Some(slot) => Ok(slot),
         None if routed.is_some_and(|member| !taken(member.slot)) => Err(Step::Do(Effect::Withdraw)),
-        None => Err(Wait::on(Note::Addresses, LOOK_AGAIN)),
+        None => Err(Wait::on(Note::Addresses, POLL_INTERVAL)),
     }
 }
 
-/// What Odin has to be shown.
+/// Returns the projection to publish for Odin.
 #[must_use]
 pub fn projection(state: &State) -> Vec<Projected> {
     projected(state).collect()
@@ -187,12 +189,12 @@ fn projected(state: &State) -> impl Iterator<Item = Projected> {
     admitted.into_iter().chain(candidates)
 }
 
-/// Whether Odin is shown what it has to be, if that is known.
+/// Returns whether the published projection is up to date, or `None` if that is unknown.
 pub(super) fn is_published(view: &View<'_>) -> Option<bool> {
     Some(view.fresh(&view.observed.projection)?.iter().copied().eq(projected(view.state)))
 }
 
-/// Shows Odin what it has to be shown.
+/// Publishes the projection if it is out of date.
 pub(super) fn publish(view: &View<'_>) -> Option<Step> {
     (!is_published(view)?).then(|| Step::Do(Effect::Publish(projection(view.state))))
 }

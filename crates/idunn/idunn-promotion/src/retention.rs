@@ -1,21 +1,21 @@
-//! What is kept on disk: releases in use and a few more, and the source trees of what is being built.
+//! Disk retention: keeps releases in use, a few recent ones, and the source tree of the current build.
 
-use super::standing::first_that_may_be_tried;
+use super::reconcile::first_runnable;
 use super::view::View;
 use super::{Effect, Phase, Step};
 
-/// How many releases are kept where no plan says it.
-const RETAIN: u8 = 2;
+/// Number of releases retained when no plan specifies it.
+const DEFAULT_RETAINED_RELEASES: u8 = 2;
 
-/// Removes releases and source trees that nothing needs any more.
+/// Removes unused source trees and releases.
 pub(super) fn next(view: &View<'_>) -> Option<Step> {
     workspaces(view).or_else(|| releases(view))
 }
 
 fn workspaces(view: &View<'_>) -> Option<Step> {
     let building = view.state.deployment.as_ref().filter(|tx| tx.phase == Phase::Sealing).map(|tx| &tx.id);
-    let left = view.fresh(&view.observed.workspaces)?.iter().filter(|id| Some(*id) != building);
-    first_that_may_be_tried(view, left.cloned().map(Effect::RemoveWorkspace))
+    let unused = view.fresh(&view.observed.workspaces)?.iter().filter(|id| Some(*id) != building);
+    first_runnable(view, unused.cloned().map(Effect::RemoveWorkspace))
 }
 
 fn releases(view: &View<'_>) -> Option<Step> {
@@ -25,8 +25,8 @@ fn releases(view: &View<'_>) -> Option<Step> {
         let transactions = state.transactions().filter_map(|tx| tx.sealed);
         transactions.chain(state.admitted.map(|admitted| admitted.sealed)).chain(site)
     };
-    let retain = used().map(|sealed| sealed.terms.retain).max().unwrap_or(RETAIN);
+    let retain = used().map(|sealed| sealed.terms.retain).max().unwrap_or(DEFAULT_RETAINED_RELEASES);
     let old = view.fresh(&view.observed.releases)?.iter().skip(usize::from(retain));
     let old = old.filter(|release| !used().any(|sealed| sealed.release == **release));
-    first_that_may_be_tried(view, old.copied().map(Effect::Prune))
+    first_runnable(view, old.copied().map(Effect::Prune))
 }

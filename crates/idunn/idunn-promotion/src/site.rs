@@ -1,11 +1,11 @@
-//! Static targets: a link is moved to a release, or back to the one before.
+//! Deployment and rollback of static targets, by switching a symlink between releases.
 
-use super::transaction::{enter, give_up, in_time, take_target};
-use super::view::{LOOK_AGAIN, View};
+use super::transaction::{abort_step, enforce_deadline, enter, take_target};
+use super::view::{POLL_INTERVAL, View};
 use super::{Effect, Failure, Note, Outcome, Phase, Sealed, Site, State, Step, Transaction, Wait};
 use idunn_runtime::Digest;
 
-/// Begins to go back to the release that was shown before.
+/// Begins a rollback to the previous release.
 pub(super) fn begin_rollback(state: &State, tx: &mut Transaction) {
     tx.sealed = state.site.and_then(|site| site.before);
     if tx.sealed.is_none() {
@@ -15,52 +15,52 @@ pub(super) fn begin_rollback(state: &State, tx: &mut Transaction) {
     }
 }
 
-/// Refuses a rollback when things are not as the last flip left them.
+/// Aborts a rollback if the previous release is missing or the symlink was changed externally.
 pub(super) fn check_rollback(
     view: &View<'_>,
     tx: &Transaction,
     sealed: Sealed,
     releases: &[Digest],
 ) -> Result<(), Step> {
-    let refuse = |why: &str| Err(give_up(view, tx, Failure::Rollback(why.to_owned())));
+    let reject = |why: &str| Err(abort_step(view, tx, Failure::Rollback(why.to_owned())));
     if !releases.contains(&sealed.release) {
-        return refuse("the earlier release is gone, or no longer what was sealed");
+        return reject("the earlier release is missing or has been modified");
     }
     let Some(link) = view.fresh(&view.observed.link) else {
-        return Err(in_time(view, tx, Wait::on(Note::Unknown("the link"), LOOK_AGAIN))?);
+        return Err(enforce_deadline(view, tx, Wait::on(Note::Unknown("the link"), POLL_INTERVAL))?);
     };
     if *link != view.state.site.map(|site| site.shown.release) {
-        return refuse("the link does not name the release that was shown last");
+        return reject("the symlink does not point to the last deployed release");
     }
     Ok(())
 }
 
-/// Moves the link until it is seen to name the release.
+/// Switches the symlink, retrying until it is observed to point to the release.
 pub(super) fn flip(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> Result<Step, Step> {
     match view.fresh(&view.observed.link) {
-        None => in_time(view, tx, Wait::on(Note::Unknown("the link"), LOOK_AGAIN)),
-        Some(link) if *link == Some(sealed.release) => Ok(show(view, tx, sealed)),
-        Some(_) => in_time(view, tx, Step::Do(Effect::Flip(sealed.release))),
+        None => enforce_deadline(view, tx, Wait::on(Note::Unknown("the link"), POLL_INTERVAL)),
+        Some(link) if *link == Some(sealed.release) => Ok(commit(view, tx, sealed)),
+        Some(_) => enforce_deadline(view, tx, Step::Do(Effect::Flip(sealed.release))),
     }
 }
 
-/// The time for moving the link ran out. Only a link that was seen since then tells whether it was moved after all.
+/// Resolves a switch that timed out. Only a new observation shows whether it took effect anyway.
 pub(super) fn aborting(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> Result<Step, Step> {
     match view.fresh(&view.observed.link) {
-        None => Ok(Wait::on(Note::Unknown("the link"), LOOK_AGAIN)),
-        Some(link) if *link == Some(sealed.release) => Ok(show(view, tx, sealed)),
+        None => Ok(Wait::on(Note::Unknown("the link"), POLL_INTERVAL)),
+        Some(link) if *link == Some(sealed.release) => Ok(commit(view, tx, sealed)),
         Some(_) => Ok(view.change(tx, |_, tx| enter(view, tx, Phase::Complete))),
     }
 }
 
-fn show(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> Step {
+fn commit(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> Step {
     view.change(tx, |state, tx| {
         enter(view, tx, Phase::Complete);
         tx.outcome = Some(Outcome::Admitted);
         let old = state.site.filter(|site| site.shown.release != sealed.release);
         let before = old.map(|old| old.shown).or(state.site.and_then(|site| site.before));
         state.site = Some(Site { shown: sealed, before, since: view.now });
-        // If the target was a service before, that is over.
+        // If the target used to be a service, retire that service.
         (state.admitted, state.down) = (None, None);
         take_target(view, state, tx);
     })

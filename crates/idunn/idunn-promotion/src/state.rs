@@ -1,4 +1,4 @@
-//! What is durable about one target: the records that decisions are made from and change.
+//! The durable state of one target.
 
 use super::Time;
 use cultcache::Record;
@@ -6,28 +6,28 @@ use idunn_runtime::{Digest, Name};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Everything that is durable about one target. It is replaced as a whole, by compare-and-swap on `revision`.
+/// All durable state of one target. It is replaced atomically, by compare-and-swap on `revision`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct State {
     /// The target.
     pub target: Name,
-    /// Rises by one with every change. What was observed under an earlier revision is no longer believed.
+    /// Incremented on every change, which invalidates earlier observations.
     pub revision: u64,
-    /// What operators asked for and has not begun, oldest first.
+    /// Commands that have not started, oldest first.
     pub queue: Vec<Request>,
-    /// The deployment or rollback that is under way.
+    /// The operator command in progress.
     pub deployment: Option<Transaction>,
-    /// The restart of the admitted generation that is under way.
+    /// The automatic restart in progress.
     pub restart: Option<Transaction>,
-    /// The generation of a service that is admitted to serve, and kept alive.
+    /// The service generation that is admitted to serve. It is restarted if it exits.
     pub admitted: Option<Generation>,
-    /// Since when the target is down because an operator wanted that. Nobody starts the admitted generation then.
+    /// When an operator took the target down. While this is set, the admitted generation is not restarted.
     pub down: Option<Time>,
-    /// The release that a static target shows.
+    /// The current release of a static target.
     pub site: Option<Site>,
-    /// Who may write.
+    /// The write lease.
     pub lease: Lease,
-    /// How restarts went.
+    /// Recent restarts, for backoff and crash loop detection.
     pub restarts: Restarts,
     /// Open incidents.
     pub incidents: Vec<Incident>,
@@ -39,7 +39,7 @@ impl Record for State {
 }
 
 impl State {
-    /// A target that nothing was ever deployed to.
+    /// Creates the state of a target that has never been deployed.
     #[must_use]
     pub fn new(target: Name, now: Time) -> Self {
         Self {
@@ -57,19 +57,19 @@ impl State {
         }
     }
 
-    /// The transaction that has taken the target, if one has: at most one ever has.
+    /// Returns the transaction that has taken over the target. There is at most one.
     #[must_use]
     pub fn owner(&self) -> Option<&Transaction> {
         self.transactions().find(|tx| tx.taken.is_some() && tx.phase.is_forward())
     }
 
-    /// The generation that shall run: the admitted one, unless the target is down.
+    /// Returns the admitted generation, unless the target is down.
     #[must_use]
     pub fn serving(&self) -> Option<Generation> {
         self.admitted.filter(|_| self.down.is_none())
     }
 
-    /// The process that only finishes what it has begun.
+    /// Returns the process that is draining its connections.
     #[must_use]
     pub fn draining(&self) -> Option<Membership> {
         self.transactions().find_map(|tx| match tx.phase {
@@ -79,32 +79,32 @@ impl State {
         })
     }
 
-    /// Whether what is left of the target was removed, and nothing was asked for since.
+    /// Returns whether the target has been removed and no command has been submitted since.
     ///
-    /// The record stays, because neither the name of a process nor the number of a lease may come a second time.
+    /// The record itself is retained, so that instance IDs and lease epochs are never reused.
     #[must_use]
     pub fn is_removed(&self) -> bool {
         let nothing = self.admitted.is_none() && self.site.is_none();
         self.down.is_some() && nothing && self.deployment.is_none() && self.queue.is_empty()
     }
 
-    /// The transactions under way.
+    /// Returns the transactions in progress.
     pub fn transactions(&self) -> impl Iterator<Item = &Transaction> {
         self.deployment.iter().chain(&self.restart)
     }
 
-    /// Where transactions of a kind are kept.
+    /// Returns the field that holds transactions of this kind.
     pub(super) fn slot(&mut self, kind: Kind) -> &mut Option<Transaction> {
         if kind == Kind::Restart { &mut self.restart } else { &mut self.deployment }
     }
 
     /// Resets the restart backoff and closes the incidents about crashes, once the release that caused them is gone.
-    pub(super) fn forget_crashes(&mut self) {
+    pub(super) fn reset_crash_history(&mut self) {
         self.restarts = Restarts { streak: 0, charged: Vec::new() };
         self.incidents.retain(|incident| matches!(incident.condition, Condition::OperatorRequired(_)));
     }
 
-    /// Takes the write lease from whoever has it.
+    /// Clears the holder of the write lease.
     pub(super) fn fence(&mut self, now: Time) {
         if self.lease.holder.is_some() {
             self.lease.holder = None;
@@ -112,76 +112,76 @@ impl State {
         }
     }
 
-    /// Names the next holder of the write lease. Only for when nobody can write.
+    /// Records the next holder of the write lease. The lease must have been observed to be free.
     pub(super) fn lease_to(&mut self, instance: Digest, now: Time) {
         self.lease = Lease { epoch: self.lease.epoch + 1, holder: Some(instance), since: now };
     }
 }
 
-/// What an operator asked for.
+/// A queued operator command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// The command's id, unique for ever.
+    /// The command's unique ID.
     pub id: Name,
-    /// What to do.
+    /// The operation.
     pub kind: Kind,
-    /// Who asked.
+    /// The user who submitted it.
     pub by: String,
-    /// When.
+    /// The submission time.
     pub at: Time,
 }
 
-/// What a transaction is for.
+/// The operation that a transaction performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
-    /// Build a new release and put it in the place of the old one, unless it would be made from the same.
+    /// Build and deploy a new release, unless its inputs are unchanged.
     Deploy,
-    /// Build a new release whatever it is made from, and put it in the place of the old one.
+    /// Build and deploy a new release, even if its inputs are unchanged.
     Redeploy,
     /// Return to the previous release. For a service, the build step supplies that release.
     Rollback,
     /// Start the admitted release again. A request of this kind becomes a `Redeploy` that skips the build.
     Restart,
-    /// End the service, and leave it so until the next deployment.
+    /// Stop the service until the next deployment.
     Down,
-    /// Remove what is left of a target that is down.
+    /// Delete the remaining resources of a target that is down.
     Remove,
 }
 
-/// Where a transaction is. One that brings something moves from each to the next up to `Committing`, and from any before
-/// that to `Aborting`. One that ends something has phases of its own.
+/// The phase of a transaction. A deployment or restart advances from `Sealing` to `Committing`, or moves to `Aborting`
+/// on failure. [`Kind::Down`] uses `Draining` and `Ending`, and [`Kind::Remove`] uses `Removing`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Phase {
     /// The release is built, sealed and installed.
     Sealing,
-    /// The candidate is started privately; of a static target, the link is moved.
+    /// The candidate starts on a private address. For a static target, the symlink is switched.
     Starting,
-    /// The candidate proves that it is what was started.
+    /// The candidate proves its identity.
     Warming,
-    /// Nobody may write: the incumbent's lease is taken away.
+    /// The incumbent's write lease is revoked.
     Fencing,
     /// The candidate gets the write lease.
     Leasing,
-    /// The candidate proves that it serves.
+    /// The candidate must report that it is ready.
     AwaitingReady,
     /// The stable endpoint is moved to the candidate.
     Routing,
-    /// The candidate proves itself once more, and is admitted.
+    /// The candidate passes a final readiness check and is admitted.
     Committing,
-    /// A service that is taken down finishes what it has begun, and gets nothing new.
+    /// A service being taken down finishes its requests and receives no new ones.
     Draining,
-    /// It ends, and nobody can write any more.
+    /// The service stops and releases the write lease.
     Ending,
-    /// What is left of a target is removed.
+    /// The target's remaining resources are deleted.
     Removing,
-    /// What the transaction started is taken away again.
+    /// The transaction's changes are undone.
     Aborting,
-    /// It is over; the old process may still finish what it had begun.
+    /// The transaction has finished. The replaced process may still be draining.
     Complete,
 }
 
 impl Phase {
-    /// Whether the transaction still wants to reach its goal.
+    /// Returns whether the transaction is neither aborting nor complete.
     #[must_use]
     pub fn is_forward(self) -> bool {
         self < Self::Aborting
@@ -193,41 +193,41 @@ impl Phase {
 pub struct Transaction {
     /// The command's id.
     pub id: Name,
-    /// What it is for.
+    /// The operation.
     pub kind: Kind,
-    /// Who asked for it.
+    /// The user who submitted it.
     pub by: String,
-    /// Where it is.
+    /// The current phase.
     pub phase: Phase,
-    /// Since when.
+    /// The time from which the phase's deadline is measured.
     pub since: Time,
-    /// What it brings, once that is known.
+    /// The release being deployed, once it is built.
     pub sealed: Option<Sealed>,
-    /// Which start of a candidate this is, from 1.
+    /// The number of the current start attempt, from 1.
     pub attempt: u32,
-    /// The candidate: the name of its process, for ever.
+    /// The candidate's instance ID.
     pub instance: Digest,
-    /// Which of the private addresses the candidate has.
+    /// The index of the candidate's private address.
     pub slot: Option<u8>,
-    /// How long after `since` the candidate may be started.
+    /// Backoff: the delay after `since` before the candidate may start.
     pub pause: Duration,
-    /// When it took the target from the admitted generation.
+    /// When the transaction took over the target from the admitted generation.
     pub taken: Option<Time>,
-    /// Whether a candidate of it was ever named as holder of the write lease, and so may have written.
+    /// Whether any of its candidates has been recorded as lease holder, and so may have written.
     pub leased: bool,
-    /// The process that it replaced, which may finish what it has begun.
+    /// The replaced process, which is allowed to drain.
     pub replaced: Option<Membership>,
-    /// How it ended, or why it is being given up.
+    /// The result, set on completion or when an abort begins.
     pub outcome: Option<Outcome>,
 }
 
 impl Transaction {
-    /// A name for the process of the attempt that is recorded next. The revision never comes again, nor does the name.
+    /// Derives the instance ID for the next attempt. It is unique because revisions are never reused.
     pub(super) fn next_instance(state: &State, id: &Name) -> Digest {
         Digest::of(format!("idunn.instance.v1\0{}\0{id}\0{}", state.target, state.revision))
     }
 
-    /// What the stable endpoint has to name for the candidate to be reached.
+    /// Returns the candidate as a route backend, once it has an address.
     #[must_use]
     pub fn membership(&self) -> Option<Membership> {
         self.slot.map(|slot| Membership { instance: self.instance, slot })
@@ -240,7 +240,7 @@ impl Transaction {
         self.kind != Kind::Restart && self.leased && self.phase.is_forward() && !self.pause.is_zero()
     }
 
-    /// Whether the incumbent still stands as if there were no transaction, should this one be given up.
+    /// Returns whether an abort would leave the incumbent's data unaffected.
     #[must_use]
     pub fn is_reversible(&self) -> bool {
         self.kind != Kind::Restart && !self.leased
@@ -254,69 +254,69 @@ pub struct Sealed {
     pub release: Digest,
     /// The plan.
     pub plan: Digest,
-    /// What decisions need to know of the plan.
+    /// The plan's rollout parameters.
     pub terms: Terms,
 }
 
-/// What decisions need to know of a plan.
+/// The parameters of a plan that affect the state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
-    /// What is deployed.
+    /// The type of target.
     pub product: Product,
-    /// Whether a stable endpoint leads to it.
+    /// Whether the service has a stable endpoint.
     pub routed: bool,
-    /// Whether it writes, for which it needs the lease.
+    /// Whether the service writes data and therefore needs the write lease.
     pub leased: bool,
-    /// When the old process has to be gone.
+    /// When the old process must stop.
     pub rollout: Rollout,
-    /// How many private addresses there are for its processes.
+    /// The number of private addresses available.
     pub slots: u8,
-    /// How many releases are kept beside those in use.
+    /// The number of releases to retain. Releases in use are always retained.
     pub retain: u8,
     /// How long each phase may take.
     pub deadlines: Deadlines,
-    /// How long a replaced process may finish what it has begun.
+    /// How long a replaced process may drain.
     pub drain: Duration,
 }
 
-/// What is deployed.
+/// The type of a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Product {
-    /// Processes.
+    /// A long-running process.
     Service,
-    /// A tree of files that a link names.
+    /// A directory of static files, published through a symlink.
     Site,
 }
 
-/// When the old process has to be gone. One that holds the write lease only has to give that up.
+/// When the old process must stop during a deployment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rollout {
     /// Before the new one is started.
     StopFirst,
-    /// At the fence, if it holds no lease that could be taken from it.
+    /// During fencing, unless it uses a write lease, in which case revoking the lease is enough.
     Fenced,
-    /// When the new one is admitted: they may run side by side.
+    /// After the new one is admitted. Both may run concurrently.
     Overlap,
 }
 
-/// How long phases may take.
+/// Timeouts of the phases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deadlines {
-    /// From a sealed release to an installed one.
+    /// For installing the sealed release.
     pub installing: Duration,
-    /// Starting the candidate, or moving the link.
+    /// For starting the candidate or switching the symlink.
     pub starting: Duration,
-    /// Until the candidate has proved what it is.
+    /// For the candidate to prove its identity.
     pub warming: Duration,
-    /// Until a process has given up a lease that was taken from it; then it is stopped.
+    /// For a process to release a revoked lease before it is stopped.
     pub letting_go: Duration,
-    /// Until nobody can write.
+    /// For the write lease to become free.
     pub fencing: Duration,
-    /// Until the candidate serves.
+    /// For the candidate to become ready.
     pub ready: Duration,
-    /// Until the stable endpoint leads to it.
+    /// For the stable endpoint to reach the candidate.
     pub routing: Duration,
-    /// Until what was started is gone again.
+    /// For cleaning up after an abort.
     pub aborting: Duration,
 }
 
@@ -339,7 +339,7 @@ impl Default for Deadlines {
 /// A generation of a service that was admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation {
-    /// Its process and where that listens.
+    /// Its process and address.
     pub member: Membership,
     /// Its release.
     pub sealed: Sealed,
@@ -347,155 +347,155 @@ pub struct Generation {
     pub since: Time,
 }
 
-/// The release that a static target shows, and the one before.
+/// The current and previous releases of a static target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Site {
-    /// What the link has to name.
+    /// The release that the symlink should point to.
     pub shown: Sealed,
-    /// What it named before.
+    /// The previous release.
     pub before: Option<Sealed>,
-    /// When the link was seen to name it.
+    /// When the switch was observed.
     pub since: Time,
 }
 
-/// A process as the stable endpoint may name it.
+/// A process and its address, as a backend of the stable endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
     /// The process.
     pub instance: Digest,
-    /// Which of the private addresses it has.
+    /// The index of its private address.
     pub slot: u8,
 }
 
-/// Who may write. The holder is named here before the lease is granted, and struck out before it is revoked.
+/// The desired state of the write lease. The holder is recorded before a grant and cleared before a revocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// The number of the last lease, from 1.
+    /// The epoch of the latest lease, from 1.
     pub epoch: u64,
     /// The process that may write.
     pub holder: Option<Digest>,
-    /// Since when that is so.
+    /// When the holder last changed.
     pub since: Time,
 }
 
 impl Lease {
-    /// The lease that may exist in the world.
+    /// Returns the grant that should exist on the host.
     #[must_use]
     pub fn grant(&self) -> Option<Grant> {
         self.holder.map(|instance| Grant { instance, epoch: self.epoch })
     }
 }
 
-/// A lease in the world.
+/// A granted write lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     /// The process that may write.
     pub instance: Digest,
-    /// The number of the lease.
+    /// The lease's epoch.
     pub epoch: u64,
 }
 
-/// How restarts of a target went.
+/// A target's recent restarts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restarts {
-    /// How many came close upon each other.
+    /// The number of consecutive restarts without a stable period between them.
     pub streak: u32,
-    /// When the last of them were begun, oldest first, at most [`super::continuity::MANY`].
+    /// The times of the latest restarts, oldest first. Holds at most [`super::continuity::CRASH_LOOP_THRESHOLD`] entries.
     pub charged: Vec<Time>,
 }
 
-/// Something an operator has to know of.
+/// A problem that needs an operator's attention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incident {
-    /// What is wrong.
+    /// The cause.
     pub condition: Condition,
-    /// Since when.
+    /// When the incident was opened.
     pub opened: Time,
 }
 
-/// What is wrong.
+/// The cause of an incident.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Condition {
-    /// The service was restarted again and again within an hour. It still is.
+    /// The service is in a crash loop. Restarts continue.
     ContinuityExhausted,
-    /// This transaction does not get on by itself in the time it has.
+    /// This transaction is stuck and cannot be aborted automatically.
     OperatorRequired(Name),
-    /// The process ran, but did not answer or said that it had failed, and was restarted.
+    /// The process failed its liveness probes and was restarted.
     Unresponsive,
 }
 
 /// How a transaction ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// What it brought is admitted, or what it was to end has ended.
+    /// It succeeded: the release is admitted, or the target is down or removed.
     Admitted,
-    /// What it would bring is so already: admitted, made from the same, or down.
+    /// The target was already in the requested state.
     Unchanged,
-    /// It was given up before it took anything from the admitted generation.
+    /// It was aborted without affecting the admitted generation.
     FailedBeforeFencing(Failure),
-    /// It was given up later, and the admitted generation restored.
+    /// It was aborted after taking over the target, and the admitted generation is restored.
     FailedAfterFencing(Failure),
 }
 
-/// Why a transaction did not reach its goal.
+/// The reason that a transaction failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Failure {
-    /// An operator called it off.
-    #[error("it was called off by {0}")]
+    /// This operator cancelled it.
+    #[error("it was cancelled by {0}")]
     Cancelled(String),
-    /// The release could not be made.
-    #[error("the release could not be made: {0}")]
+    /// The build failed.
+    #[error("the release could not be built: {0}")]
     Build(String),
-    /// The candidate ended.
-    #[error("the candidate ended while {}", .0.doing())]
+    /// The candidate exited.
+    #[error("the candidate exited while {}", .0.doing())]
     Exited(Phase),
-    /// The candidate says that it has failed.
+    /// The candidate reported failure.
     #[error("the candidate reports that it has failed")]
     Unhealthy,
-    /// It took too long.
-    #[error("time ran out while {}", .0.doing())]
+    /// The phase timed out.
+    #[error("timed out while {}", .0.doing())]
     Deadline(Phase),
-    /// It took too long, and gave no valid answer when it was asked last.
-    #[error("time ran out while {doing}: {why}", doing = .0.doing(), why = .1)]
+    /// The phase timed out, and the last check of the candidate failed for this reason.
+    #[error("timed out while {doing}: {why}", doing = .0.doing(), why = .1)]
     Unproven(Phase, String),
-    /// The route driver would not take the candidate.
+    /// The route driver rejected the candidate.
     #[error("the route would be refused: {0}")]
     Route(String),
-    /// There is nothing to roll back to, or it is not as it was.
+    /// The previous release is unavailable, or the symlink was changed externally.
     #[error("there is nothing to roll back to: {0}")]
     Rollback(String),
-    /// The state of the release before could not be made what the candidate expects.
-    #[error("the state could not be brought forward: {0}")]
+    /// The data migration failed.
+    #[error("the state could not be migrated: {0}")]
     Migration(String),
-    /// A restart gave way to a deployment.
-    #[error("it gave way to a deployment")]
+    /// A deployment superseded the restart.
+    #[error("it was superseded by a deployment")]
     Yielded,
-    /// A target was to be removed that is not down.
+    /// The target cannot be removed because it is not down.
     #[error("the service is not down")]
     Up,
-    /// A target was to be taken down that has no service.
+    /// The target has no admitted service.
     #[error("no service is admitted, so there is nothing to take down or restart")]
     NothingRuns,
 }
 
 impl Phase {
-    /// What happens in it, to follow "while".
+    /// Describes the phase, as a clause to follow "while".
     #[must_use]
     pub fn doing(self) -> &'static str {
         match self {
-            Self::Sealing => "the release was made",
-            Self::Starting => "it was started",
-            Self::Warming => "it had to prove what it is",
-            Self::Fencing => "the old process gave up writing",
-            Self::Leasing => "it was given the write lease",
-            Self::AwaitingReady => "it had to become ready",
-            Self::Routing => "the stable endpoint was moved",
-            Self::Committing => "it was admitted",
-            Self::Draining => "it finished what it had begun",
-            Self::Ending => "it ended",
-            Self::Removing => "what was left was removed",
-            Self::Aborting => "it was taken away",
-            Self::Complete => "it was over",
+            Self::Sealing => "preparing the release",
+            Self::Starting => "starting",
+            Self::Warming => "waiting for proof of identity",
+            Self::Fencing => "fencing the old process",
+            Self::Leasing => "granting the write lease",
+            Self::AwaitingReady => "waiting for readiness",
+            Self::Routing => "moving the stable endpoint",
+            Self::Committing => "committing",
+            Self::Draining => "draining",
+            Self::Ending => "stopping",
+            Self::Removing => "removing the target",
+            Self::Aborting => "aborting",
+            Self::Complete => "completing",
         }
     }
 }

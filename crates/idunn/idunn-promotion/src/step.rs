@@ -1,4 +1,4 @@
-//! What the decision can answer: change the durable state, do one thing, or wait and say for what.
+//! The output of the state machine: write a new state, run an effect, or wait.
 
 use super::{Grant, Kind, Membership, Missing, Phase, State, Stop, Via};
 use idunn_runtime::{Digest, Name};
@@ -8,81 +8,81 @@ use std::time::Duration;
 /// The next step.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
-    /// Store this in the place of the state that was decided on, if that is still the stored one. A transaction that
-    /// is no longer in it belongs into the history, which is written first.
+    /// Store this state by compare-and-swap. Transactions that it no longer contains must be written to the history
+    /// first.
     Write(Box<State>),
-    /// Have a driver do this.
+    /// Run this effect.
     Do(Effect),
     /// Nothing can be done now.
     Wait(Wait),
 }
 
-/// Something that a driver does. Each may be done twice, and is fully told by what was recorded before.
+/// An action for a driver. Every effect is idempotent and fully determined by the durable state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Begin to build the release of a transaction, beside everything else, unless that is under way.
+    /// Start building a transaction's release in the background, unless the build is already running.
     Build(Name),
     /// Install a sealed release.
     Install(Digest),
     /// Remove an installed release.
     Prune(Digest),
-    /// End the build of a transaction if it still runs, and remove its source tree and staged files.
+    /// Cancel a transaction's build if it is running, and remove its source tree and staged files.
     RemoveWorkspace(Name),
-    /// Start a process of a release, listening at one of its private addresses. One that ended is not started again.
+    /// Start a process on a private address. An instance that has exited is never started again.
     Start {
-        /// What it is and where it listens.
+        /// The instance ID and address.
         member: Membership,
-        /// What it runs.
+        /// The release to run.
         release: Digest,
     },
-    /// Ask a process to end, and make it after its grace.
+    /// Signal a process to stop, and kill it after its grace period.
     Stop(Digest),
-    /// Remove what is left of a process that ended.
+    /// Clean up after a process that has exited.
     Remove(Digest),
-    /// Ask a process for its presence.
+    /// Probe a process for its signed status.
     Challenge {
         /// The process.
         member: Membership,
-        /// The way to it.
+        /// The network path to use.
         via: Via,
     },
-    /// Bring the state forward that the admitted release wrote, for this candidate. Nobody can write meanwhile.
+    /// Migrate the admitted release's data for this candidate. No process can write during the migration.
     Migrate(Digest),
     /// Remove the record of the write lease.
     Revoke,
     /// Write the record of the write lease.
     Grant(Grant),
-    /// Find out whether the proxy would take a backend, without changing anything.
+    /// Check whether the proxy would accept a backend, as a dry run.
     Preflight(Membership),
-    /// Lead the stable endpoint to a process.
+    /// Point the stable endpoint at a process.
     Route(Membership),
-    /// Lead the stable endpoint nowhere.
+    /// Remove the stable endpoint's backend.
     Withdraw,
-    /// Copy the operator's file beside a release, and have the static target's link name that release.
+    /// Copy the operator's file next to a release, and switch the static target's symlink to that release.
     Flip(Digest),
-    /// Show Odin this and nothing else.
+    /// Replace the projection published for Odin.
     Publish(Vec<Projected>),
 }
 
-/// What Odin is shown of one incarnation.
+/// One incarnation in the projection published for Odin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Projected {
-    /// The plan and release it is of.
+    /// Its release.
     pub release: Digest,
     /// Its process.
     pub instance: Digest,
-    /// Whether the workload driver has seen that process; before, its activation is not shown.
+    /// Whether the workload driver has observed the process. Its activation is published only after that.
     pub activated: bool,
-    /// The write lease that it has.
+    /// The epoch of its write lease, if it holds one.
     pub epoch: Option<u64>,
 }
 
-/// Nothing can be done now.
+/// How long to wait, and why.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wait {
-    /// When to decide again though nothing happens; never, if there is nothing to wait for.
+    /// The delay before reevaluating if no event arrives. `None` means no timer.
     pub wake: Option<Duration>,
-    /// What is waited for. `idunn status` shows it.
+    /// The reasons for waiting, as shown by `idunn status`.
     pub on: Vec<Note>,
 }
 
@@ -97,47 +97,47 @@ impl Wait {
     }
 }
 
-/// What is waited for.
+/// A reason for waiting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Note {
-    /// Something about the world is not known.
+    /// The named observation is unavailable.
     Unknown(&'static str),
-    /// An effect failed, or nothing is seen of it yet. It is tried again later.
+    /// An effect failed or has not taken effect yet, and will be retried.
     Tried(Effect, Option<String>),
-    /// Odin is not yet shown the candidate.
+    /// The candidate is not yet in the published projection.
     Projection,
     /// The release is being built.
     Building,
-    /// A phase is not over yet.
+    /// The phase is in progress.
     Phase(Kind, Phase),
-    /// A phase is not over yet, because the process gave no valid answer.
+    /// The phase is blocked because the process gave no valid response.
     Unproven(Kind, Phase, String),
-    /// A process has to end first.
+    /// A process must exit first.
     Ending,
-    /// A stop holds a deployment.
+    /// A stop blocks the deployment.
     Stopped(Stop),
-    /// The lifecycle brake holds a restart.
+    /// The lifecycle brake blocks a restart.
     Braked(Stop),
-    /// The release needs something of other targets.
+    /// The release has an unmet dependency.
     Missing(Missing),
     /// A restart is just about to be admitted.
     Restart,
-    /// The service ended, and is started again so long after that.
+    /// The service exited and will be restarted after this backoff.
     Pause(Duration),
-    /// The service runs, but does not answer or says that it has failed. It is asked a few times more.
+    /// The service is running but failed a liveness probe.
     Silent,
     /// Every private address is taken.
     Addresses,
-    /// Somebody holds the lock of the write lease though nobody has the lease.
+    /// A process still holds the lock of a revoked write lease.
     Locked,
-    /// The replaced process finishes what it had begun.
+    /// The replaced process is draining.
     Draining,
-    /// The candidate may have written, and does not get on: only an operator can decide to go back.
+    /// The candidate is stuck and may have written, so only an operator can roll back.
     Operator(Name),
 }
 
 impl Note {
-    /// The command that helps, if one does.
+    /// Returns a command that resolves the wait, if there is one.
     #[must_use]
     pub fn command(&self) -> Option<String> {
         match self {
@@ -153,46 +153,46 @@ impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unknown(what) => write!(f, "{what} cannot be observed"),
-            Self::Tried(effect, Some(error)) => write!(f, "{effect} failed and is tried again: {error}"),
-            Self::Tried(effect, None) => write!(f, "{effect} has not shown yet, and is tried again"),
-            Self::Projection => f.write_str("the projection has to show the candidate first"),
+            Self::Tried(effect, Some(error)) => write!(f, "{effect} failed and will be retried: {error}"),
+            Self::Tried(effect, None) => write!(f, "{effect} has not taken effect yet and will be retried"),
+            Self::Projection => f.write_str("waiting for the candidate to be published in the projection"),
             Self::Building => f.write_str("the release is being built"),
             Self::Phase(Kind::Restart, phase) => write!(f, "the service is restarted, {}", phase.waiting()),
             Self::Phase(_, phase) => f.write_str(phase.waiting()),
             Self::Unproven(kind, phase, why) => write!(f, "{}: {why}", Self::Phase(*kind, *phase)),
-            Self::Ending => f.write_str("an old process has to end first"),
+            Self::Ending => f.write_str("waiting for an old process to exit"),
             Self::Stopped(stop) | Self::Braked(stop) => stop.fmt(f),
             Self::Missing(missing) => f.write_str(&missing.why),
             Self::Restart => f.write_str("a restart is about to be admitted"),
-            Self::Pause(pause) => write!(f, "the service is started again {} s after it ended", pause.as_secs()),
-            Self::Silent => f.write_str("the service does not answer, or says that it has failed; it is asked again"),
+            Self::Pause(pause) => write!(f, "the service restarts {} s after it exited", pause.as_secs()),
+            Self::Silent => f.write_str("the service failed a liveness probe; retrying"),
             Self::Addresses => f.write_str("every private address is taken; the binding's port range is too small"),
             Self::Locked => f.write_str("the write lease was revoked, but its lock is still held"),
-            Self::Draining => f.write_str("the replaced process finishes what it had begun"),
+            Self::Draining => f.write_str("the replaced process is draining"),
             Self::Operator(_) => f.write_str(
-                "the candidate has held the write lease and may have written, so going back is for an operator to decide",
+                "the candidate has held the write lease and may have written, so only an operator can roll back",
             ),
         }
     }
 }
 
 impl Phase {
-    /// What is waited for in it.
+    /// Describes the phase for status output.
     fn waiting(self) -> &'static str {
         match self {
             Self::Sealing => "the release is being installed",
             Self::Starting => "the candidate is being started",
-            Self::Warming => "the candidate has to prove what it is",
-            Self::Fencing => "the old process has to give up writing",
+            Self::Warming => "the candidate has to prove its identity",
+            Self::Fencing => "the old process has to stop writing",
             Self::Leasing => "the candidate is being given the write lease",
             Self::AwaitingReady => "the candidate has to become ready",
             Self::Routing => "the stable endpoint is being moved",
-            Self::Committing => "the candidate has to prove itself once more",
-            Self::Draining => "the service finishes what it has begun",
-            Self::Ending => "the service has to give up writing and end",
-            Self::Removing => "what is left of the target is being removed",
-            Self::Aborting => "the candidate is being taken away",
-            Self::Complete => "the transaction is over",
+            Self::Committing => "the candidate has to pass a final readiness check",
+            Self::Draining => "the service is draining",
+            Self::Ending => "the service has to stop writing and exit",
+            Self::Removing => "the target's resources are being removed",
+            Self::Aborting => "the candidate is being stopped",
+            Self::Complete => "the transaction is complete",
         }
     }
 }
@@ -206,9 +206,9 @@ impl fmt::Display for Effect {
             Self::RemoveWorkspace(_) => "removing the source tree",
             Self::Start { .. } => "starting the process",
             Self::Stop(_) => "stopping a process",
-            Self::Remove(_) => "removing what an ended process left",
-            Self::Challenge { .. } => "asking the process for its presence",
-            Self::Migrate(_) => "bringing the state forward",
+            Self::Remove(_) => "cleaning up an exited process",
+            Self::Challenge { .. } => "probing the process",
+            Self::Migrate(_) => "migrating the state",
             Self::Revoke => "revoking the write lease",
             Self::Grant(_) => "granting the write lease",
             Self::Preflight(_) => "validating the route",

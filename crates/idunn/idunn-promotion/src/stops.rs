@@ -1,19 +1,19 @@
-//! The stops that people put before a deployment or a restart: what admits, and who has to be asked otherwise.
+//! Stops (brakes): switches with which an operator or steward blocks deployments or restarts.
 
 use std::fmt;
 
-/// A stop, as it was read.
+/// The observed state of a stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stop {
-    /// Whose it is, by the binding: never what the record says of itself.
+    /// Its owner according to the binding. The record's own claim is not trusted.
     pub owner: Owner,
-    /// What it says.
+    /// Its state.
     pub reading: Reading,
-    /// The whole command that clears it.
+    /// The command line that clears it.
     pub clear: String,
 }
 
-/// Whose stop it is.
+/// The owner of a stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Owner {
     /// The host's operator.
@@ -22,26 +22,26 @@ pub enum Owner {
     Steward(String),
 }
 
-/// What a stop says.
+/// The state of a stop's record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reading {
-    /// There is none.
+    /// There is no record.
     Absent,
     /// It was cleared.
     Clear,
     /// It was engaged.
     Engaged {
-        /// Who says to have done so.
+        /// The user named in the record. This is not verified.
         by: String,
-        /// And why.
+        /// The stated reason.
         reason: String,
     },
-    /// It cannot be judged: damaged, a link, of another owner or for another runtime.
+    /// The record is corrupt, is a symlink, has the wrong owner or belongs to another runtime.
     Unreadable(String),
 }
 
 impl Stop {
-    /// Whether work may go on. What cannot be judged does not admit.
+    /// Returns whether work may proceed. An unreadable stop fails closed.
     #[must_use]
     pub fn admits(&self) -> bool {
         matches!(self.reading, Reading::Absent | Reading::Clear)
@@ -58,7 +58,7 @@ impl fmt::Display for Stop {
             Reading::Absent => f.write_str("is absent"),
             Reading::Clear => f.write_str("is clear"),
             Reading::Engaged { by, reason } => write!(f, "was engaged by {by:?}: {reason}"),
-            Reading::Unreadable(why) => write!(f, "cannot be judged and therefore holds: {why}"),
+            Reading::Unreadable(why) => write!(f, "is unreadable and treated as engaged: {why}"),
         }
     }
 }

@@ -1,14 +1,14 @@
-//! How a target ends: its service is taken down and stays so, and what is left is removed when that is asked for.
+//! The `Down` and `Remove` transactions, which stop a service and delete a target's remaining resources.
 
-use super::standing::has_lease;
-use super::transaction::{enter, is_late, take_target};
-use super::view::{LOOK_AGAIN, Status, View};
+use super::reconcile::has_lease;
+use super::transaction::{enter, is_overdue, take_target};
+use super::view::{POLL_INTERVAL, Status, View};
 use super::{Failure, Note, Outcome, Phase, Restarts, State, Step, Transaction, Wait, WriteLease};
 use idunn_runtime::Digest;
 
-/// Begins to take a service down. From now on nobody starts it, and its endpoint leads nowhere.
+/// Begins taking a service down. It is no longer restarted, and its route is withdrawn.
 pub(super) fn take_down(view: &View<'_>, state: &mut State, tx: &mut Transaction) {
-    // What was asked for before this may have changed what there is to take down.
+    // Earlier commands in the queue may have changed the state since this one was submitted.
     if state.serving().is_none() {
         tx.phase = Phase::Complete;
         tx.outcome = Some(match state.admitted {
@@ -22,14 +22,14 @@ pub(super) fn take_down(view: &View<'_>, state: &mut State, tx: &mut Transaction
     tx.phase = Phase::Draining;
 }
 
-/// Clients come no more. Those that are there are served for as long as after a deployment.
+/// Waits for the route to be withdrawn and for existing connections to drain, with a deployment's drain timeout.
 pub(super) fn draining(view: &View<'_>, tx: &Transaction) -> Step {
-    let serves = |instance: &Digest| !matches!(view.status(*instance), Some(Status::Absent | Status::Ended));
-    let routed = view.fresh(&view.observed.route) != Some(&None) && !is_late(view, tx);
+    let serves = |instance: &Digest| !matches!(view.status(*instance), Some(Status::Absent | Status::Exited));
+    let routed = view.fresh(&view.observed.route) != Some(&None) && !is_overdue(view, tx);
     if let Some(instance) = view.state.admitted.map(|admitted| admitted.member.instance).filter(serves) {
-        let rest = view.drain(tx, instance);
-        if rest.is_some() || routed {
-            return Wait::on(Note::Phase(tx.kind, tx.phase), rest.unwrap_or(LOOK_AGAIN));
+        let remaining = view.drain(tx, instance);
+        if remaining.is_some() || routed {
+            return Wait::on(Note::Phase(tx.kind, tx.phase), remaining.unwrap_or(POLL_INTERVAL));
         }
     }
     view.change(tx, |state, tx| {
@@ -38,25 +38,25 @@ pub(super) fn draining(view: &View<'_>, tx: &Transaction) -> Step {
     })
 }
 
-/// Nothing may run any more, so whatever does is stopped. What cannot be seen may still run.
-pub(super) fn ending(view: &View<'_>, tx: &Transaction) -> Step {
+/// Waits until all processes are observed to have stopped and the write lease is free.
+pub(super) fn stopping(view: &View<'_>, tx: &Transaction) -> Step {
     let writable = || has_lease(view.state) && view.fresh(&view.observed.lease) != Some(&WriteLease::Free);
-    match view.intruder() {
-        None => Wait::on(Note::Unknown("processes"), LOOK_AGAIN),
-        Some(None) if !writable() => over(view, tx),
-        Some(_) => Wait::on(Note::Phase(tx.kind, tx.phase), LOOK_AGAIN),
+    match view.stray_process() {
+        None => Wait::on(Note::Unknown("processes"), POLL_INTERVAL),
+        Some(None) if !writable() => finish(view, tx),
+        Some(_) => Wait::on(Note::Phase(tx.kind, tx.phase), POLL_INTERVAL),
     }
 }
 
-/// Begins to remove a target: it is nobody's any more.
+/// Begins removing a target by clearing its admitted release.
 pub(super) fn remove(view: &View<'_>, state: &mut State, tx: &mut Transaction) {
     if state.admitted.is_some() && state.down.is_none() {
-        // It was brought up again since this was asked for.
+        // The service was deployed again after the removal was requested.
         tx.phase = Phase::Complete;
         tx.outcome = Some(Outcome::FailedBeforeFencing(Failure::Up));
         return;
     }
-    // Where its processes, its lease and its route are is known as long as this is.
+    // Keep the plan, which drivers need to locate the processes, the lease and the route.
     tx.sealed = state.admitted.map(|admitted| admitted.sealed).or(state.site.map(|site| site.shown));
     tx.phase = Phase::Removing;
     take_target(view, state, tx);
@@ -64,7 +64,7 @@ pub(super) fn remove(view: &View<'_>, state: &mut State, tx: &mut Transaction) {
     state.restarts = Restarts { streak: 0, charged: Vec::new() };
 }
 
-/// All that belongs to nobody is removed by itself.
+/// Waits until the other reconcilers have removed all of the target's resources.
 pub(super) fn removing(view: &View<'_>, tx: &Transaction) -> Step {
     let observed = view.observed;
     let gone = view.fresh(&observed.processes).is_some_and(Vec::is_empty)
@@ -72,10 +72,10 @@ pub(super) fn removing(view: &View<'_>, tx: &Transaction) -> Step {
         && view.fresh(&observed.route) == Some(&None)
         && view.fresh(&observed.workspaces).is_some_and(Vec::is_empty)
         && view.fresh(&observed.projection).is_some_and(Vec::is_empty);
-    if gone { over(view, tx) } else { Wait::on(Note::Phase(tx.kind, tx.phase), LOOK_AGAIN) }
+    if gone { finish(view, tx) } else { Wait::on(Note::Phase(tx.kind, tx.phase), POLL_INTERVAL) }
 }
 
-fn over(view: &View<'_>, tx: &Transaction) -> Step {
+fn finish(view: &View<'_>, tx: &Transaction) -> Step {
     view.change(tx, |_, tx| {
         enter(view, tx, Phase::Complete);
         tx.outcome = Some(Outcome::Admitted);

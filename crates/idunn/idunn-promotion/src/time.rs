@@ -1,25 +1,25 @@
-//! Time that nobody can set: what has passed is told by the host's boot clock, never by the time of day.
+//! Monotonic timestamps. Elapsed time is measured with the host's boot clock, never with the wall clock.
 
 use idunn_runtime::Digest;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// A moment, as the host saw it.
+/// A timestamp that stays meaningful across reboots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Time {
-    /// The boot it was in: the digest of the kernel's boot id.
+    /// The digest of the kernel's boot ID.
     pub boot: Digest,
     /// Milliseconds since that boot, sleep included (`CLOCK_BOOTTIME`).
     pub up_millis: u64,
-    /// Milliseconds since 1970, for people to read. Decisions do not look at it.
+    /// Unix time in milliseconds, for display only.
     pub unix_millis: u64,
 }
 
 impl Time {
-    /// How much time has passed since `earlier`, at least.
+    /// Returns a lower bound on the time elapsed since `earlier`.
     ///
-    /// Of a moment before the last boot it is only known that it is longer ago than the boot. So a deadline may come
-    /// late by its own length after a reboot, but never early, whatever is done to the time of day.
+    /// If `earlier` is from a previous boot, this is the current uptime. A timeout therefore starts over after a
+    /// reboot, and never expires early.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Duration {
         let start = if self.boot == earlier.boot { earlier.up_millis } else { 0 };

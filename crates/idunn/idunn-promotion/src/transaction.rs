@@ -1,25 +1,25 @@
-//! The phases of a deployment and of a restart: what each waits for, and what it changes when it is over.
+//! The phases of a deployment or restart: the conditions that each waits for, and its state transition.
 
-use super::standing::{self, free_slot};
-use super::view::{LOOK_AGAIN, Status, View};
+use super::reconcile::{self, free_slot};
+use super::view::{POLL_INTERVAL, Status, View};
 use super::{
     Effect, Failure, Generation, Health, Kind, Migration, Missing, Note, Outcome, Phase, Presence, Product, Progress,
-    Rollout, Sealed, State, Step, Terms, Transaction, Via, Wait, WriteLease, continuity, ending, odin, site,
+    Rollout, Sealed, State, Step, Terms, Transaction, Via, Wait, WriteLease, continuity, odin, site, teardown,
 };
 use idunn_runtime::Digest;
 use std::time::Duration;
 
-/// A candidate that was not ready is asked again after this; one that is late, less often.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
-const ASK_LATE_AGAIN: Duration = Duration::from_secs(30);
+/// Interval between readiness probes. The longer interval below applies after the deadline.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const OVERDUE_PROBE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How many characters of a driver's words are recorded.
-const MOST_TEXT: usize = 2048;
+/// Maximum length of a driver's error message in the durable state.
+const MAX_MESSAGE_CHARS: usize = 2048;
 
-/// How long an answer proves something.
-const BELIEVED: Duration = Duration::from_secs(30);
+/// How long a probe result is valid.
+const PROBE_RESULT_TTL: Duration = Duration::from_secs(30);
 
-/// Begins what was asked for first, if nothing is under way.
+/// Starts the oldest queued command, if no other is in progress.
 pub(super) fn begin(view: &View<'_>) -> Option<Step> {
     let state = view.state;
     if state.deployment.is_some() {
@@ -53,9 +53,9 @@ pub(super) fn begin(view: &View<'_>) -> Option<Step> {
                     tx.outcome = Some(Outcome::FailedBeforeFencing(Failure::NothingRuns));
                 }
             }
-            Kind::Down => ending::take_down(view, state, &mut tx),
-            Kind::Remove => ending::remove(view, state, &mut tx),
-            // A target of which nothing was left begins anew.
+            Kind::Down => teardown::take_down(view, state, &mut tx),
+            Kind::Remove => teardown::remove(view, state, &mut tx),
+            // Deploying to a removed target re-creates it.
             _ if state.admitted.is_none() => state.down = None,
             _ => {}
         }
@@ -78,17 +78,17 @@ pub(super) fn advance(view: &View<'_>, tx: &Transaction) -> Step {
     let step = match (tx.phase, tx.sealed) {
         (Phase::Aborting, _) => aborting(view, tx),
         (Phase::Complete, _) => complete(view, tx),
-        (Phase::Draining, _) => Ok(ending::draining(view, tx)),
-        (Phase::Ending, _) => Ok(ending::ending(view, tx)),
-        (Phase::Removing, _) => Ok(ending::removing(view, tx)),
+        (Phase::Draining, _) => Ok(teardown::draining(view, tx)),
+        (Phase::Ending, _) => Ok(teardown::stopping(view, tx)),
+        (Phase::Removing, _) => Ok(teardown::removing(view, tx)),
         (_, None) => build(view, tx),
         (Phase::Sealing, Some(sealed)) => sealing(view, tx, sealed),
         (_, Some(sealed)) if sealed.terms.product == Product::Site => site::flip(view, tx, sealed),
         (Phase::Starting, Some(sealed)) => starting(view, tx, sealed),
         (phase, Some(sealed)) => match view.status(tx.instance) {
             None => unknown(view, tx, "processes"),
-            Some(Status::Absent | Status::Ended) => Err(ended(view, tx)),
-            Some(Status::Runs) => match phase {
+            Some(Status::Absent | Status::Exited) => Err(on_candidate_exit(view, tx)),
+            Some(Status::Running) => match phase {
                 Phase::Warming => warming(view, tx, sealed.terms),
                 Phase::Fencing => fencing(view, tx, sealed.terms),
                 Phase::Leasing => leasing(view, tx, sealed.terms),
@@ -108,19 +108,19 @@ pub(super) fn advance(view: &View<'_>, tx: &Transaction) -> Step {
     step
 }
 
-/// What a phase answers: `Err` only spares it to say `return` wherever something is still missing.
-type Answer = Result<Step, Step>;
+/// Both variants carry the next step. `Err` exists so that an unmet precondition can return early with `?`.
+type PhaseResult = Result<Step, Step>;
 
-fn build(view: &View<'_>, tx: &Transaction) -> Answer {
+fn build(view: &View<'_>, tx: &Transaction) -> PhaseResult {
     let build = view.fresh(&view.observed.build).filter(|build| build.transaction == tx.id);
     Ok(match build.map(|build| &build.progress) {
         None => Step::Do(Effect::Build(tx.id.clone())),
-        Some(Progress::Running) => Wait::on(Note::Building, LOOK_AGAIN),
-        Some(Progress::Failed(why)) => give_up(view, tx, Failure::Build(shortened(why))),
+        Some(Progress::Running) => Wait::on(Note::Building, POLL_INTERVAL),
+        Some(Progress::Failed(reason)) => abort_step(view, tx, Failure::Build(truncate_message(reason))),
         Some(Progress::Sealed(sealed)) => view.change(tx, |state, tx| {
             tx.sealed = Some(*sealed);
             tx.since = view.now;
-            if tx.kind == Kind::Deploy && is_shown(state, sealed.release) {
+            if tx.kind == Kind::Deploy && is_deployed(state, sealed.release) {
                 tx.phase = Phase::Complete;
                 tx.outcome = Some(Outcome::Unchanged);
             }
@@ -128,21 +128,21 @@ fn build(view: &View<'_>, tx: &Transaction) -> Answer {
     })
 }
 
-/// Whether this very release is admitted. Of a service that is down, it has to be started.
-fn is_shown(state: &State, release: Digest) -> bool {
+/// Returns whether `release` is currently deployed. A service that is down does not count.
+fn is_deployed(state: &State, release: Digest) -> bool {
     let admitted = state.admitted.filter(|_| state.down.is_none()).map(|admitted| admitted.sealed);
     admitted.or(state.site.map(|site| site.shown)).is_some_and(|sealed| sealed.release == release)
 }
 
-fn sealing(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> Answer {
+fn sealing(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> PhaseResult {
     let Some(releases) = view.fresh(&view.observed.releases) else { return unknown(view, tx, "releases") };
     if tx.kind == Kind::Rollback && sealed.terms.product == Product::Site {
         site::check_rollback(view, tx, sealed, releases)?;
     } else if !releases.contains(&sealed.release) {
-        return in_time(view, tx, Step::Do(Effect::Install(sealed.release)));
+        return enforce_deadline(view, tx, Step::Do(Effect::Install(sealed.release)));
     }
     let stop_first = sealed.terms.rollout == Rollout::StopFirst && sealed.terms.product == Product::Service;
-    check_holds(view, tx, |missing| stop_first || missing.before_start)?;
+    check_blockers(view, tx, |missing| stop_first || missing.before_start)?;
     odin::check(view, tx)?;
     if stop_first {
         check_handover(view)?;
@@ -155,47 +155,48 @@ fn sealing(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> Answer {
     }))
 }
 
-fn starting(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> Answer {
+fn starting(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> PhaseResult {
     match view.status(tx.instance) {
         None => return unknown(view, tx, "processes"),
-        Some(Status::Runs) => return Ok(view.change(tx, |_, tx| enter(view, tx, Phase::Warming))),
-        Some(Status::Ended) => return Ok(ended(view, tx)),
+        Some(Status::Running) => return Ok(view.change(tx, |_, tx| enter(view, tx, Phase::Warming))),
+        Some(Status::Exited) => return Ok(on_candidate_exit(view, tx)),
         Some(Status::Absent) => {}
     }
-    if let Some(rest) = tx.pause.checked_sub(view.now.since(&tx.since)).filter(|rest| !rest.is_zero()) {
-        return Ok(Wait::on(Note::Pause(tx.pause), rest));
+    if let Some(remaining) = tx.pause.checked_sub(view.now.since(&tx.since)).filter(|remaining| !remaining.is_zero()) {
+        return Ok(Wait::on(Note::Pause(tx.pause), remaining));
     }
     if tx.kind == Kind::Restart {
         continuity::check_brake(view)?;
     }
     if tx.taken.is_none() {
-        check_capabilities(view, |missing| missing.before_start).map_err(|held| stop_clock(view, tx, held))?;
+        check_capabilities(view, |missing| missing.before_start)
+            .map_err(|blocked| extend_deadline(view, tx, blocked))?;
     }
-    if sealed.terms.rollout == Rollout::StopFirst && view.intruder() != Some(None) {
-        return in_time(view, tx, Wait::on(Note::Ending, LOOK_AGAIN));
+    if sealed.terms.rollout == Rollout::StopFirst && view.stray_process() != Some(None) {
+        return enforce_deadline(view, tx, Wait::on(Note::Ending, POLL_INTERVAL));
     }
     let Some(member) = tx.membership() else {
         let slot = match free_slot(view, sealed.terms.slots) {
             Ok(slot) => slot,
-            Err(step) => return in_time(view, tx, step),
+            Err(step) => return enforce_deadline(view, tx, step),
         };
         return Ok(view.change(tx, |_, tx| tx.slot = Some(slot)));
     };
-    // What is shown of the candidate tells its address.
-    if tx.kind != Kind::Restart && standing::is_published(view) != Some(true) {
-        return in_time(view, tx, Wait::on(Note::Projection, LOOK_AGAIN));
+    // Publish only now, because the projection includes the candidate's address.
+    if tx.kind != Kind::Restart && reconcile::is_published(view) != Some(true) {
+        return enforce_deadline(view, tx, Wait::on(Note::Projection, POLL_INTERVAL));
     }
-    in_time(view, tx, Step::Do(Effect::Start { member, release: sealed.release }))
+    enforce_deadline(view, tx, Step::Do(Effect::Start { member, release: sealed.release }))
 }
 
-fn warming(view: &View<'_>, tx: &Transaction, terms: Terms) -> Answer {
+fn warming(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
     if tx.taken.is_none() {
-        check_holds(view, tx, |_| true)?;
+        check_blockers(view, tx, |_| true)?;
     }
     if terms.routed {
         check_route(view, tx)?;
     }
-    ask(view, tx, Via::Private, |said| is_warm(terms, said))?;
+    probe(view, tx, Via::Private, |presence| is_warm(terms, presence))?;
     odin::check(view, tx)?;
     if tx.taken.is_none() {
         check_handover(view)?;
@@ -208,19 +209,19 @@ fn warming(view: &View<'_>, tx: &Transaction, terms: Terms) -> Answer {
     }))
 }
 
-fn fencing(view: &View<'_>, tx: &Transaction, terms: Terms) -> Answer {
-    match view.intruder() {
+fn fencing(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
+    match view.stray_process() {
         None => return unknown(view, tx, "processes"),
-        Some(Some(_)) => return in_time(view, tx, Wait::on(Note::Ending, LOOK_AGAIN)),
+        Some(Some(_)) => return enforce_deadline(view, tx, Wait::on(Note::Ending, POLL_INTERVAL)),
         Some(None) => {}
     }
-    if standing::has_lease(view.state) && view.fresh(&view.observed.lease) != Some(&WriteLease::Free) {
-        return in_time(view, tx, Wait::on(Note::Phase(tx.kind, tx.phase), LOOK_AGAIN));
+    if reconcile::has_lease(view.state) && view.fresh(&view.observed.lease) != Some(&WriteLease::Free) {
+        return enforce_deadline(view, tx, Wait::on(Note::Phase(tx.kind, tx.phase), POLL_INTERVAL));
     }
     if terms.leased && tx.is_reversible() {
         check_migration(view, tx)?;
     }
-    ask(view, tx, Via::Private, |said| is_warm(terms, said))?;
+    probe(view, tx, Via::Private, |presence| is_warm(terms, presence))?;
     odin::check(view, tx)?;
     Ok(view.change(tx, |state, tx| {
         enter(view, tx, Phase::Leasing);
@@ -231,7 +232,7 @@ fn fencing(view: &View<'_>, tx: &Transaction, terms: Terms) -> Answer {
     }))
 }
 
-/// What the candidate will write is as it expects it. The incumbent's state stays as it is, so all can still be undone.
+/// Ensures that the candidate's data is migrated. The incumbent's data is not modified, so this is reversible.
 fn check_migration(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
     match view.fresh(&view.observed.migration) {
         None => Err(unknown(view, tx, "the state")?),
@@ -239,82 +240,84 @@ fn check_migration(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
         Some(Migration::Wanted) => {
             let effect = Effect::Migrate(tx.instance);
             Err(match view.tried(&effect).map(|tried| tried.error.as_deref()) {
-                // What fails for reasons of this host is tried again as long as the phase has time.
-                Some(Some(why)) if is_late(view, tx) => give_up(view, tx, Failure::Migration(shortened(why))),
-                // While it goes on, it has a time of its own.
-                Some(None) => match view.rest(&effect) {
-                    Some(rest) => stop_clock(view, tx, Step::Wait(rest)),
+                // Host errors are retried until the phase's deadline.
+                Some(Some(reason)) if is_overdue(view, tx) => {
+                    abort_step(view, tx, Failure::Migration(truncate_message(reason)))
+                }
+                // A running migration has its own timeout.
+                Some(None) => match view.backoff(&effect) {
+                    Some(remaining) => extend_deadline(view, tx, Step::Wait(remaining)),
                     None => Step::Do(effect),
                 },
                 _ => Step::Do(effect),
             })
         }
-        Some(Migration::Failed(why)) => Err(give_up(view, tx, Failure::Migration(shortened(why)))),
+        Some(Migration::Failed(reason)) => Err(abort_step(view, tx, Failure::Migration(truncate_message(reason)))),
     }
 }
 
-fn leasing(view: &View<'_>, tx: &Transaction, terms: Terms) -> Answer {
+fn leasing(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
     let granted = view.state.lease.grant().map(WriteLease::Granted);
     if terms.leased && view.fresh(&view.observed.lease).copied() != granted {
-        return in_time(view, tx, Wait::on(Note::Phase(tx.kind, tx.phase), LOOK_AGAIN));
+        return enforce_deadline(view, tx, Wait::on(Note::Phase(tx.kind, tx.phase), POLL_INTERVAL));
     }
     Ok(view.change(tx, |_, tx| enter(view, tx, Phase::AwaitingReady)))
 }
 
-fn ready(view: &View<'_>, tx: &Transaction, terms: Terms) -> Answer {
-    ask(view, tx, Via::Private, |said| is_ready(view, terms, said))?;
+fn ready(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
+    probe(view, tx, Via::Private, |presence| is_ready(view, terms, presence))?;
     odin::check(view, tx)?;
     Ok(view.change(tx, |_, tx| enter(view, tx, Phase::Routing)))
 }
 
-fn routing(view: &View<'_>, tx: &Transaction, terms: Terms) -> Answer {
+fn routing(view: &View<'_>, tx: &Transaction, terms: Terms) -> PhaseResult {
     check_serving(view, tx, terms)?;
     Ok(view.change(tx, |_, tx| enter(view, tx, Phase::Committing)))
 }
 
-fn committing(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> Answer {
+fn committing(view: &View<'_>, tx: &Transaction, sealed: Sealed) -> PhaseResult {
     check_serving(view, tx, sealed.terms)?;
-    let Some(member) = tx.membership() else { return Ok(ended(view, tx)) };
+    let Some(member) = tx.membership() else { return Ok(on_candidate_exit(view, tx)) };
     Ok(view.change(tx, |state, tx| {
         enter(view, tx, Phase::Complete);
         tx.outcome = Some(Outcome::Admitted);
         tx.replaced = state.admitted.map(|old| old.member);
         state.admitted = Some(Generation { member, sealed, since: view.now });
         state.site = None;
-        // A restart brings nothing back that an operator has taken down meanwhile.
+        // A restart must not undo a concurrent `idunn down`.
         if tx.kind != Kind::Restart {
             state.down = None;
-            state.forget_crashes();
+            state.reset_crash_history();
         }
     }))
 }
 
-fn aborting(view: &View<'_>, tx: &Transaction) -> Answer {
+fn aborting(view: &View<'_>, tx: &Transaction) -> PhaseResult {
     if let Some(sealed) = tx.sealed.filter(|sealed| sealed.terms.product == Product::Site) {
         return site::aborting(view, tx, sealed);
     }
-    // Without an address, none was ever started. What could not be seen for so long may still be there: nobody is
-    // entitled to be, so it is stopped when it is seen, and no other is started beside it.
-    let given_up = tx.slot.is_none() || is_late(view, tx);
+    // A candidate without an address was never started. One that is still unobservable at the deadline may be running;
+    // it is then stopped as a stray process once observed, before any other process starts.
+    let stop_waiting = tx.slot.is_none() || is_overdue(view, tx);
     Ok(match view.status(tx.instance) {
-        None if !given_up => Wait::on(Note::Unknown("processes"), LOOK_AGAIN),
-        Some(Status::Runs) => Wait::on(Note::Ending, LOOK_AGAIN),
+        None if !stop_waiting => Wait::on(Note::Unknown("processes"), POLL_INTERVAL),
+        Some(Status::Running) => Wait::on(Note::Ending, POLL_INTERVAL),
         _ => view.change(tx, |_, tx| enter(view, tx, Phase::Complete)),
     })
 }
 
-fn complete(view: &View<'_>, tx: &Transaction) -> Answer {
+fn complete(view: &View<'_>, tx: &Transaction) -> PhaseResult {
     let old = tx.replaced.filter(|_| tx.outcome == Some(Outcome::Admitted)).map(|old| old.instance);
-    let old = old.filter(|old| matches!(view.status(*old), None | Some(Status::Runs)));
-    if let Some(rest) = old.and_then(|old| view.drain(tx, old)) {
-        return Ok(Wait::on(Note::Draining, rest));
+    let old = old.filter(|old| matches!(view.status(*old), None | Some(Status::Running)));
+    if let Some(remaining) = old.and_then(|old| view.drain(tx, old)) {
+        return Ok(Wait::on(Note::Draining, remaining));
     }
     Ok(view.write(|state| *state.slot(tx.kind) = None))
 }
 
-/// What a driver said, as far as it is recorded.
-pub(super) fn shortened(text: &str) -> String {
-    text.chars().take(MOST_TEXT).collect()
+/// Truncates a driver's error message for storage.
+pub(super) fn truncate_message(text: &str) -> String {
+    text.chars().take(MAX_MESSAGE_CHARS).collect()
 }
 
 /// Moves a transaction to a phase.
@@ -323,7 +326,7 @@ pub(super) fn enter(view: &View<'_>, tx: &mut Transaction, phase: Phase) {
     tx.since = view.now;
 }
 
-/// Makes the transaction the one that decides who runs, writes and serves. A restart gives way.
+/// Makes the transaction the owner of the target's processes, lease and route. Supersedes any restart in progress.
 pub(super) fn take_target(view: &View<'_>, state: &mut State, tx: &mut Transaction) {
     tx.taken = Some(view.now);
     state.fence(view.now);
@@ -335,123 +338,124 @@ pub(super) fn take_target(view: &View<'_>, state: &mut State, tx: &mut Transacti
     }
 }
 
-/// A restart that has just proved that it serves is let finish; any other gives way.
+/// Waits for a restart that is about to commit. A restart in any other phase is superseded.
 fn check_handover(view: &View<'_>) -> Result<(), Step> {
     match &view.state.restart {
-        Some(restart) if restart.phase == Phase::Committing && !is_late(view, restart) => {
-            Err(Wait::on(Note::Restart, LOOK_AGAIN))
+        Some(restart) if restart.phase == Phase::Committing && !is_overdue(view, restart) => {
+            Err(Wait::on(Note::Restart, POLL_INTERVAL))
         }
         _ => Ok(()),
     }
 }
 
-/// What others have to do or allow first.
-fn check_holds(view: &View<'_>, tx: &Transaction, needed: impl Fn(&Missing) -> bool) -> Result<(), Step> {
-    let held = check_stops(view).and_then(|()| check_capabilities(view, needed));
-    held.map_err(|held| stop_clock(view, tx, held))
+/// Waits for external blockers: deployment stops and unmet dependencies.
+fn check_blockers(view: &View<'_>, tx: &Transaction, needed: impl Fn(&Missing) -> bool) -> Result<(), Step> {
+    let blocked = check_stops(view).and_then(|()| check_capabilities(view, needed));
+    blocked.map_err(|blocked| extend_deadline(view, tx, blocked))
 }
 
 fn check_stops(view: &View<'_>) -> Result<(), Step> {
     let Some(stops) = view.fresh(&view.observed.stops) else {
-        return Err(Wait::on(Note::Unknown("the deployment stop"), LOOK_AGAIN));
+        return Err(Wait::on(Note::Unknown("the deployment stop"), POLL_INTERVAL));
     };
-    hold(stops.iter().filter(|stop| !stop.admits()).cloned().map(Note::Stopped))
+    block_on_any(stops.iter().filter(|stop| !stop.admits()).cloned().map(Note::Stopped))
 }
 
 fn check_capabilities(view: &View<'_>, needed: impl Fn(&Missing) -> bool) -> Result<(), Step> {
     let Some(missing) = view.fresh(&view.observed.missing) else {
-        return Err(Wait::on(Note::Unknown("the providers of required capabilities"), LOOK_AGAIN));
+        return Err(Wait::on(Note::Unknown("the providers of required capabilities"), POLL_INTERVAL));
     };
-    hold(missing.iter().filter(|missing| needed(missing)).cloned().map(Note::Missing))
+    block_on_any(missing.iter().filter(|missing| needed(missing)).cloned().map(Note::Missing))
 }
 
-/// Time in which others hold a transaction does not count against its deadline: it begins anew before half of it is over.
-pub(super) fn stop_clock(view: &View<'_>, tx: &Transaction, held: Step) -> Step {
-    let half = deadline(tx).unwrap_or(LOOK_AGAIN) / 2;
-    match held {
+/// Keeps a blocked transaction from timing out, by resetting the phase's timer when half of its timeout has elapsed.
+pub(super) fn extend_deadline(view: &View<'_>, tx: &Transaction, blocked: Step) -> Step {
+    let half = deadline(tx).unwrap_or(POLL_INTERVAL) / 2;
+    match blocked {
         Step::Wait(_) if view.now.since(&tx.since) >= half => view.change(tx, |_, tx| tx.since = view.now),
         Step::Wait(wait) => Step::Wait(Wait { wake: wait.wake.map(|wake| wake.min(half)), ..wait }),
         step => step,
     }
 }
 
-fn hold(notes: impl Iterator<Item = Note>) -> Result<(), Step> {
+fn block_on_any(notes: impl Iterator<Item = Note>) -> Result<(), Step> {
     let on: Vec<_> = notes.collect();
-    if on.is_empty() { Ok(()) } else { Err(Step::Wait(Wait { wake: Some(LOOK_AGAIN), on })) }
+    if on.is_empty() { Ok(()) } else { Err(Step::Wait(Wait { wake: Some(POLL_INTERVAL), on })) }
 }
 
 fn check_route(view: &View<'_>, tx: &Transaction) -> Result<(), Step> {
-    let Some(member) = tx.membership() else { return Err(ended(view, tx)) };
+    let Some(member) = tx.membership() else { return Err(on_candidate_exit(view, tx)) };
     let preflights = view.observed.preflights.iter().filter(|preflight| preflight.revision == view.state.revision);
     match preflights.map(|preflight| &preflight.fact).find(|preflight| preflight.member == member) {
-        None => Err(in_time(view, tx, Step::Do(Effect::Preflight(member)))?),
+        None => Err(enforce_deadline(view, tx, Step::Do(Effect::Preflight(member)))?),
         Some(preflight) => match &preflight.refused {
-            Some(why) if tx.is_reversible() => Err(give_up(view, tx, Failure::Route(shortened(why)))),
-            // The route itself is tried later, again and again.
+            Some(reason) if tx.is_reversible() => Err(abort_step(view, tx, Failure::Route(truncate_message(reason)))),
+            // If the transaction cannot be aborted, the routing phase keeps retrying the route.
             _ => Ok(()),
         },
     }
 }
 
-/// The candidate is reached where its clients will reach it, and is ready there.
+/// Checks that the candidate is ready, through the stable endpoint if it has one.
 fn check_serving(view: &View<'_>, tx: &Transaction, terms: Terms) -> Result<(), Step> {
     if terms.routed && view.fresh(&view.observed.route) != Some(&tx.membership()) {
-        return Err(in_time(view, tx, Wait::on(Note::Phase(tx.kind, tx.phase), LOOK_AGAIN))?);
+        return Err(enforce_deadline(view, tx, Wait::on(Note::Phase(tx.kind, tx.phase), POLL_INTERVAL))?);
     }
     let via = if terms.routed { Via::Route } else { Via::Private };
-    ask(view, tx, via, |said| is_ready(view, terms, said))
+    probe(view, tx, via, |presence| is_ready(view, terms, presence))
 }
 
-fn is_warm(terms: Terms, said: Presence) -> bool {
-    said.epoch.is_none() && (said.health == Health::Warming || !terms.leased && said.health == Health::Active)
+fn is_warm(terms: Terms, presence: Presence) -> bool {
+    presence.epoch.is_none()
+        && (presence.health == Health::Warming || !terms.leased && presence.health == Health::Active)
 }
 
-fn is_ready(view: &View<'_>, terms: Terms, said: Presence) -> bool {
-    said.health == Health::Active && said.epoch == terms.leased.then_some(view.state.lease.epoch)
+fn is_ready(view: &View<'_>, terms: Terms, presence: Presence) -> bool {
+    presence.health == Health::Active && presence.epoch == terms.leased.then_some(view.state.lease.epoch)
 }
 
-/// Has the candidate say something, by an answer that is not old.
-fn ask(view: &View<'_>, tx: &Transaction, via: Via, good: impl Fn(Presence) -> bool) -> Result<(), Step> {
-    let Some(member) = tx.membership() else { return Err(ended(view, tx)) };
+/// Challenges the candidate until a recent response satisfies `accept`.
+fn probe(view: &View<'_>, tx: &Transaction, via: Via, accept: impl Fn(Presence) -> bool) -> Result<(), Step> {
+    let Some(member) = tx.membership() else { return Err(on_candidate_exit(view, tx)) };
     let challenge = Step::Do(Effect::Challenge { member, via });
     let answers = view.observed.answers.iter().filter(|answer| answer.revision == view.state.revision);
     let answer = answers.map(|answer| &answer.fact).find(|answer| answer.instance == tx.instance && answer.via == via);
     let Some(answer) = answer else { return Err(challenge) };
     let age = view.now.since(&answer.asked);
     let note = match &answer.said {
-        Ok(said) if age <= BELIEVED && good(*said) => return Ok(()),
-        Ok(said) if can_go_back(view, tx) && said.health == Health::Failed => {
-            return Err(give_up(view, tx, Failure::Unhealthy));
+        Ok(presence) if age <= PROBE_RESULT_TTL && accept(*presence) => return Ok(()),
+        Ok(presence) if can_abort_safely(view, tx) && presence.health == Health::Failed => {
+            return Err(abort_step(view, tx, Failure::Unhealthy));
         }
         Ok(_) => Note::Phase(tx.kind, tx.phase),
-        Err(why) if can_go_back(view, tx) && is_late(view, tx) => {
-            return Err(give_up(view, tx, Failure::Unproven(tx.phase, shortened(why))));
+        Err(reason) if can_abort_safely(view, tx) && is_overdue(view, tx) => {
+            return Err(abort_step(view, tx, Failure::Unproven(tx.phase, truncate_message(reason))));
         }
-        Err(why) => Note::Unproven(tx.kind, tx.phase, why.clone()),
+        Err(reason) => Note::Unproven(tx.kind, tx.phase, reason.clone()),
     };
-    let again = if is_late(view, tx) { ASK_LATE_AGAIN } else { ASK_AGAIN };
-    let rest = again.saturating_sub(age);
-    let step = if rest.is_zero() { challenge } else { Wait::on(note, rest) };
-    Err(in_time(view, tx, step)?)
+    let interval = if is_overdue(view, tx) { OVERDUE_PROBE_INTERVAL } else { PROBE_INTERVAL };
+    let remaining = interval.saturating_sub(age);
+    let step = if remaining.is_zero() { challenge } else { Wait::on(note, remaining) };
+    Err(enforce_deadline(view, tx, step)?)
 }
 
-/// Whether nobody but an operator could miss anything if the incumbent went on: the candidate has not written, or only where
-/// the incumbent does not look, and no client was led to it yet.
-pub(super) fn can_go_back(view: &View<'_>, tx: &Transaction) -> bool {
-    // After a first attempt, clients may have been led to it.
-    let unseen = tx.attempt == 1
+/// Returns whether an automatic abort cannot lose client data: the candidate has not written, or has written only to
+/// its own copy and has not received traffic.
+pub(super) fn can_abort_safely(view: &View<'_>, tx: &Transaction) -> bool {
+    // On a retry, an earlier attempt may already have received traffic.
+    let never_routed = tx.attempt == 1
         && matches!(tx.phase, Phase::Leasing | Phase::AwaitingReady)
         && tx.sealed.is_some_and(|sealed| sealed.terms.routed);
-    tx.is_reversible() || unseen && tx.kind != Kind::Restart && view.fresh(&view.observed.apart) == Some(&true)
+    tx.is_reversible() || never_routed && tx.kind != Kind::Restart && view.fresh(&view.observed.apart) == Some(&true)
 }
 
-/// The step, unless it is too late for it and the transaction can still be given up without an operator.
-pub(super) fn in_time(view: &View<'_>, tx: &Transaction, step: Step) -> Answer {
-    if !is_late(view, tx) {
+/// Returns `step`, or aborts the transaction if it is past its deadline and can be aborted safely.
+pub(super) fn enforce_deadline(view: &View<'_>, tx: &Transaction, step: Step) -> PhaseResult {
+    if !is_overdue(view, tx) {
         return Ok(step);
     }
-    if can_go_back(view, tx) {
-        return Err(give_up(view, tx, Failure::Deadline(tx.phase)));
+    if can_abort_safely(view, tx) {
+        return Err(abort_step(view, tx, Failure::Deadline(tx.phase)));
     }
     Ok(match step {
         Step::Wait(mut wait) if tx.kind != Kind::Restart => {
@@ -462,16 +466,16 @@ pub(super) fn in_time(view: &View<'_>, tx: &Transaction, step: Step) -> Answer {
     })
 }
 
-fn unknown(view: &View<'_>, tx: &Transaction, what: &'static str) -> Answer {
-    in_time(view, tx, Wait::on(Note::Unknown(what), LOOK_AGAIN))
+fn unknown(view: &View<'_>, tx: &Transaction, what: &'static str) -> PhaseResult {
+    enforce_deadline(view, tx, Wait::on(Note::Unknown(what), POLL_INTERVAL))
 }
 
-/// Whether the transaction is in its phase for longer than the plan allows.
-pub(super) fn is_late(view: &View<'_>, tx: &Transaction) -> bool {
+/// Returns whether the current phase has exceeded its timeout.
+pub(super) fn is_overdue(view: &View<'_>, tx: &Transaction) -> bool {
     deadline(tx).is_some_and(|deadline| view.now.since(&tx.since) >= deadline)
 }
 
-/// How long the transaction may be in its phase, once there is a plan that says it.
+/// Returns the current phase's timeout, or `None` before the release is sealed.
 fn deadline(tx: &Transaction) -> Option<Duration> {
     let deadlines = tx.sealed?.terms.deadlines;
     Some(match tx.phase {
@@ -487,11 +491,11 @@ fn deadline(tx: &Transaction) -> Option<Duration> {
     })
 }
 
-/// The candidate has ended. What can be undone is given up; otherwise only another start leads on.
-fn ended(view: &View<'_>, tx: &Transaction) -> Step {
+/// Handles the candidate's exit. Aborts if that is safe and the cause was not a reboot; otherwise starts a new attempt.
+fn on_candidate_exit(view: &View<'_>, tx: &Transaction) -> Step {
     let rebooted = tx.since.boot != view.now.boot;
-    if can_go_back(view, tx) && !rebooted {
-        return give_up(view, tx, Failure::Exited(tx.phase));
+    if can_abort_safely(view, tx) && !rebooted {
+        return abort_step(view, tx, Failure::Exited(tx.phase));
     }
     view.change(tx, |state, tx| {
         if state.lease.holder == Some(tx.instance) {
@@ -500,26 +504,26 @@ fn ended(view: &View<'_>, tx: &Transaction) -> Step {
         tx.attempt += 1;
         tx.instance = Transaction::next_instance(state, &tx.id);
         tx.slot = None;
-        tx.pause = if rebooted { Duration::ZERO } else { continuity::charge(&mut state.restarts, view.now) };
+        tx.pause = if rebooted { Duration::ZERO } else { continuity::record_restart(&mut state.restarts, view.now) };
         enter(view, tx, Phase::Starting);
     })
 }
 
-/// Takes back what the transaction did. The admitted generation is then entitled to everything again.
-pub(super) fn give_up(view: &View<'_>, tx: &Transaction, failure: Failure) -> Step {
+/// Aborts the transaction, which returns the lease and the route to the admitted generation.
+pub(super) fn abort_step(view: &View<'_>, tx: &Transaction, failure: Failure) -> Step {
     view.change(tx, |state, tx| abort(state, tx, failure, view.now))
 }
 
-/// As [`give_up`], on a copy of the state.
+/// Applies the state change of [`abort_step`] in place.
 pub(super) fn abort(state: &mut State, tx: &mut Transaction, failure: Failure, now: super::Time) {
     if state.lease.holder == Some(tx.instance) {
         state.fence(now);
     }
     if tx.crashed_with_lease() {
-        state.forget_crashes();
+        state.reset_crash_history();
     }
     if tx.kind == Kind::Down {
-        // It began with a service that was up.
+        // Aborting `Down` brings the service back up.
         state.down = None;
     }
     tx.outcome = Some(match tx.taken {

@@ -1,20 +1,20 @@
-//! State, observations and time together, and the questions that every part of the decision asks of them.
+//! The inputs of a decision (state, observations and time), with the queries shared by all reconcilers.
 
-use super::{Effect, Fact, Note, Observed, State, Step, Time, Transaction, Tried, Wait, standing};
+use super::{Effect, Fact, Note, Observed, State, Step, Time, Transaction, Tried, Wait, reconcile};
 use idunn_runtime::Digest;
 use std::time::Duration;
 
-/// How long to wait for something that no event announces.
-pub(super) const LOOK_AGAIN: Duration = Duration::from_secs(5);
+/// Polling interval for conditions that produce no event.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A client that was led to a process is connected to it within this.
-const MOMENT: Duration = Duration::from_secs(1);
+/// Time allowed for a connection that was already routed to reach its backend.
+const CONNECT_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// What was done in vain is tried again after this, then after twice as long each time.
-const REST: Duration = Duration::from_millis(500);
-const LONGEST_REST: Duration = Duration::from_secs(60);
+/// Delay before the first retry of an effect. It doubles with each attempt.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
-/// What a decision is made from.
+/// The inputs of one decision.
 #[derive(Clone, Copy)]
 pub(super) struct View<'a> {
     pub(super) state: &'a State,
@@ -22,54 +22,54 @@ pub(super) struct View<'a> {
     pub(super) now: Time,
 }
 
-/// What is known of a process.
+/// The observed status of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Status {
     Absent,
-    Runs,
-    Ended,
+    Running,
+    Exited,
 }
 
 impl<'a> View<'a> {
-    /// The fact, if it was seen since the state last changed.
+    /// Returns the observation if it was made at the current state revision.
     pub(super) fn fresh<T>(&self, fact: &'a Fact<T>) -> Option<&'a T> {
         fact.as_ref().filter(|seen| seen.revision == self.state.revision).map(|seen| &seen.fact)
     }
 
-    /// What is known of a process, if anything is.
+    /// Returns the status of a process, or `None` if processes could not be observed.
     pub(super) fn status(&self, instance: Digest) -> Option<Status> {
         let processes = self.fresh(&self.observed.processes)?;
         Some(match processes.iter().find(|process| process.instance == instance) {
             None => Status::Absent,
-            Some(process) if process.runs => Status::Runs,
-            Some(_) => Status::Ended,
+            Some(process) if process.runs => Status::Running,
+            Some(_) => Status::Exited,
         })
     }
 
     /// Whether a process is known to run.
     pub(super) fn runs(&self, instance: Digest) -> bool {
-        self.status(instance) == Some(Status::Runs)
+        self.status(instance) == Some(Status::Running)
     }
 
-    /// A process that runs and must not; an error if that is not known.
-    pub(super) fn intruder(&self) -> Option<Option<Digest>> {
+    /// Finds a running process that is not allowed to run. The outer `None` means that processes could not be observed.
+    pub(super) fn stray_process(&self) -> Option<Option<Digest>> {
         let processes = self.fresh(&self.observed.processes)?;
-        let intruder =
-            processes.iter().find(|process| process.runs && !standing::may_run(self.state, process.instance));
-        Some(intruder.map(|process| process.instance))
+        let stray_process =
+            processes.iter().find(|process| process.runs && !reconcile::may_run(self.state, process.instance));
+        Some(stray_process.map(|process| process.instance))
     }
 
-    /// When to look again at a process that finishes what it has begun; nothing once its time is over. It needs none when
-    /// all clients have left it, and none can have been on the way to it.
+    /// Returns the delay before checking a draining process again, or `None` if draining is finished: it has timed out,
+    /// or all clients have disconnected and no new connection can be in flight.
     pub(super) fn drain(&self, tx: &Transaction, instance: Digest) -> Option<Duration> {
-        let passed = self.now.since(&tx.since);
-        let rest = tx.sealed?.terms.drain.saturating_sub(passed);
-        let way = MOMENT.saturating_sub(passed);
-        let left = self.fresh(&self.observed.left) == Some(&instance) && way.is_zero();
-        (!left && !rest.is_zero()).then_some(rest.min(if way.is_zero() { LOOK_AGAIN } else { way }))
+        let elapsed = self.now.since(&tx.since);
+        let remaining = tx.sealed?.terms.drain.saturating_sub(elapsed);
+        let grace = CONNECT_GRACE_PERIOD.saturating_sub(elapsed);
+        let drained = self.fresh(&self.observed.left) == Some(&instance) && grace.is_zero();
+        (!drained && !remaining.is_zero()).then_some(remaining.min(if grace.is_zero() { POLL_INTERVAL } else { grace }))
     }
 
-    /// A change of the state.
+    /// Returns a step that writes the modified state at the next revision.
     pub(super) fn write(&self, change: impl FnOnce(&mut State)) -> Step {
         let mut state = self.state.clone();
         change(&mut state);
@@ -77,32 +77,32 @@ impl<'a> View<'a> {
         Step::Write(Box::new(state))
     }
 
-    /// A change of a transaction, and of the state around it.
+    /// Like `write`, but also gives mutable access to the transaction.
     pub(super) fn change(&self, tx: &Transaction, change: impl FnOnce(&mut State, &mut Transaction)) -> Step {
         self.write(|state| {
-            let mut changed = state.slot(tx.kind).take().expect("the transaction is one of the state's");
+            let mut changed = state.slot(tx.kind).take().expect("the transaction belongs to this state");
             change(state, &mut changed);
             *state.slot(tx.kind) = Some(changed);
         })
     }
 
-    /// How an effect was tried since the state last changed, if it was.
+    /// Returns the attempts at `effect` since the last state change.
     pub(super) fn tried(&self, effect: &Effect) -> Option<&'a Tried> {
         let tried = self.observed.tried.iter().filter(|tried| tried.revision == self.state.revision);
         tried.map(|tried| &tried.fact).find(|tried| tried.effect == *effect)
     }
 
-    /// How long an effect has to rest that was done in vain. A question may be asked again.
-    pub(super) fn rest(&self, effect: &Effect) -> Option<Wait> {
+    /// Returns the remaining backoff of an effect that was already attempted. A completed challenge has no backoff.
+    pub(super) fn backoff(&self, effect: &Effect) -> Option<Wait> {
         let tried = self.tried(effect)?;
         if tried.error.is_none() && matches!(effect, Effect::Challenge { .. }) {
             return None;
         }
-        let pause = REST.saturating_mul(1 << tried.times.saturating_sub(1).min(10)).min(LONGEST_REST);
-        let rest = pause.saturating_sub(self.now.since(&tried.last));
-        // Nobody waits for tidiness, unless it fails.
-        let tidies = matches!(effect, Effect::Prune(_) | Effect::RemoveWorkspace(_));
-        let note = (!tidies || tried.error.is_some()).then(|| Note::Tried(effect.clone(), tried.error.clone()));
-        (!rest.is_zero()).then(|| Wait { wake: Some(rest), on: note.into_iter().collect() })
+        let pause = INITIAL_BACKOFF.saturating_mul(1 << tried.times.saturating_sub(1).min(10)).min(MAX_BACKOFF);
+        let remaining = pause.saturating_sub(self.now.since(&tried.last));
+        // Report cleanup in the status only if it fails.
+        let is_cleanup = matches!(effect, Effect::Prune(_) | Effect::RemoveWorkspace(_));
+        let note = (!is_cleanup || tried.error.is_some()).then(|| Note::Tried(effect.clone(), tried.error.clone()));
+        (!remaining.is_zero()).then(|| Wait { wake: Some(remaining), on: note.into_iter().collect() })
     }
 }

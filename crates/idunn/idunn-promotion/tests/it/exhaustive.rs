@@ -1,25 +1,26 @@
-//! Every write and every effect of each kind of transaction, with a mishap at each, and at each two.
+//! Exhaustive fault injection: runs each scenario with a fault at every step, and at every pair of steps.
 
-use crate::schedule::{Mishap, Run};
-use crate::world::{Broken, Nature, terms};
+use crate::schedule::{Fault, Run};
+use crate::world::{Behavior, DriverBug, terms};
 use idunn_promotion::{Kind, Phase, Product, Rollout, Step, Terms, Writes};
 
-/// A transaction, and which of the offered releases stands in the end if nobody but the daemon is disturbed.
+/// A sequence of commands. `expected_release` is the index of the release that must be deployed at the end, provided that
+/// faults affect only the daemon.
 struct Scenario {
     name: &'static str,
-    /// What is deployed before.
-    before: &'static [Nature],
-    /// What is done then.
+    /// The releases deployed during setup.
+    before: &'static [Behavior],
+    /// The action under test.
     act: fn(&mut Run),
     terms: fn() -> Terms,
-    ends_with: usize,
+    expected_release: usize,
 }
 
 fn stateless() -> Terms {
     Terms { leased: false, ..terms() }
 }
 
-/// Nobody connects to it, and it cannot run beside itself.
+/// A service with no route, of which only one process may run.
 fn worker() -> Terms {
     Terms { routed: false, rollout: Rollout::StopFirst, ..terms() }
 }
@@ -28,28 +29,28 @@ fn site() -> Terms {
     Terms { product: Product::Site, routed: false, leased: false, ..terms() }
 }
 
-fn deploy(run: &mut Run, nature: Nature, terms: Terms) {
-    run.world.offer(terms, nature);
+fn deploy(run: &mut Run, behavior: Behavior, terms: Terms) {
+    run.world.add_release(terms, behavior);
     run.submit(Kind::Deploy);
 }
 
-const GOOD: Nature = Nature::Good;
+const GOOD: Behavior = Behavior::Good;
 
-/// What stands when nothing does.
+/// Expected result: no release is deployed.
 const NOTHING: usize = usize::MAX;
 
-/// What stands when a service is down: its release is there, and serves nobody.
+/// Expected result: the release is admitted, but the service is down.
 const DOWN: usize = usize::MAX - 1;
 
 const SCENARIOS: [Scenario; 20] = [
     Scenario {
-        name: "deployment of what is admitted",
+        name: "deployment of the admitted release",
         before: &[GOOD],
         act: |run| run.submit(Kind::Deploy),
         terms,
-        ends_with: 0,
+        expected_release: 0,
     },
-    Scenario { name: "down", before: &[GOOD], act: |run| run.submit(Kind::Down), terms, ends_with: DOWN },
+    Scenario { name: "down", before: &[GOOD], act: |run| run.submit(Kind::Down), terms, expected_release: DOWN },
     Scenario {
         name: "down while it is restarted",
         before: &[GOOD],
@@ -59,7 +60,7 @@ const SCENARIOS: [Scenario; 20] = [
             run.submit(Kind::Down);
         },
         terms,
-        ends_with: DOWN,
+        expected_release: DOWN,
     },
     Scenario {
         name: "down and up again",
@@ -69,7 +70,7 @@ const SCENARIOS: [Scenario; 20] = [
             run.submit(Kind::Deploy);
         },
         terms,
-        ends_with: 0,
+        expected_release: 0,
     },
     Scenario {
         name: "down while it is restarted, and a failed deployment",
@@ -78,10 +79,10 @@ const SCENARIOS: [Scenario; 20] = [
             run.world.kill(0);
             run.until(|world| world.store.restart.is_some());
             run.submit(Kind::Down);
-            deploy(run, Nature::SaysItFailed, terms());
+            deploy(run, Behavior::ReportsFailure, terms());
         },
         terms,
-        ends_with: 0,
+        expected_release: 0,
     },
     Scenario {
         name: "removal",
@@ -92,44 +93,50 @@ const SCENARIOS: [Scenario; 20] = [
             run.submit(Kind::Remove);
         },
         terms,
-        ends_with: NOTHING,
+        expected_release: NOTHING,
     },
-    Scenario { name: "first deployment", before: &[], act: |run| deploy(run, GOOD, terms()), terms, ends_with: 0 },
-    Scenario { name: "deployment", before: &[GOOD], act: |run| deploy(run, GOOD, terms()), terms, ends_with: 1 },
     Scenario {
-        name: "deployment that brings state forward",
-        before: &[GOOD],
-        act: |run| deploy(run, Nature::Migrates, terms()),
+        name: "first deployment",
+        before: &[],
+        act: |run| deploy(run, GOOD, terms()),
         terms,
-        ends_with: 1,
+        expected_release: 0,
     },
+    Scenario { name: "deployment", before: &[GOOD], act: |run| deploy(run, GOOD, terms()), terms, expected_release: 1 },
     Scenario {
-        name: "abort because state cannot be brought forward",
+        name: "deployment that migrates state",
         before: &[GOOD],
-        act: |run| deploy(run, Nature::CannotMigrate, terms()),
+        act: |run| deploy(run, Behavior::Migrates, terms()),
         terms,
-        ends_with: 0,
+        expected_release: 1,
     },
     Scenario {
-        name: "abort because nothing serves with what was made of the state",
+        name: "abort because state cannot be migrated",
         before: &[GOOD],
-        act: |run| deploy(run, Nature::MigratesInVain, terms()),
+        act: |run| deploy(run, Behavior::CannotMigrate, terms()),
         terms,
-        ends_with: 0,
+        expected_release: 0,
     },
     Scenario {
-        name: "deployment of what holds no lease",
+        name: "abort because the candidate fails after migration",
+        before: &[GOOD],
+        act: |run| deploy(run, Behavior::FailsAfterMigration, terms()),
+        terms,
+        expected_release: 0,
+    },
+    Scenario {
+        name: "deployment of a stateless service",
         before: &[GOOD],
         act: |run| deploy(run, GOOD, stateless()),
         terms: stateless,
-        ends_with: 1,
+        expected_release: 1,
     },
     Scenario {
         name: "abort before the fence",
         before: &[GOOD],
-        act: |run| deploy(run, Nature::SaysItFailed, terms()),
+        act: |run| deploy(run, Behavior::ReportsFailure, terms()),
         terms,
-        ends_with: 0,
+        expected_release: 0,
     },
     Scenario {
         name: "abort after the fence",
@@ -137,108 +144,114 @@ const SCENARIOS: [Scenario; 20] = [
         act: |run| {
             deploy(run, GOOD, stateless());
             run.until(|world| world.store.owner().is_some());
-            give_up(run, Writes::Refuse);
+            expire(run, Writes::Refuse);
         },
         terms: stateless,
-        ends_with: 0,
+        expected_release: 0,
     },
     Scenario {
         name: "abort after the lease was issued",
         before: &[GOOD],
         act: |run| {
-            deploy(run, Nature::NeverReady, terms());
-            run.until(|world| world.record.is_some_and(|lease| lease.epoch > 1));
-            give_up(run, Writes::Accept);
+            deploy(run, Behavior::NeverReady, terms());
+            run.until(|world| world.lease_record.is_some_and(|lease| lease.epoch > 1));
+            expire(run, Writes::Accept);
         },
         terms,
-        ends_with: 0,
+        expected_release: 0,
     },
     Scenario {
         name: "deployment of a worker",
         before: &[GOOD],
         act: |run| deploy(run, GOOD, worker()),
         terms: worker,
-        ends_with: 1,
+        expected_release: 1,
     },
-    Scenario { name: "restart", before: &[GOOD], act: |run| run.world.kill(0), terms, ends_with: 0 },
-    Scenario { name: "restart of what hangs", before: &[GOOD], act: |run| run.world.hang(0), terms, ends_with: 0 },
+    Scenario { name: "restart", before: &[GOOD], act: |run| run.world.kill(0), terms, expected_release: 0 },
+    Scenario {
+        name: "restart of a hung process",
+        before: &[GOOD],
+        act: |run| run.world.hang(0),
+        terms,
+        expected_release: 0,
+    },
     Scenario {
         name: "static release",
         before: &[GOOD],
         act: |run| deploy(run, GOOD, site()),
         terms: site,
-        ends_with: 1,
+        expected_release: 1,
     },
     Scenario {
         name: "rollback",
         before: &[GOOD, GOOD],
         act: |run| run.submit(Kind::Rollback),
         terms: site,
-        ends_with: 0,
+        expected_release: 0,
     },
 ];
 
-fn give_up(run: &mut Run, writes: Writes) {
+fn expire(run: &mut Run, writes: Writes) {
     let world = &mut run.world;
     let id = &world.candidate().unwrap().id;
     world.store = world.store.expire(id, "", writes, world.now).unwrap();
 }
 
-/// What happens at a step.
+/// An event to inject at a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Event {
-    Daemon(Mishap),
+    Daemon(Fault),
     Reboot,
     KillAdmitted,
     KillCandidate,
 }
 
 const EVENTS: [Event; 7] = [
-    Event::Daemon(Mishap::CrashBefore),
-    Event::Daemon(Mishap::CrashAfter),
-    Event::Daemon(Mishap::Fails),
-    Event::Daemon(Mishap::SeemsToFail),
+    Event::Daemon(Fault::CrashBefore),
+    Event::Daemon(Fault::CrashAfter),
+    Event::Daemon(Fault::Fails),
+    Event::Daemon(Fault::FailsAfterApplying),
     Event::Reboot,
     Event::KillAdmitted,
     Event::KillCandidate,
 ];
 
-/// Plays a scenario with events at some steps, and says how many steps it had.
-fn play(scenario: &Scenario, events: &[(usize, Event)], trace: bool) -> (Result<usize, String>, Vec<String>) {
-    let mut run = Run::new(1, Broken::Nothing, trace);
-    run.world.calm = true;
+/// Runs a scenario with `events` injected at the given steps. Returns the number of steps and the trace.
+fn run_scenario(scenario: &Scenario, events: &[(usize, Event)], trace: bool) -> (Result<usize, String>, Vec<String>) {
+    let mut run = Run::new(1, DriverBug::None, trace);
+    run.world.settling = true;
     let mut steps = 0;
     let result = (|| {
-        for nature in scenario.before {
-            deploy(&mut run, *nature, (scenario.terms)());
-            run.settle(|_, _| Mishap::Nothing)?;
+        for behavior in scenario.before {
+            deploy(&mut run, *behavior, (scenario.terms)());
+            run.settle(|_, _| Fault::None)?;
         }
         (scenario.act)(&mut run);
         run.settle(|run, step| {
             if matches!(step, Step::Wait(_)) {
-                return Mishap::Nothing;
+                return Fault::None;
             }
             steps += 1;
             let event = events.iter().find(|(at, _)| at + 1 == steps).map(|(_, event)| *event);
-            event.map_or(Mishap::Nothing, |event| befall(run, event))
+            event.map_or(Fault::None, |event| inject(run, event))
         })?;
         let disturbed = events.iter().any(|(_, event)| !matches!(event, Event::Daemon(_)));
-        let is_down = scenario.ends_with == DOWN && run.world.store.down.is_some();
-        match run.world.shows().map_or(NOTHING, |shown| if is_down { DOWN } else { shown }) {
-            shown if shown == scenario.ends_with => Ok(steps),
-            shown if scenario.ends_with >= DOWN => Err(format!("release {shown} stands, though it was ended")),
-            NOTHING if !disturbed || !scenario.before.is_empty() => Err("nothing stands".to_owned()),
+        let is_down = scenario.expected_release == DOWN && run.world.store.down.is_some();
+        match run.world.deployed_release().map_or(NOTHING, |deployed| if is_down { DOWN } else { deployed }) {
+            deployed if deployed == scenario.expected_release => Ok(steps),
+            deployed if scenario.expected_release >= DOWN => Err(format!("release {deployed} is still deployed")),
+            NOTHING if !disturbed || !scenario.before.is_empty() => Err("nothing is deployed".to_owned()),
             _ if disturbed => Ok(steps),
-            shown => Err(format!("release {shown} stands, not {}", scenario.ends_with)),
+            deployed => Err(format!("release {deployed} is deployed, expected {}", scenario.expected_release)),
         }
     })();
     (result, run.trace.unwrap_or_default())
 }
 
-fn befall(run: &mut Run, event: Event) -> Mishap {
-    run.note(|_| format!("{event:?}"));
+fn inject(run: &mut Run, event: Event) -> Fault {
+    run.log(|_| format!("{event:?}"));
     let instance = match event {
-        Event::Daemon(mishap) => return mishap,
+        Event::Daemon(fault) => return fault,
         Event::Reboot => {
             run.world.reboot();
             None
@@ -249,27 +262,27 @@ fn befall(run: &mut Run, event: Event) -> Mishap {
     if let Some(instance) = instance {
         run.world.kill_instance(instance);
     }
-    Mishap::Nothing
+    Fault::None
 }
 
-fn expect(scenario: &Scenario, events: &[(usize, Event)]) -> usize {
-    play(scenario, events, false).0.unwrap_or_else(|what| {
-        println!("{}", play(scenario, events, true).1.join("\n"));
-        panic!("{} with {events:?}: {what}", scenario.name)
+fn assert_passes(scenario: &Scenario, events: &[(usize, Event)]) -> usize {
+    run_scenario(scenario, events, false).0.unwrap_or_else(|error| {
+        println!("{}", run_scenario(scenario, events, true).1.join("\n"));
+        panic!("{} with {events:?}: {error}", scenario.name)
     })
 }
 
 #[test]
 fn idunn_death_during_every_promotion_phase_resumes_or_fails_closed_without_a_second_writer() {
     for scenario in &SCENARIOS {
-        let steps = expect(scenario, &[]);
+        let steps = assert_passes(scenario, &[]);
         println!("{}: {steps} steps", scenario.name);
         for first in 0..steps {
             for event in EVENTS {
-                expect(scenario, &[(first, event)]);
+                assert_passes(scenario, &[(first, event)]);
                 for second in first + 1..steps {
-                    expect(scenario, &[(first, event), (second, Event::Daemon(Mishap::CrashAfter))]);
-                    expect(scenario, &[(first, event), (second, Event::Reboot)]);
+                    assert_passes(scenario, &[(first, event), (second, Event::Daemon(Fault::CrashAfter))]);
+                    assert_passes(scenario, &[(first, event), (second, Event::Reboot)]);
                 }
             }
         }
@@ -277,13 +290,13 @@ fn idunn_death_during_every_promotion_phase_resumes_or_fails_closed_without_a_se
 }
 
 #[test]
-fn nobody_goes_back_unasked_once_clients_were_led_to_a_release_with_state_of_its_own() {
-    let scenario = SCENARIOS.iter().find(|scenario| scenario.name.contains("brings state forward")).unwrap();
-    let steps = expect(scenario, &[]);
+fn migrated_release_is_not_rolled_back_automatically_after_receiving_traffic() {
+    let scenario = SCENARIOS.iter().find(|scenario| scenario.name.contains("migrates state")).unwrap();
+    let steps = assert_passes(scenario, &[]);
     for first in 0..steps {
-        // Until after the second attempt.
+        // Use enough steps to cover the second attempt.
         for second in first + 1..2 * steps {
-            expect(scenario, &[(first, Event::KillCandidate), (second, Event::KillCandidate)]);
+            assert_passes(scenario, &[(first, Event::KillCandidate), (second, Event::KillCandidate)]);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Chance that a number repeats: the same seed makes the same schedule on every machine.
+//! A seeded random number generator, so that a seed produces the same schedule on every machine.
 
 /// SplitMix64.
 pub(super) struct Random(pub(super) u64);

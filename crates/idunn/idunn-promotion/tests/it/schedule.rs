@@ -1,7 +1,7 @@
-//! One schedule: the daemon's loop around the pure core, and everything that can happen to it.
+//! Simulates the daemon's loop around the state machine, with fault injection.
 
 use crate::random::Random;
-use crate::world::{Broken, Memory, World, report, stop, terms};
+use crate::world::{DriverBug, Memory, World, record_attempt, stop, terms};
 use idunn_promotion::{
     Condition, Effect, Failure, Kind, Outcome, Product, Reading, Request, Rollout, State, Step, Terms, Wait, Writes,
     next,
@@ -9,9 +9,9 @@ use idunn_promotion::{
 use idunn_runtime::Name;
 use std::time::Duration;
 
-/// How transactions ended, to see that a simulation comes everywhere.
+/// Counts transaction outcomes, to check the simulation's coverage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Tally {
+pub(super) struct Stats {
     pub(super) deployed: u32,
     pub(super) flipped: u32,
     pub(super) failed_before: u32,
@@ -21,12 +21,12 @@ pub(super) struct Tally {
     pub(super) unchanged: u32,
     pub(super) down: u32,
     pub(super) removed: u32,
-    /// Restarts of what still ran.
+    /// Restarts of processes that were running but unresponsive.
     pub(super) hung: u32,
     pub(super) steps: u32,
 }
 
-impl Tally {
+impl Stats {
     pub(super) fn add(&mut self, other: Self) {
         self.deployed += other.deployed;
         self.flipped += other.flipped;
@@ -61,96 +61,96 @@ impl Tally {
     }
 }
 
-/// What befalls the daemon at one step.
+/// A fault injected into one step of the daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mishap {
-    Nothing,
+pub(super) enum Fault {
+    None,
     CrashBefore,
     CrashAfter,
-    /// The step is not done, and the driver says so.
+    /// The step has no effect, and the driver reports an error.
     Fails,
-    /// The step is done, but the driver says that it failed.
-    SeemsToFail,
+    /// The step takes effect, but the driver reports an error.
+    FailsAfterApplying,
 }
 
-/// A world, the daemon in it, and what has happened so far.
+/// One simulation run: the host, the daemon's memory and statistics.
 pub(super) struct Run {
     pub(super) world: World,
     pub(super) memory: Memory,
     pub(super) random: Random,
-    pub(super) tally: Tally,
-    /// What happened, if anybody wants to know.
+    pub(super) stats: Stats,
+    /// The event log, if tracing is enabled.
     pub(super) trace: Option<Vec<String>>,
     commands: u32,
 }
 
 impl Run {
-    pub(super) fn new(seed: u64, broken: Broken, trace: bool) -> Self {
+    pub(super) fn new(seed: u64, bug: DriverBug, trace: bool) -> Self {
         Self {
-            world: World::new(broken),
+            world: World::new(bug),
             memory: Memory::default(),
             random: Random(seed),
-            tally: Tally::default(),
+            stats: Stats::default(),
             trace: trace.then(Vec::new),
             commands: 0,
         }
     }
 
-    pub(super) fn note(&mut self, what: impl FnOnce(&World) -> String) {
+    pub(super) fn log(&mut self, event: impl FnOnce(&World) -> String) {
         if let Some(trace) = &mut self.trace {
-            trace.push(what(&self.world));
+            trace.push(event(&self.world));
         }
     }
 
-    /// An operator asks for something.
+    /// Submits an operator command.
     pub(super) fn submit(&mut self, kind: Kind) {
         self.commands += 1;
         let id: Name = format!("up-{}", self.commands).parse().unwrap();
-        self.note(|_| format!("operator: {kind:?} {id}"));
+        self.log(|_| format!("operator: {kind:?} {id}"));
         let request = Request { id, kind, by: String::new(), at: self.world.now };
         if let Ok(state) = self.world.store.submit(request, 3) {
             self.world.store = state;
         }
     }
 
-    /// One round of the daemon's loop. Answers what it decided.
+    /// Runs one iteration of the daemon's loop and returns its step.
     pub(super) fn round(
         &mut self,
-        mishap: impl FnOnce(&mut Self, &Step) -> Mishap,
-        messy: bool,
+        fault: impl FnOnce(&mut Self, &Step) -> Fault,
+        unreliable: bool,
     ) -> Result<Step, String> {
-        self.tally.steps += 1;
-        self.world.observe(&mut self.memory, &mut self.random, messy)?;
+        self.stats.steps += 1;
+        self.world.observe(&mut self.memory, &mut self.random, unreliable)?;
         let step = next(&self.world.store, &self.memory.observed, self.world.now);
-        self.note(|world| format!("{:>7} s  {}", world.now.up_millis / 1000, describe(&world.store, &step)));
+        self.log(|world| format!("{:>7} s  {}", world.now.up_millis / 1000, describe(&world.store, &step)));
         let revision = self.world.store.revision;
-        let mishap = mishap(self, &step);
-        if mishap != Mishap::Nothing {
-            self.note(|_| format!("           {mishap:?}"));
+        let fault = fault(self, &step);
+        if fault != Fault::None {
+            self.log(|_| format!("           {fault:?}"));
         }
-        if !matches!(mishap, Mishap::CrashBefore | Mishap::Fails) {
+        if !matches!(fault, Fault::CrashBefore | Fault::Fails) {
             match &step {
-                // Somebody else was faster: the decision is void.
+                // A concurrent write won the compare-and-swap, so this step is discarded.
                 Step::Write(state) if self.world.store.revision != revision => {
                     assert_ne!(self.world.store.revision, state.revision - 1);
                 }
                 Step::Write(state) => {
                     if self.world.store.restart.is_none() && state.restart.is_some() {
-                        self.tally.hung += u32::from(self.world.check_restart()?);
+                        self.stats.hung += u32::from(self.world.check_restart()?);
                     }
-                    self.world.check_return(state)?;
-                    self.tally.count(&self.world.store, state);
+                    self.world.check_abort(state)?;
+                    self.stats.count(&self.world.store, state);
                     self.world.store.clone_from(state);
                 }
                 Step::Do(effect) => self.world.apply(effect, &mut self.memory)?,
                 Step::Wait(_) => {}
             }
         }
-        match (mishap, &step) {
-            (Mishap::CrashBefore | Mishap::CrashAfter, _) => self.memory = Memory::default(),
+        match (fault, &step) {
+            (Fault::CrashBefore | Fault::CrashAfter, _) => self.memory = Memory::default(),
             (_, Step::Do(effect)) => {
-                let error = matches!(mishap, Mishap::Fails | Mishap::SeemsToFail).then(String::new);
-                report(&mut self.memory, revision, effect, error, self.world.now);
+                let error = matches!(fault, Fault::Fails | Fault::FailsAfterApplying).then(String::new);
+                record_attempt(&mut self.memory, revision, effect, error, self.world.now);
             }
             _ => {}
         }
@@ -158,24 +158,24 @@ impl Run {
         Ok(step)
     }
 
-    /// Everything has to come to an end and to be in order, if not much else befalls the daemon.
-    pub(super) fn settle(&mut self, mut befalls: impl FnMut(&mut Self, &Step) -> Mishap) -> Result<(), String> {
-        self.note(|_| "calm".to_owned());
-        self.world.calm = true;
+    /// Runs until the daemon is idle, with faults only from `inject`, and checks the final state.
+    pub(super) fn settle(&mut self, mut inject: impl FnMut(&mut Self, &Step) -> Fault) -> Result<(), String> {
+        self.log(|_| "settling".to_owned());
+        self.world.settling = true;
         self.world.stop = None;
         self.world.brake = stop(Reading::Absent);
-        let (mut busy, mut looked) = (0, false);
+        let (mut busy, mut resynced) = (0, false);
         for _ in 0..3000 {
-            match self.round(&mut befalls, false)? {
-                Step::Wait(Wait { wake: None, .. }) if looked => return self.world.check_rest(),
-                // Once in a while the daemon looks though nothing happened.
+            match self.round(&mut inject, false)? {
+                Step::Wait(Wait { wake: None, .. }) if resynced => return self.world.check_converged(),
+                // Simulate the daemon's periodic resync.
                 Step::Wait(Wait { wake: None, .. }) => {
-                    looked = true;
-                    self.world.pass(Duration::from_secs(60));
+                    resynced = true;
+                    self.world.advance_clock(Duration::from_secs(60));
                 }
                 Step::Wait(Wait { wake: Some(wake), .. }) => {
                     busy = 0;
-                    self.world.pass(wake.max(Duration::from_millis(1)));
+                    self.world.advance_clock(wake.max(Duration::from_millis(1)));
                 }
                 Step::Write(_) => busy = 0,
                 Step::Do(_) => busy += 1,
@@ -183,56 +183,56 @@ impl Run {
             if busy > 12 {
                 return Err("the daemon is busy though nothing changes".to_owned());
             }
-            self.decide_what_only_an_operator_can();
+            self.simulate_operator();
         }
-        Err("it does not come to rest".to_owned())
+        Err("the simulation did not converge".to_owned())
     }
 
-    /// Goes on until something is so. Nothing bad happens.
-    pub(super) fn until(&mut self, so: impl Fn(&World) -> bool) {
+    /// Runs without faults until `condition` holds.
+    pub(super) fn until(&mut self, condition: impl Fn(&World) -> bool) {
         for _ in 0..300 {
-            if so(&self.world) {
+            if condition(&self.world) {
                 return;
             }
-            if let Step::Wait(Wait { wake: Some(wake), .. }) = self.round(|_, _| Mishap::Nothing, false).unwrap() {
-                self.world.pass(wake);
+            if let Step::Wait(Wait { wake: Some(wake), .. }) = self.round(|_, _| Fault::None, false).unwrap() {
+                self.world.advance_clock(wake);
             }
         }
-        panic!("it does not come to that: {:?}", self.world.store);
+        panic!("the condition was never met: {:?}", self.world.store);
     }
 
-    fn decide_what_only_an_operator_can(&mut self) {
+    fn simulate_operator(&mut self) {
         let required = self.world.store.incidents.iter().find_map(|incident| match &incident.condition {
             Condition::OperatorRequired(id) => Some(id.clone()),
             Condition::ContinuityExhausted | Condition::Unresponsive => None,
         });
         let Some(id) = required else { return };
         if let Ok(state) = self.world.store.expire(&id, "", Writes::Accept, self.world.now) {
-            self.note(|_| "operator: expire".to_owned());
+            self.log(|_| "operator: expire".to_owned());
             self.world.store = state;
         } else {
-            // Nobody but a person ends the only process that there is, which may just take long to begin.
-            self.world.end_what_hangs();
+            // Only an operator may kill a hung restart candidate, because it could just be slow to start.
+            self.world.kill_hung_processes();
         }
     }
 }
 
-/// A schedule that is all chance.
-pub(super) fn random(seed: u64, broken: Broken, trace: bool) -> (Result<Tally, String>, Vec<String>) {
-    let mut run = Run::new(seed, broken, trace);
-    let result = chaos(&mut run).and_then(|()| run.settle(|_, _| Mishap::Nothing)).map(|()| run.tally);
+/// Runs the random schedule for `seed`.
+pub(super) fn random(seed: u64, bug: DriverBug, trace: bool) -> (Result<Stats, String>, Vec<String>) {
+    let mut run = Run::new(seed, bug, trace);
+    let result = chaos(&mut run).and_then(|()| run.settle(|_, _| Fault::None)).map(|()| run.stats);
     (result, run.trace.unwrap_or_default())
 }
 
 fn chaos(run: &mut Run) -> Result<(), String> {
-    let terms = any_terms(&mut run.random);
+    let terms = random_terms(&mut run.random);
     let rounds = 24 + run.random.below(40);
     for round in 0..rounds {
         if round == 0 || run.random.one_in(24) {
-            let changed = if run.random.one_in(8) { any_terms(&mut run.random) } else { terms };
-            // Without a new one, the last is deployed again.
+            let changed = if run.random.one_in(8) { random_terms(&mut run.random) } else { terms };
+            // Without a new release, the previous one is deployed again.
             if round == 0 || !run.random.one_in(6) {
-                run.world.offer_any(&mut run.random, changed);
+                run.world.add_random_release(&mut run.random, changed);
             }
             let kind = match run.random.below(12) {
                 0 | 1 => Kind::Rollback,
@@ -247,62 +247,62 @@ fn chaos(run: &mut Run) -> Result<(), String> {
         if run.random.one_in(12) {
             disturb(run);
         }
-        let step = run.round(mishap, true)?;
+        let step = run.round(random_fault, true)?;
         if let Step::Wait(Wait { wake, .. }) = step {
             let wake = wake.unwrap_or(Duration::from_secs(1));
-            run.world.pass(if run.random.one_in(4) { wake / 3 } else { wake });
+            run.world.advance_clock(if run.random.one_in(4) { wake / 3 } else { wake });
         }
     }
     Ok(())
 }
 
-fn mishap(run: &mut Run, step: &Step) -> Mishap {
+fn random_fault(run: &mut Run, step: &Step) -> Fault {
     if matches!(step, Step::Wait(_)) {
-        return Mishap::Nothing;
+        return Fault::None;
     }
     let effect = matches!(step, Step::Do(_));
     match run.random.below(64) {
-        0 => Mishap::CrashBefore,
-        1 => Mishap::CrashAfter,
-        2 | 3 if effect => Mishap::Fails,
-        4 | 5 if effect => Mishap::SeemsToFail,
+        0 => Fault::CrashBefore,
+        1 => Fault::CrashAfter,
+        2 | 3 if effect => Fault::Fails,
+        4 | 5 if effect => Fault::FailsAfterApplying,
         6 => {
-            order(run);
-            Mishap::Nothing
+            cancel_or_expire(run);
+            Fault::None
         }
-        _ => Mishap::Nothing,
+        _ => Fault::None,
     }
 }
 
-/// An operator gives up whatever is under way.
-fn order(run: &mut Run) {
+/// Cancels or expires the transaction in progress.
+fn cancel_or_expire(run: &mut Run) {
     let Some(id) = run.world.candidate().map(|tx| tx.id.clone()) else { return };
     let writes = if run.random.one_in(2) { Writes::Accept } else { Writes::Refuse };
     let (state, now) = (&run.world.store, run.world.now);
     if let Ok(state) = state.cancel(&id, "", now).or_else(|_| state.expire(&id, "", writes, now)) {
-        run.note(|_| format!("operator: away with {id}"));
+        run.log(|_| format!("operator: cancel {id}"));
         run.world.store = state;
     }
 }
 
 fn disturb(run: &mut Run) {
-    let what = run.random.below(15);
-    run.note(|_| format!("disturbance {what}"));
-    match what {
+    let event = run.random.below(15);
+    run.log(|_| format!("disturbance {event}"));
+    match event {
         0..=4 => {
-            let which = run.random.below(3);
-            run.world.kill(which);
+            let index = run.random.below(3);
+            run.world.kill(index);
         }
         5 => run.world.reboot(),
         6 => run.world.now.unix_millis = run.random.next() >> 20,
         7 => run.world.stop = Some(stop(Reading::Engaged { by: String::new(), reason: String::new() })),
         8 => run.world.stop = Some(stop(Reading::Unreadable(String::new()))),
         9 => run.world.brake = stop(Reading::Unreadable(String::new())),
-        10 => run.world.pass(Duration::from_secs(400)),
-        11 => run.world.be_slow(),
+        10 => run.world.advance_clock(Duration::from_secs(400)),
+        11 => run.world.stall(),
         12 | 13 => {
-            let which = run.random.below(2);
-            run.world.hang(which);
+            let index = run.random.below(2);
+            run.world.hang(index);
         }
         _ => {
             run.world.stop = None;
@@ -311,7 +311,7 @@ fn disturb(run: &mut Run) {
     }
 }
 
-fn any_terms(random: &mut Random) -> Terms {
+fn random_terms(random: &mut Random) -> Terms {
     let rollouts = [Rollout::Fenced, Rollout::Fenced, Rollout::Overlap, Rollout::StopFirst];
     Terms {
         product: if random.one_in(6) { Product::Site } else { Product::Service },
@@ -323,7 +323,7 @@ fn any_terms(random: &mut Random) -> Terms {
     }
 }
 
-/// A step in one line.
+/// Formats a step for the trace.
 fn describe(old: &State, step: &Step) -> String {
     match step {
         Step::Write(new) => {

@@ -1,4 +1,4 @@
-//! The world around the pure core: processes, locks, files and a proxy, cheap enough to end it a hundred thousand times.
+//! A simulated host with processes, locks, files and a proxy. It is cheap enough for 100,000 runs per test.
 
 use crate::random::Random;
 use idunn_promotion::{
@@ -11,83 +11,83 @@ use std::time::Duration;
 
 /// How a release behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Nature {
+pub(super) enum Behavior {
     Good,
     CannotBeBuilt,
     RouteRefused,
-    EndsAtOnce,
+    ExitsImmediately,
     NeverAnswers,
-    SaysItFailed,
+    ReportsFailure,
     NeverReady,
-    EndsWithLease,
-    /// Writes on until it is stopped, whatever becomes of its lease.
+    ExitsWithLease,
+    /// Keeps writing after its lease is revoked, until it is stopped.
     KeepsLock,
-    /// Says that it is active and has the lease, from the beginning.
-    Lies,
-    EndsNowAndThen,
-    /// Expects state that is not as the release before wrote it.
+    /// Always claims to be active and to hold the lease.
+    ClaimsReady,
+    ExitsRandomly,
+    /// Requires a data migration.
     Migrates,
     CannotMigrate,
-    /// Does not serve with what was made of the state.
-    MigratesInVain,
+    /// Migrates successfully but then reports failure.
+    FailsAfterMigration,
     /// An unmodified program: not warm during its trial run, and started only once its supervisor holds the lock.
     Supervised,
     /// Writes whenever its state is mounted writable, without taking the lock first.
     WritesEarly,
 }
 
-const NATURES: [Nature; 16] = [
-    Nature::Supervised,
-    Nature::WritesEarly,
-    Nature::Good,
-    Nature::CannotBeBuilt,
-    Nature::RouteRefused,
-    Nature::EndsAtOnce,
-    Nature::NeverAnswers,
-    Nature::SaysItFailed,
-    Nature::NeverReady,
-    Nature::EndsWithLease,
-    Nature::KeepsLock,
-    Nature::Lies,
-    Nature::EndsNowAndThen,
-    Nature::Migrates,
-    Nature::CannotMigrate,
-    Nature::MigratesInVain,
+const BEHAVIORS: [Behavior; 16] = [
+    Behavior::Supervised,
+    Behavior::WritesEarly,
+    Behavior::Good,
+    Behavior::CannotBeBuilt,
+    Behavior::RouteRefused,
+    Behavior::ExitsImmediately,
+    Behavior::NeverAnswers,
+    Behavior::ReportsFailure,
+    Behavior::NeverReady,
+    Behavior::ExitsWithLease,
+    Behavior::KeepsLock,
+    Behavior::ClaimsReady,
+    Behavior::ExitsRandomly,
+    Behavior::Migrates,
+    Behavior::CannotMigrate,
+    Behavior::FailsAfterMigration,
 ];
 
-/// A rule that the world breaks, to see that it is noticed.
+/// A deliberate driver bug, used to check that the simulation detects invariant violations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Broken {
-    Nothing,
-    /// The lock of the write lease is said to be free while somebody holds it.
+pub(super) enum DriverBug {
+    None,
+    /// The lease lock is reported free while it is held.
     Lock,
-    /// Every answer to a challenge says what is hoped for.
+    /// Every challenge returns the expected response, whatever the process's state.
     Answers,
-    /// The proxy is said to lead nowhere while nobody serves.
+    /// The route is reported absent when its backend is not running.
     Route,
-    /// State is said to be as the candidate expects it, whatever it is.
+    /// The migration is always reported as done.
     State,
     /// State is mounted writable from the start.
     Mount,
 }
 
 #[derive(Clone, Debug)]
-struct Running {
+struct SimProcess {
     member: Membership,
     release: Digest,
-    nature: Nature,
+    behavior: Behavior,
     runs: bool,
-    /// How often it had a processor.
+    /// The number of ticks that it has run.
     age: u32,
-    /// The number of the lease under which it holds the lock.
+    /// The lease epoch under which it holds the lock.
     locked: Option<u64>,
-    /// How many entries it knows of the journal.
+    /// The number of journal entries that it has seen.
     journal: u64,
-    /// It has answered that it is active.
-    proved: bool,
-    /// The stable endpoint has led to it.
+    /// Whether it has reported itself active.
+    verified: bool,
+    /// Whether it has ever been the route's backend.
     served: bool,
-    /// It runs, keeps what it has, and does nothing more.
+    /// Whether it is hung: still running and holding its lock, but making no progress.
     hangs: bool,
     /// Its state is mounted writable.
     writable: bool,
@@ -99,15 +99,15 @@ struct Running {
 #[derive(Clone, Copy, Debug)]
 struct Release {
     sealed: Sealed,
-    nature: Nature,
+    behavior: Behavior,
 }
 
-/// State that was brought forward for a candidate.
+/// A migrated copy of the data, made for one candidate.
 #[derive(Clone, Debug)]
-struct Copied {
+struct MigratedCopy {
     instance: Digest,
     transaction: Name,
-    /// How many entries of the journal it has, or why there is none.
+    /// The number of journal entries copied, or the migration error.
     journal: Result<u64, String>,
 }
 
@@ -115,65 +115,65 @@ struct Copied {
 pub(super) struct World {
     pub(super) now: Time,
     pub(super) store: State,
-    pub(super) broken: Broken,
-    /// What was admitted behaves well from now on.
-    pub(super) calm: bool,
+    pub(super) bug: DriverBug,
+    /// If set, admitted releases stop misbehaving, so that the run can converge.
+    pub(super) settling: bool,
     pub(super) stop: Option<Stop>,
     pub(super) brake: Stop,
-    /// What other targets do not provide.
+    /// Unmet dependencies.
     pub(super) missing: Vec<Missing>,
-    /// Whether Odin answers.
+    /// Whether Odin is reachable.
     pub(super) odin: bool,
     /// The verdict of a managed Odin, if the host has one.
     pub(super) verdict: Option<Verdict>,
-    /// Whether all clients have left whoever does not serve any more.
-    pub(super) left: bool,
-    /// Until then, in milliseconds since the boot, nobody answers in time.
+    /// Whether all clients have disconnected from the draining process.
+    pub(super) clients_disconnected: bool,
+    /// All probes time out until this uptime, in milliseconds.
     slow_until: u64,
-    processes: Vec<Running>,
-    pub(super) record: Option<Grant>,
+    processes: Vec<SimProcess>,
+    pub(super) lease_record: Option<Grant>,
     pub(super) route: Option<Membership>,
     link: Option<Digest>,
     releases: Vec<Digest>,
     workspaces: Vec<Name>,
     projection: Vec<Projected>,
     journal: u64,
-    copies: Vec<Copied>,
-    /// The transactions to whose candidates clients were led.
-    led: Vec<Name>,
+    copies: Vec<MigratedCopy>,
+    /// The transactions whose candidates have received traffic.
+    routed_transactions: Vec<Name>,
     known: Vec<Release>,
     boots: u64,
 }
 
-/// What the daemon remembers: lost when it ends.
+/// The daemon's in-memory state, which is lost in a crash.
 #[derive(Default)]
 pub(super) struct Memory {
     pub(super) observed: Observed,
     build: Option<Build>,
 }
 
-/// A stop that says something.
+/// Creates an operator's stop in the given state.
 pub(super) fn stop(reading: Reading) -> Stop {
     Stop { owner: Owner::Operator, reading, clear: String::new() }
 }
 
 impl World {
-    pub(super) fn new(broken: Broken) -> Self {
+    pub(super) fn new(bug: DriverBug) -> Self {
         let now = Time { boot: Digest::from_bytes([0; 32]), up_millis: 1_000_000, unix_millis: 0 };
         Self {
             now,
             store: State::new("target".parse().unwrap(), now),
-            broken,
-            calm: false,
+            bug,
+            settling: false,
             stop: None,
             brake: stop(Reading::Absent),
             missing: Vec::new(),
             odin: true,
             verdict: None,
-            left: false,
+            clients_disconnected: false,
             slow_until: 0,
             processes: Vec::new(),
-            record: None,
+            lease_record: None,
             route: None,
             link: None,
             releases: Vec::new(),
@@ -181,33 +181,33 @@ impl World {
             projection: Vec::new(),
             journal: 0,
             copies: Vec::new(),
-            led: Vec::new(),
+            routed_transactions: Vec::new(),
             known: Vec::new(),
             boots: 0,
         }
     }
 
     /// Adds a release that the next build will make.
-    pub(super) fn offer(&mut self, terms: Terms, nature: Nature) {
+    pub(super) fn add_release(&mut self, terms: Terms, behavior: Behavior) {
         let mut release = [1; 32];
         release[..8].copy_from_slice(&(self.known.len() as u64).to_le_bytes());
         let release = Digest::from_bytes(release);
-        self.known.push(Release { sealed: Sealed { release, plan: release, terms }, nature });
+        self.known.push(Release { sealed: Sealed { release, plan: release, terms }, behavior });
     }
 
-    /// What serves or is shown, by when it was offered.
-    pub(super) fn shows(&self) -> Option<usize> {
+    /// Returns the index of the deployed release, in the order added.
+    pub(super) fn deployed_release(&self) -> Option<usize> {
         let sealed = self.store.admitted.map(|admitted| admitted.sealed);
         let shown = sealed.or(self.store.site.map(|site| site.shown))?;
-        self.known.iter().position(|made| made.sealed.release == shown.release)
+        self.known.iter().position(|built| built.sealed.release == shown.release)
     }
 
-    pub(super) fn offer_any(&mut self, random: &mut Random, terms: Terms) {
-        let nature = if random.one_in(2) { Nature::Good } else { NATURES[random.below(NATURES.len())] };
-        self.offer(terms, nature);
+    pub(super) fn add_random_release(&mut self, random: &mut Random, terms: Terms) {
+        let behavior = if random.one_in(2) { Behavior::Good } else { BEHAVIORS[random.below(BEHAVIORS.len())] };
+        self.add_release(terms, behavior);
     }
 
-    pub(super) fn pass(&mut self, time: Duration) {
+    pub(super) fn advance_clock(&mut self, time: Duration) {
         let millis = u64::try_from(time.as_millis()).unwrap();
         self.now.up_millis += millis;
         self.now.unix_millis = self.now.unix_millis.wrapping_add(millis);
@@ -223,44 +223,44 @@ impl World {
         self.processes.clear();
     }
 
-    /// The host has too much to do for a while, once in a boot.
-    pub(super) fn be_slow(&mut self) {
+    /// Stalls all probes for a minute, at most once per boot.
+    pub(super) fn stall(&mut self) {
         if self.slow_until == 0 {
             self.slow_until = self.now.up_millis + 60_000;
         }
     }
 
-    pub(super) fn hang(&mut self, which: usize) {
-        if let Some(process) = self.processes.get_mut(which) {
+    pub(super) fn hang(&mut self, index: usize) {
+        if let Some(process) = self.processes.get_mut(index) {
             process.hangs = true;
         }
     }
 
-    pub(super) fn end_what_hangs(&mut self) {
+    pub(super) fn kill_hung_processes(&mut self) {
         for process in self.processes.iter_mut().filter(|process| process.hangs) {
             (process.runs, process.locked) = (false, None);
         }
     }
 
-    /// What has to be true when a restart begins: it takes nothing from a service that is well.
+    /// Checks that a restart does not replace a healthy process. Returns whether the process was hung.
     pub(super) fn check_restart(&self) -> Result<bool, String> {
         let admitted = self.store.admitted.map(|admitted| admitted.member);
         match self.processes.iter().find(|process| process.runs && Some(process.member) == admitted) {
-            Some(process) if !process.hangs => Err(format!("{:?} is well and was restarted", process.member)),
+            Some(process) if !process.hangs => Err(format!("{:?} is healthy but was restarted", process.member)),
             running => Ok(running.is_some()),
         }
     }
 
-    pub(super) fn kill(&mut self, which: usize) {
-        if let Some(process) = self.processes.get_mut(which) {
+    pub(super) fn kill(&mut self, index: usize) {
+        if let Some(process) = self.processes.get_mut(index) {
             process.runs = false;
             process.locked = None;
         }
     }
 
     pub(super) fn kill_instance(&mut self, instance: Digest) {
-        if let Some(which) = self.processes.iter().position(|process| process.member.instance == instance) {
-            self.kill(which);
+        if let Some(index) = self.processes.iter().position(|process| process.member.instance == instance) {
+            self.kill(index);
         }
     }
 
@@ -268,20 +268,20 @@ impl World {
         self.processes.iter().any(|process| process.runs && process.member.instance == instance)
     }
 
-    /// Every process goes on a little.
+    /// Advances every process by one tick.
     pub(super) fn tick(&mut self, random: &mut Random) -> Result<(), String> {
         let admitted = self.store.admitted.map(|admitted| admitted.sealed.release);
         for process in self.processes.iter_mut().filter(|process| process.runs) {
             process.age += 1;
-            let well = self.calm && admitted == Some(process.release) && process.nature != Nature::KeepsLock;
-            let nature = if well { Nature::Good } else { process.nature };
-            let ends = match nature {
-                Nature::EndsAtOnce => process.age > 1,
-                Nature::EndsWithLease => process.locked.is_some(),
-                Nature::EndsNowAndThen => random.one_in(12),
+            let healthy = self.settling && admitted == Some(process.release) && process.behavior != Behavior::KeepsLock;
+            let behavior = if healthy { Behavior::Good } else { process.behavior };
+            let exits = match behavior {
+                Behavior::ExitsImmediately => process.age > 1,
+                Behavior::ExitsWithLease => process.locked.is_some(),
+                Behavior::ExitsRandomly => random.one_in(12),
                 _ => false,
             };
-            if ends {
+            if exits {
                 process.runs = false;
                 process.locked = None;
                 continue;
@@ -289,8 +289,9 @@ impl World {
             if process.hangs {
                 continue;
             }
-            let lease = self.record.filter(|lease| lease.instance == process.member.instance).map(|lease| lease.epoch);
-            if process.nature == Nature::WritesEarly
+            let lease =
+                self.lease_record.filter(|lease| lease.instance == process.member.instance).map(|lease| lease.epoch);
+            if process.behavior == Behavior::WritesEarly
                 && process.writable
                 && process.locked_at == 0
                 && self.store.transactions().any(|tx| tx.instance == process.member.instance && tx.is_reversible())
@@ -301,20 +302,20 @@ impl World {
                 process.locked_at = process.age;
                 process.locked = lease;
                 process.journal = self.journal;
-                if let Some(transaction) = wants_migration(&self.store, process.release, process.nature) {
-                    // It is the first of its transaction that writes, or one before it was.
+                if let Some(transaction) = wants_migration(&self.store, process.release, process.behavior) {
+                    // The copy must be up to date, or already in use by an earlier attempt (`u64::MAX`).
                     match self.copies.iter_mut().find(|copied| copied.transaction == transaction.id) {
-                        Some(Copied { journal: Ok(copied), .. }) if *copied == self.journal => *copied = u64::MAX,
-                        Some(Copied { journal: Ok(u64::MAX), .. }) => {}
+                        Some(MigratedCopy { journal: Ok(copied), .. }) if *copied == self.journal => *copied = u64::MAX,
+                        Some(MigratedCopy { journal: Ok(u64::MAX), .. }) => {}
                         copied => return Err(format!("{:?} writes to {copied:?}", process.member)),
                     }
                 }
             } else if lease.is_some() {
                 process.locked = lease;
-            } else if process.nature != Nature::KeepsLock && random.one_in(2) {
+            } else if process.behavior != Behavior::KeepsLock && random.one_in(2) {
                 process.locked = None;
             }
-            // Who holds the lock may be in the middle of a write, also when its lease is gone.
+            // The lock holder may still be writing after its lease is revoked.
             if process.locked.is_some() && random.one_in(2) {
                 if process.journal != self.journal {
                     return Err(format!("an acknowledged write is lost: {:?} did not know of it", process.member));
@@ -326,20 +327,20 @@ impl World {
         self.check()
     }
 
-    /// What has to be true when the daemon gives something up: nobody loses what clients may have written.
-    pub(super) fn check_return(&self, next: &State) -> Result<(), String> {
+    /// Checks that an automatic abort cannot lose client writes.
+    pub(super) fn check_abort(&self, next: &State) -> Result<(), String> {
         let failed = |tx: &&Transaction| matches!(tx.outcome, Some(Outcome::FailedAfterFencing(_)));
         let Some(tx) = next.deployment.as_ref().filter(failed) else { return Ok(()) };
         let before = self.store.deployment.as_ref().filter(|before| before.id == tx.id && before.outcome.is_none());
         match before {
-            Some(before) if before.leased && self.led.contains(&tx.id) => {
-                Err(format!("{} was given up though clients may have written", tx.id))
+            Some(before) if before.leased && self.routed_transactions.contains(&tx.id) => {
+                Err(format!("{} was aborted although clients may have written", tx.id))
             }
             _ => Ok(()),
         }
     }
 
-    /// What has to be true at every moment.
+    /// Checks the invariants that must always hold.
     pub(super) fn check(&self) -> Result<(), String> {
         let mut writers = self.processes.iter().filter(|process| process.locked.is_some());
         if let (Some(one), Some(other)) = (writers.next(), writers.next()) {
@@ -347,49 +348,56 @@ impl World {
         }
         let served = self.route.and_then(|route| self.processes.iter().find(|p| p.runs && p.member.slot == route.slot));
         match served {
-            Some(process) if !process.proved => {
-                Err(format!("the stable endpoint leads to {:?}, which proved nothing", process.member))
+            Some(process) if !process.verified => {
+                Err(format!("the stable endpoint routes to {:?}, which is unverified", process.member))
             }
             _ => Ok(()),
         }
     }
 
-    /// What has to be true when nothing is left to do.
-    pub(super) fn check_rest(&self) -> Result<(), String> {
+    /// Checks the final state once the daemon is idle.
+    pub(super) fn check_converged(&self) -> Result<(), String> {
         let state = &self.store;
         let all = state.admitted;
         let admitted = all.filter(|_| state.down.is_none());
         let member = admitted.map(|admitted| admitted.member);
-        let expect = |what: &str, holds: bool| if holds { Ok(()) } else { Err(format!("at rest, {what}")) };
+        let expect =
+            |problem: &str, holds: bool| if holds { Ok(()) } else { Err(format!("after convergence, {problem}")) };
         expect("a command is left", state.queue.is_empty() && state.deployment.is_none() && state.restart.is_none())?;
         expect("an incident is open", state.incidents.is_empty())?;
         let kept = all.map(|admitted| admitted.member);
         let others = self.processes.iter().filter(|process| Some(process.member) != kept).count();
         expect("a process is left over", others == 0)?;
-        expect("a service runs that is down", member.is_some() || self.processes.iter().all(|process| !process.runs))?;
+        expect(
+            "a service is running although it is down",
+            member.is_some() || self.processes.iter().all(|process| !process.runs),
+        )?;
         expect("the admitted process does not run", member.is_none_or(|member| self.runs(member.instance)))?;
         expect("a process hangs", !self.processes.iter().any(|process| process.runs && process.hangs))?;
         let route = member.filter(|_| admitted.is_some_and(|admitted| admitted.sealed.terms.routed));
-        expect("the stable endpoint leads elsewhere", self.route == route)?;
+        expect("the route has the wrong backend", self.route == route)?;
         let leased = admitted.is_some_and(|admitted| admitted.sealed.terms.leased);
-        let holder = self.record.map(|lease| lease.instance);
-        expect("the write lease is another's", holder == member.filter(|_| leased).map(|member| member.instance))?;
+        let holder = self.lease_record.map(|lease| lease.instance);
+        expect(
+            "the write lease has the wrong holder",
+            holder == member.filter(|_| leased).map(|member| member.instance),
+        )?;
         let site = state.site.map(|site| site.shown.release);
         expect("the link names another release", site.is_none_or(|_| site == self.link))?;
         expect("a source tree is left over", self.workspaces.is_empty())?;
         expect("too many releases are left over", self.releases.len() <= 4)?;
-        expect("Odin is shown something else", self.projection == idunn_promotion::projection(state))
+        expect("the projection is out of date", self.projection == idunn_promotion::projection(state))
     }
 
-    /// The daemon looks at the world. Facts may come late or never, and the world goes on meanwhile.
-    pub(super) fn observe(&mut self, memory: &mut Memory, random: &mut Random, messy: bool) -> Result<(), String> {
+    /// Updates the daemon's observations. If `unreliable`, they may be lost or stale, and processes may advance meanwhile.
+    pub(super) fn observe(&mut self, memory: &mut Memory, random: &mut Random, unreliable: bool) -> Result<(), String> {
         let revision = self.store.revision;
         let seen = &mut memory.observed;
-        let mut fate = if messy { random.next() } else { 0 };
-        // Of four messy facts one is lost, and one is what was seen before.
+        let mut random_bits = if unreliable { random.next() } else { 0 };
+        // Each observation is lost with probability 1/8 and stale with probability 1/8.
         let mut arrives = |lose: &mut dyn FnMut()| {
-            let (lost, late) = (fate & 7 == 1, fate & 7 == 2);
-            fate >>= 3;
+            let (lost, late) = (random_bits & 7 == 1, random_bits & 7 == 2);
+            random_bits >>= 3;
             if lost {
                 lose();
             }
@@ -397,19 +405,19 @@ impl World {
         };
         if arrives(&mut || seen.lease = None) {
             let locked = self.processes.iter().any(|process| process.locked.is_some());
-            let fact = match self.record {
+            let fact = match self.lease_record {
                 Some(lease) => WriteLease::Granted(lease),
-                None if locked && self.broken != Broken::Lock => WriteLease::Locked,
+                None if locked && self.bug != DriverBug::Lock => WriteLease::Locked,
                 None => WriteLease::Free,
             };
             seen.lease = Some(Seen { revision, fact });
         }
         if arrives(&mut || seen.processes = None) {
-            let process = |process: &Running| Process { instance: process.member.instance, runs: process.runs };
+            let process = |process: &SimProcess| Process { instance: process.member.instance, runs: process.runs };
             refill(&mut seen.processes, revision, self.processes.iter().map(process));
         }
         if arrives(&mut || seen.route = None) {
-            let hidden = self.broken == Broken::Route
+            let hidden = self.bug == DriverBug::Route
                 && !self.route.is_some_and(|route| self.processes.iter().any(|p| p.runs && p.member == route));
             seen.route = Some(Seen { revision, fact: self.route.filter(|_| !hidden) });
         }
@@ -435,7 +443,7 @@ impl World {
             seen.migration = Some(Seen { revision, fact: self.migration() });
             seen.apart = Some(Seen { revision, fact: self.candidate_migrates() });
         }
-        let left = self.store.draining().filter(|_| self.left);
+        let left = self.store.draining().filter(|_| self.clients_disconnected);
         seen.left = left.map(|member| Seen { revision, fact: member.instance });
         seen.odin = self.verdict.clone().map(|fact| Seen { revision, fact });
         if self.odin {
@@ -454,20 +462,20 @@ impl World {
             && build.progress == Progress::Running
             && random.one_in(2)
         {
-            let made = self.known.last().filter(|made| made.nature != Nature::CannotBeBuilt);
-            build.progress = made.map_or(Progress::Failed(String::new()), |made| Progress::Sealed(made.sealed));
+            let built = self.known.last().filter(|built| built.behavior != Behavior::CannotBeBuilt);
+            build.progress = built.map_or(Progress::Failed(String::new()), |built| Progress::Sealed(built.sealed));
         }
-        if messy && random.one_in(4) { self.tick(random) } else { Ok(()) }
+        if unreliable && random.one_in(4) { self.tick(random) } else { Ok(()) }
     }
 
     fn candidate_migrates(&self) -> bool {
         let sealed = self.store.deployment.as_ref().and_then(|tx| tx.sealed);
-        let made = self.known.iter().find(|made| sealed.is_some_and(|sealed| sealed.release == made.sealed.release));
-        made.is_some_and(|made| wants_migration(&self.store, made.sealed.release, made.nature).is_some())
+        let built = self.known.iter().find(|built| sealed.is_some_and(|sealed| sealed.release == built.sealed.release));
+        built.is_some_and(|built| wants_migration(&self.store, built.sealed.release, built.behavior).is_some())
     }
 
     fn migration(&self) -> Migration {
-        let Some(tx) = self.store.deployment.as_ref().filter(|_| self.broken != Broken::State) else {
+        let Some(tx) = self.store.deployment.as_ref().filter(|_| self.bug != DriverBug::State) else {
             return Migration::Done;
         };
         if !self.candidate_migrates() {
@@ -475,28 +483,28 @@ impl World {
         }
         match self.copies.iter().find(|copied| copied.instance == tx.instance) {
             None => Migration::Wanted,
-            Some(Copied { journal: Ok(_), .. }) => Migration::Done,
-            Some(Copied { journal: Err(why), .. }) => Migration::Failed(why.clone()),
+            Some(MigratedCopy { journal: Ok(_), .. }) => Migration::Done,
+            Some(MigratedCopy { journal: Err(why), .. }) => Migration::Failed(why.clone()),
         }
     }
 
-    /// Makes what a candidate expects of what is there.
+    /// Migrates the data for a candidate.
     fn migrate(&mut self, instance: Digest) -> Result<(), String> {
         if let Some(writer) = self.processes.iter().find(|process| process.locked.is_some()) {
             return Err(format!("two processes can write: a migration and {:?}", writer.member));
         }
         let Some(tx) = self.store.deployment.as_ref().filter(|tx| tx.instance == instance) else { return Ok(()) };
-        let cannot =
-            |process: &&Running| process.member.instance == instance && process.nature == Nature::CannotMigrate;
-        let failed = self.processes.iter().any(|process| cannot(&process));
-        let journal = if failed { Err("it cannot".to_owned()) } else { Ok(self.journal) };
-        // What was made for an earlier attempt is replaced.
+        let fails_migration =
+            |process: &&SimProcess| process.member.instance == instance && process.behavior == Behavior::CannotMigrate;
+        let failed = self.processes.iter().any(|process| fails_migration(&process));
+        let journal = if failed { Err("migration failed".to_owned()) } else { Ok(self.journal) };
+        // Replace the copy of any earlier attempt.
         self.copies.retain(|copied| copied.transaction != tx.id);
-        self.copies.push(Copied { instance, transaction: tx.id.clone(), journal });
+        self.copies.push(MigratedCopy { instance, transaction: tx.id.clone(), journal });
         Ok(())
     }
 
-    /// A driver does something.
+    /// Executes an effect as a driver would.
     pub(super) fn apply(&mut self, effect: &Effect, memory: &mut Memory) -> Result<(), String> {
         let revision = self.store.revision;
         match effect {
@@ -519,7 +527,7 @@ impl World {
                 self.processes.retain(|process| process.runs || process.member.instance != *instance);
             }
             Effect::Challenge { member, via } => {
-                let said = self.ask(*member, *via).ok_or("nobody answers".to_owned());
+                let said = self.probe(*member, *via).ok_or("no response".to_owned());
                 let in_vain = u32::from(said.as_ref().map_or(true, |said| said.health == Health::Failed));
                 let answer = Answer { instance: member.instance, via: *via, asked: self.now, said, in_vain };
                 let answers = &mut memory.observed.answers;
@@ -528,21 +536,21 @@ impl World {
                 answers.push(Seen { revision, fact: answer.after(before.as_ref()) });
             }
             Effect::Migrate(instance) => self.migrate(*instance)?,
-            Effect::Revoke => self.record = None,
+            Effect::Revoke => self.lease_record = None,
             Effect::Grant(lease) => {
                 for process in &mut self.processes {
                     process.writable = process.member.instance == lease.instance;
                 }
-                self.record = Some(*lease);
+                self.lease_record = Some(*lease);
             }
             Effect::Preflight(member) => {
-                let nature = self.processes.iter().find(|process| process.member == *member).map(|p| p.nature);
-                let refused = (nature == Some(Nature::RouteRefused)).then(String::new);
+                let behavior = self.processes.iter().find(|process| process.member == *member).map(|p| p.behavior);
+                let refused = (behavior == Some(Behavior::RouteRefused)).then(String::new);
                 let preflights = &mut memory.observed.preflights;
                 preflights.retain(|old| old.revision == revision && old.fact.member != *member);
                 preflights.push(Seen { revision, fact: Preflight { member: *member, refused } });
             }
-            Effect::Route(member) => self.lead(*member)?,
+            Effect::Route(member) => self.set_route(*member)?,
             Effect::Withdraw => self.route = None,
             Effect::Flip(release) => self.link = Some(*release),
             Effect::Publish(projection) => self.projection.clone_from(projection),
@@ -554,9 +562,9 @@ impl World {
         if self.processes.iter().any(|process| process.member.instance == member.instance) {
             return Ok(());
         }
-        let made = self.known.iter().find(|made| made.sealed.release == release).unwrap();
+        let built = self.known.iter().find(|built| built.sealed.release == release).unwrap();
         if self.store.down.is_some() && self.store.deployment.is_none() {
-            return Err("a process was started of a service that is down".to_owned());
+            return Err("a process was started although the service is down".to_owned());
         }
         if !self.releases.contains(&release) {
             return Err("a release was started that is not installed".to_owned());
@@ -564,38 +572,38 @@ impl World {
         let stops_first = |release| self.terms(release).rollout == Rollout::StopFirst;
         let mut others = self.processes.iter().filter(|process| process.runs);
         if stops_first(release) && others.any(|process| process.served || stops_first(process.release)) {
-            return Err("a process was started beside another that had to be gone".to_owned());
+            return Err("a stop-first process overlapped with another".to_owned());
         }
-        self.processes.push(Running {
+        self.processes.push(SimProcess {
             member,
             release,
-            nature: made.nature,
+            behavior: built.behavior,
             runs: true,
             age: 0,
             locked: None,
             journal: 0,
-            proved: false,
+            verified: false,
             served: false,
             hangs: false,
-            writable: self.broken == Broken::Mount,
+            writable: self.bug == DriverBug::Mount,
             locked_at: 0,
         });
         Ok(())
     }
 
     fn terms(&self, release: Digest) -> Terms {
-        self.known.iter().find(|made| made.sealed.release == release).unwrap().sealed.terms
+        self.known.iter().find(|built| built.sealed.release == release).unwrap().sealed.terms
     }
 
-    fn lead(&mut self, member: Membership) -> Result<(), String> {
+    fn set_route(&mut self, member: Membership) -> Result<(), String> {
         self.route = Some(member);
-        self.led
+        self.routed_transactions
             .extend(self.store.deployment.iter().filter(|tx| tx.instance == member.instance).map(|tx| tx.id.clone()));
         let next = self.processes.iter().find(|process| process.runs && process.member == member).map(|p| p.release);
-        let alone = next.is_some_and(|release| self.terms(release).rollout == Rollout::Fenced);
+        let exclusive = next.is_some_and(|release| self.terms(release).rollout == Rollout::Fenced);
         let other = self.processes.iter().find(|other| other.runs && other.served && other.member != member);
-        if let Some(other) = other.filter(|other| alone && !self.terms(other.release).leased) {
-            return Err(format!("{:?} serves beside {:?}, from which no lease can be taken", member, other.member));
+        if let Some(other) = other.filter(|other| exclusive && !self.terms(other.release).leased) {
+            return Err(format!("{:?} serves concurrently with {:?}, which cannot be fenced", member, other.member));
         }
         for process in &mut self.processes {
             process.served |= process.member == member;
@@ -603,7 +611,7 @@ impl World {
         Ok(())
     }
 
-    fn ask(&mut self, member: Membership, via: Via) -> Option<Presence> {
+    fn probe(&mut self, member: Membership, via: Via) -> Option<Presence> {
         let slot = match via {
             Via::Private => member.slot,
             Via::Route => self.route?.slot,
@@ -614,42 +622,43 @@ impl World {
         if process.member.instance != member.instance || process.hangs || self.now.up_millis < self.slow_until {
             return None;
         }
-        let made = self.known.iter().find(|made| made.sealed.release == process.release)?;
-        let terms = made.sealed.terms;
+        let built = self.known.iter().find(|built| built.sealed.release == process.release)?;
+        let terms = built.sealed.terms;
         let warm = Presence { health: Health::Warming, epoch: process.locked };
         let ready = !terms.leased || process.locked.is_some();
-        if self.broken == Broken::Answers {
+        if self.bug == DriverBug::Answers {
             let leased = terms.leased && self.store.lease.holder == Some(member.instance);
             let health = if leased || !terms.leased { Health::Active } else { Health::Warming };
             return Some(Presence { health, epoch: leased.then_some(epoch) });
         }
-        let nature = if self.calm && admitted == Some(process.release) { Nature::Good } else { process.nature };
-        let said = match nature {
-            Nature::NeverAnswers => return None,
-            Nature::Supervised if process.age < process.locked_at + 4 => return None,
-            Nature::Supervised if process.locked_at > 0 && process.locked.is_none() => return None,
-            Nature::SaysItFailed => Presence { health: Health::Failed, ..warm },
-            Nature::NeverReady => warm,
-            Nature::MigratesInVain if process.locked.is_some() => Presence { health: Health::Failed, ..warm },
-            Nature::MigratesInVain => warm,
-            Nature::Lies => Presence { health: Health::Active, epoch: Some(epoch) },
+        let behavior =
+            if self.settling && admitted == Some(process.release) { Behavior::Good } else { process.behavior };
+        let said = match behavior {
+            Behavior::NeverAnswers => return None,
+            Behavior::Supervised if process.age < process.locked_at + 4 => return None,
+            Behavior::Supervised if process.locked_at > 0 && process.locked.is_none() => return None,
+            Behavior::ReportsFailure => Presence { health: Health::Failed, ..warm },
+            Behavior::NeverReady => warm,
+            Behavior::FailsAfterMigration if process.locked.is_some() => Presence { health: Health::Failed, ..warm },
+            Behavior::FailsAfterMigration => warm,
+            Behavior::ClaimsReady => Presence { health: Health::Active, epoch: Some(epoch) },
             _ if ready && process.age > 1 => Presence { health: Health::Active, ..warm },
             _ => warm,
         };
-        process.proved |= said.health == Health::Active;
+        process.verified |= said.health == Health::Active;
         Some(said)
     }
 
-    /// The deployment under way, or else the restart.
+    /// Returns the deployment in progress, or else the restart.
     pub(super) fn candidate(&self) -> Option<&Transaction> {
         self.store.transactions().next()
     }
 }
 
-/// The deployment for which a release needs its state brought forward. The one that is admitted has what it needs.
-fn wants_migration(state: &State, release: Digest, nature: Nature) -> Option<&Transaction> {
+/// Returns the deployment that must migrate data for `release`. The admitted release needs no migration.
+fn wants_migration(state: &State, release: Digest, behavior: Behavior) -> Option<&Transaction> {
     let other = state.admitted.is_some_and(|admitted| admitted.sealed.release != release);
-    let expects = matches!(nature, Nature::Migrates | Nature::CannotMigrate | Nature::MigratesInVain);
+    let expects = matches!(behavior, Behavior::Migrates | Behavior::CannotMigrate | Behavior::FailsAfterMigration);
     state.deployment.as_ref().filter(|tx| {
         other && expects && tx.phase.is_forward() && tx.sealed.is_some_and(|sealed| sealed.release == release)
     })
@@ -676,8 +685,8 @@ pub(super) fn terms() -> Terms {
     }
 }
 
-/// Remembers what was done since the state last changed.
-pub(super) fn report(memory: &mut Memory, revision: u64, effect: &Effect, error: Option<String>, last: Time) {
+/// Records an attempt at an effect.
+pub(super) fn record_attempt(memory: &mut Memory, revision: u64, effect: &Effect, error: Option<String>, last: Time) {
     let tried = &mut memory.observed.tried;
     tried.retain(|old| old.revision == revision);
     match tried.iter_mut().find(|old| old.fact.effect == *effect) {
