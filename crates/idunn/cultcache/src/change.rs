@@ -1,4 +1,4 @@
-//! Changes of several records at once, which hold only if nobody else changed them meanwhile.
+//! Atomic multi-record changes with optimistic concurrency control.
 
 use crate::file::CommitError;
 use crate::format::{Contents, Id, Raw};
@@ -6,9 +6,9 @@ use crate::record::{EncodeError, Record, encode};
 use crate::snapshot::{Snapshot, Unreadable};
 use std::collections::BTreeMap;
 
-/// A change that [`File::commit`](crate::File::commit) does whole or not at all.
+/// A set of edits that [`File::commit`](crate::File::commit) applies atomically.
 ///
-/// It depends on every record that it names: if one is no longer what the snapshot holds, nothing changes.
+/// The commit fails if any record that the change refers to has been modified since the snapshot.
 #[derive(Clone)]
 pub struct Change<'a> {
     snapshot: &'a Snapshot,
@@ -25,10 +25,10 @@ enum Edit {
 /// Why a record cannot be part of a change.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
-    /// What is there cannot be read, and is not lost by writing over it.
+    /// The existing record is unreadable, and overwriting it would lose data.
     #[error(transparent)]
     Unreadable(#[from] Unreadable),
-    /// The new value cannot be written.
+    /// The new value cannot be encoded.
     #[error(transparent)]
     Encode(#[from] EncodeError),
 }
@@ -38,10 +38,10 @@ impl<'a> Change<'a> {
         Self { snapshot, edits: BTreeMap::new() }
     }
 
-    /// Sets a record, whether there is one or not.
+    /// Inserts or replaces a record.
     ///
     /// # Errors
-    /// When the value cannot be written, or the present one cannot be read.
+    /// If the value cannot be encoded, or the existing record cannot be decoded.
     pub fn put<R: Record>(&mut self, key: &str, record: &R) -> Result<(), ChangeError> {
         let payload = encode(record)?;
         self.edit::<R>(key, Edit::Put { schema: R::SCHEMA, payload })
@@ -55,18 +55,18 @@ impl<'a> Change<'a> {
         self.edit::<R>(key, Edit::Remove)
     }
 
-    /// Demands that a record is still as the snapshot has it, or still absent, unless the change sets or removes it.
+    /// Adds the precondition that a record is unchanged since the snapshot, or still absent.
     pub fn expect<R: Record>(&mut self, key: &str) {
         self.edits.entry(Id { kind: R::TYPE.to_owned(), key: key.to_owned() }).or_insert(Edit::Keep);
     }
 
-    /// Writes all records of a type with another schema of it, usually the one before, so that an older program reads
-    /// them. Says how many there are.
+    /// Rewrites all records of a type in another schema, usually the previous one before a downgrade. Returns their
+    /// number.
     ///
     /// # Errors
     /// When one cannot be read or written.
     pub fn convert<From: Record, To: Record>(&mut self, to: impl Fn(From) -> To) -> Result<usize, ChangeError> {
-        assert_eq!(From::TYPE, To::TYPE, "a schema step stays within one type");
+        assert_eq!(From::TYPE, To::TYPE, "both schemas must belong to the same record type");
         let listing = self.snapshot.list::<From>();
         if let Some(unreadable) = listing.unreadable.into_iter().next() {
             return Err(unreadable.into());
@@ -85,7 +85,7 @@ impl<'a> Change<'a> {
         Ok(())
     }
 
-    /// What `current` becomes, or `None` if it stays as it is.
+    /// Applies the edits to `current`. Returns `None` if they change nothing.
     pub(crate) fn apply(self, current: &Contents, stored_at: &str) -> Result<Option<Contents>, CommitError> {
         let expected = &self.snapshot.contents.records;
         if let Some(id) = self.edits.keys().find(|id| current.records.get(id) != expected.get(id)) {

@@ -1,9 +1,9 @@
-//! Files on disk: read whole without a lock, changed whole under one.
+//! Access to a file of records. Reads take no lock; writes replace the whole file under a lock.
 
 use crate::change::Change;
 use crate::format::{Contents, FormatError, Id};
 use crate::lock::{Lock, LockError};
-use crate::replace::{beside, directory, is_part, remove, replace, restore_previous, sync_directory};
+use crate::replace::{directory, is_part, remove, replace, restore_previous, sync_directory, with_suffix};
 use crate::snapshot::{Generation, Snapshot};
 use rustix::fs::OFlags;
 use std::fs::{self, OpenOptions};
@@ -12,20 +12,20 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Bounds and modes of a file.
+/// Limits and permissions of a file.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Mode of a new file; one that exists keeps its own.
+    /// Mode of a new file. An existing file keeps its mode.
     pub mode: u32,
-    /// Mode of the lock `<file>.lock`. Who may open it may keep others from writing.
+    /// Mode of `<file>.lock`. Any user who can open it can block writers.
     pub lock_mode: u32,
-    /// Group of a new file and of its lock; without one the system decides.
+    /// Group of a new file and of its lock file. `None` uses the system default.
     pub group: Option<u32>,
-    /// How long a writer waits for others.
+    /// Timeout for acquiring the lock.
     pub lock_wait: Duration,
-    /// The longest file that is read or written.
+    /// Maximum file size.
     pub max_bytes: u64,
-    /// The most records that are read or written.
+    /// Maximum number of records.
     pub max_records: usize,
 }
 
@@ -42,31 +42,31 @@ impl Default for Options {
     }
 }
 
-/// Why a file could not be read. It is never taken for an empty one.
+/// An error reading a file. An unreadable file is never treated as empty.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The system refused.
+    /// An I/O error.
     #[error("cannot read {path}")]
     Io {
         /// The file.
         path: PathBuf,
-        /// What went wrong.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Its bytes are not those of a CultCache file. [`File::recover`] sets it aside.
-    #[error("{path} cannot be understood")]
+    /// The file is not a valid CultCache file. See [`File::recover`].
+    #[error("{path} cannot be parsed")]
     Malformed {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// The underlying error.
         source: FormatError,
     },
-    /// It is more than the options allow.
+    /// The file exceeds a limit in [`Options`].
     #[error("{path} has more than {limit}")]
     TooLarge {
         /// The file.
         path: PathBuf,
-        /// The bound, with its unit.
+        /// The limit, with its unit.
         limit: String,
     },
 }
@@ -75,39 +75,39 @@ pub enum ReadError {
 #[derive(Debug, thiserror::Error)]
 pub enum CommitError {
     /// The file was written by a program that uses a schema for another type.
-    #[error("the file has the schema {schema} for records of another type than {kind}")]
+    #[error("the file uses the schema {schema} for a record type other than {kind}")]
     Schema {
         /// The schema.
         schema: &'static str,
-        /// The type that this program keeps with it.
+        /// The type for which this program uses the schema.
         kind: String,
     },
-    /// What is there could not be read, or would grow beyond the options.
+    /// The existing file is unreadable, or the new one would exceed a limit.
     #[error(transparent)]
     Read(#[from] ReadError),
     /// Another process is writing.
     #[error(transparent)]
     Lock(#[from] LockError),
-    /// Somebody changed a record since it was read. Read again and decide anew.
+    /// A record was modified concurrently. Take a new snapshot and retry.
     #[error("the record {0} changed since it was read")]
     Conflict(Id),
-    /// The file could not be replaced, because the disk is full for instance. The old one is still there, unless the
-    /// very last step failed: whoever reads again knows.
+    /// The file could not be replaced, for example because the disk is full. The old file remains unless the failure
+    /// came after the rename; read the file to find out.
     #[error("cannot write {path}")]
     Write {
         /// The file.
         path: PathBuf,
-        /// What went wrong.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// What [`File::recover`] did.
+/// The result of [`File::recover`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovery {
-    /// Where the file is now that could not be understood.
+    /// The new path of the corrupt file.
     pub set_aside: PathBuf,
-    /// Whether the generation before it took its place. If not, there is no file.
+    /// Whether the previous generation was restored. If not, the file no longer exists.
     pub restored_previous: bool,
 }
 
@@ -119,13 +119,13 @@ pub struct File {
 }
 
 impl File {
-    /// Names a file; nothing is opened. Its directory must exist when something is written.
+    /// Creates a handle without opening the file. The directory must exist before the first write.
     #[must_use]
     pub fn new(path: impl Into<PathBuf>, options: Options) -> Self {
         Self { path: path.into(), options }
     }
 
-    /// Where it is.
+    /// Returns the file's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -134,23 +134,23 @@ impl File {
     /// Reads all records, without waiting for writers. A missing file has none.
     ///
     /// # Errors
-    /// When there is something that is not a readable CultCache file, be it a symbolic link.
+    /// If the path exists but is not a readable CultCache file. Symlinks are rejected.
     pub fn read(&self) -> Result<Snapshot, ReadError> {
         self.read_at(&self.path)
     }
 
-    /// Reads the generation before the present one, which every write leaves beside the file.
+    /// Reads the previous generation, which every write saves as `<file>.previous`.
     ///
     /// # Errors
     /// As [`File::read`].
     pub fn read_previous(&self) -> Result<Snapshot, ReadError> {
-        self.read_at(&beside(&self.path, ".previous"))
+        self.read_at(&with_suffix(&self.path, ".previous"))
     }
 
-    /// Whether a snapshot is still what the file holds, for the price of one look at its directory entry.
+    /// Returns whether the file is unchanged since `snapshot`. Costs one `lstat`.
     ///
     /// # Errors
-    /// When it cannot be told.
+    /// If the file cannot be accessed.
     pub fn is_current(&self, snapshot: &Snapshot) -> Result<bool, ReadError> {
         match self.path.symlink_metadata() {
             Ok(metadata) => Ok(snapshot.found.as_ref().is_some_and(|generation| generation.is(&metadata))),
@@ -159,15 +159,14 @@ impl File {
         }
     }
 
-    /// Makes a change durable, if every record it names is still what its snapshot holds, and returns what the file
-    /// holds then. A change that changes nothing writes nothing.
+    /// Applies a change durably and returns the new snapshot. A no-op change does not write to disk.
     ///
     /// # Errors
     /// When the change was not made, see [`CommitError`].
     pub fn commit(&self, change: Change<'_>) -> Result<Snapshot, CommitError> {
         let _lock = self.lock(".lock")?;
         let current = self.read()?;
-        // Milliseconds, as the other times in records.
+        // Millisecond precision, like other timestamps in records.
         let stored_at = format!("{:.3}", jiff::Timestamp::now());
         let Some(next) = change.apply(&current.contents, &stored_at)? else {
             return Ok(current);
@@ -181,11 +180,11 @@ impl File {
         Ok(Snapshot { contents: next, found: Some(written.map_err(|source| self.write_error(source))?) })
     }
 
-    /// Sets a file aside that cannot be understood, under the name `<file>.unreadable-<time>`, and puts the generation
-    /// before it in its place if there is one. `None` when the file is fine or missing.
+    /// Renames a corrupt file to `<file>.unreadable-<time>` and restores the previous generation, if that is readable.
+    /// Returns `None` if the file is valid or missing.
     ///
     /// # Errors
-    /// When nothing was changed: the file cannot be opened at all, or its directory not be written.
+    /// If the file cannot be opened or locked, or its directory is not writable.
     pub fn recover(&self) -> Result<Option<Recovery>, CommitError> {
         let _lock = self.lock(".lock")?;
         match self.read() {
@@ -193,13 +192,13 @@ impl File {
             Ok(_) => return Ok(None),
             Err(error) => return Err(error.into()),
         }
-        let previous_reads = self.read_previous().is_ok();
+        let previous_is_readable = self.read_previous().is_ok();
         let now = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S.%3fZ");
-        let set_aside = beside(&self.path, &format!(".unreadable-{now}"));
+        let set_aside = with_suffix(&self.path, &format!(".unreadable-{now}"));
         let swap = || {
-            // It has its new name before anything takes the old one.
+            // Link the new name first, so that a crash cannot lose the file.
             fs::hard_link(&self.path, &set_aside)?;
-            if previous_reads && restore_previous(&self.path)? {
+            if previous_is_readable && restore_previous(&self.path)? {
                 return Ok(true);
             }
             remove(&self.path)?;
@@ -209,7 +208,7 @@ impl File {
         Ok(Some(Recovery { set_aside, restored_previous }))
     }
 
-    /// All that is there of the file: itself, and what was made beside it by writing, locking and recovering.
+    /// Lists the file and its lock, temporary and backup files.
     ///
     /// # Errors
     /// When its directory cannot be listed.
@@ -231,23 +230,23 @@ impl File {
         Ok(found)
     }
 
-    /// Makes this process the only one that acts by what the files of this directory say, for as long as the lock is held.
-    /// Others can still read and write them. Whoever can read the directory can hold it, so its mode has to keep them out.
+    /// Takes an exclusive advisory lock on the file's directory, so that only one daemon acts on it. Reads and commits
+    /// are not blocked. Any user who can read the directory can take this lock, so restrict its mode.
     ///
     /// # Errors
-    /// When another process does.
+    /// If another process holds the lock.
     pub fn claim(&self) -> Result<Lock, LockError> {
         Lock::directory(directory(&self.path), self.options.lock_wait)
     }
 
     fn lock(&self, suffix: &str) -> Result<Lock, LockError> {
         let Options { lock_mode, group, lock_wait, .. } = self.options;
-        Lock::acquire(&beside(&self.path, suffix), lock_mode, group, lock_wait)
+        Lock::acquire(&with_suffix(&self.path, suffix), lock_mode, group, lock_wait)
     }
 
     fn read_at(&self, path: &Path) -> Result<Snapshot, ReadError> {
         let failed = |source| ReadError::Io { path: path.to_owned(), source };
-        // Neither a link nor a pipe may lead this process elsewhere or make it wait.
+        // Do not follow a symlink or block on a FIFO.
         let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
         let file = match OpenOptions::new().read(true).custom_flags(flags).open(path) {
             Ok(file) => file,
@@ -255,7 +254,7 @@ impl File {
             Err(error) => return Err(failed(error)),
         };
         if !file.metadata().map_err(failed)?.is_file() {
-            return Err(failed(io::Error::new(io::ErrorKind::InvalidInput, "it is no regular file")));
+            return Err(failed(io::Error::new(io::ErrorKind::InvalidInput, "it is not a regular file")));
         }
         let mut bytes = Vec::new();
         (&file).take(self.options.max_bytes.saturating_add(1)).read_to_end(&mut bytes).map_err(failed)?;
@@ -269,11 +268,11 @@ impl File {
     }
 
     fn check_count(&self, path: &Path, contents: &Contents) -> Result<(), ReadError> {
-        let most = self.options.max_records;
-        if contents.records.len() <= most {
+        let max_records = self.options.max_records;
+        if contents.records.len() <= max_records {
             return Ok(());
         }
-        Err(ReadError::TooLarge { path: path.to_owned(), limit: format!("{most} records") })
+        Err(ReadError::TooLarge { path: path.to_owned(), limit: format!("{max_records} records") })
     }
 
     fn too_large(&self, path: &Path) -> ReadError {

@@ -1,4 +1,4 @@
-//! The bytes of a file: one MessagePack array of a catalogue of schemas and the records, both sorted.
+//! The file format: a MessagePack array of a magic string, a sorted catalogue of schemas and the sorted records.
 
 #[cfg(test)]
 mod tests;
@@ -9,7 +9,7 @@ use std::fmt;
 
 const MAGIC: &str = "cultcache.store.v1";
 
-/// Names one record of a file.
+/// Identifies a record within a file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Id {
     /// The type of the record, such as `idunn.runtime_activation`.
@@ -24,23 +24,23 @@ impl fmt::Display for Id {
     }
 }
 
-/// Why bytes are no CultCache file.
+/// An error parsing a CultCache file.
 #[derive(Debug, thiserror::Error)]
 pub enum FormatError {
     /// The file has no bytes.
     #[error("the file is empty")]
     Empty,
-    /// It is not the array it must be, or is cut off.
+    /// The file is truncated or has the wrong structure.
     #[error("it is damaged or was never a CultCache file")]
     Malformed(#[from] rmp_serde::decode::Error),
-    /// It says that it is something else.
+    /// The magic string is wrong.
     #[error("it begins with {0:?} instead of `{MAGIC}`")]
     Magic(String),
-    /// Bytes follow the end.
-    #[error("{0} bytes follow its end")]
+    /// The file has trailing bytes.
+    #[error("{0} trailing bytes")]
     Trailing(usize),
     /// The catalogue names one schema twice.
-    #[error("the schema {0:?} stands twice in its catalogue")]
+    #[error("the schema {0:?} appears twice in its catalogue")]
     SchemaTwice(String),
     /// A record has a schema that the catalogue does not name, so that its type is unknown.
     #[error("the schema {schema:?} of the record {key:?} is missing from its catalogue")]
@@ -50,36 +50,36 @@ pub enum FormatError {
         /// The key of the record.
         key: String,
     },
-    /// There are two records with one name.
+    /// Two records have the same type and key.
     #[error("it has the record {0} twice")]
     RecordTwice(Id),
 }
 
-/// A record as the file has it.
+/// An undecoded record.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Raw {
     pub(crate) schema: String,
-    /// RFC 3339; nothing is decided by it.
+    /// An RFC 3339 timestamp, for information only.
     pub(crate) stored_at: String,
     pub(crate) payload: Vec<u8>,
 }
 
-/// Records can hold secrets, which have no place in a log.
+/// Omits the payload, which may contain secrets.
 impl fmt::Debug for Raw {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {} ({} bytes)", self.schema, self.stored_at, self.payload.len())
     }
 }
 
-/// What a file holds.
+/// The parsed contents of a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Contents {
-    /// By schema. What others wrote about their schemas is kept.
+    /// Keyed by schema. Entries written by other programs are preserved.
     catalogue: BTreeMap<String, Entry>,
     pub(crate) records: BTreeMap<Id, Raw>,
 }
 
-/// Schema, document type, name of the layout, hash of its content, description in JSON, schemas that it reads, members.
+/// A catalogue entry: schema, record type, layout name, content hash, JSON description, compatible schemas and members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Entry(String, String, String, String, String, Vec<String>, Vec<String>);
 
@@ -110,8 +110,8 @@ impl Contents {
         }
         let mut contents = Self::default();
         for entry in entries {
-            if let Some(twice) = contents.catalogue.insert(entry.0.clone(), entry) {
-                return Err(FormatError::SchemaTwice(twice.0));
+            if let Some(duplicate) = contents.catalogue.insert(entry.0.clone(), entry) {
+                return Err(FormatError::SchemaTwice(duplicate.0));
             }
         }
         for (key, schema, stored_at, payload) in records {
@@ -127,18 +127,18 @@ impl Contents {
         Ok(contents)
     }
 
-    /// The type that a schema belongs to here.
+    /// Returns the record type of `schema` in this file.
     pub(crate) fn type_of(&self, schema: &str) -> Option<&str> {
         self.catalogue.get(schema).map(|entry| entry.1.as_str())
     }
 
-    /// Sets a record, and its schema if that is new here.
+    /// Inserts or replaces a record, adding its schema to the catalogue if needed.
     pub(crate) fn insert(&mut self, id: Id, raw: Raw) {
         self.catalogue.entry(raw.schema.clone()).or_insert_with(|| Entry::new(&raw.schema, &id.kind));
         self.records.insert(id, raw);
     }
 
-    /// The bytes; schemas without a record are left out.
+    /// Serializes the file, omitting unused schemas.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         let used: std::collections::BTreeSet<_> = self.records.values().map(|raw| &raw.schema).collect();
         let catalogue = used.into_iter().map(|schema| &self.catalogue[schema]).collect();

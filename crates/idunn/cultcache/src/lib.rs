@@ -1,14 +1,14 @@
-//! CultCache files: typed records in one small file that is replaced whole, by compare-and-swap, and never half.
+//! CultCache files: typed records in one small file that is replaced atomically, with compare-and-swap semantics.
 //!
 //! ```text
 //! let file = File::new("/var/lib/lantern/state.cc", Options::default());
 //! let snapshot = file.read()?;                       // takes no lock; a missing file has no records
 //! let mut change = snapshot.change();
-//! change.put("lamp", &Lamp { lit: true })?;          // replaces what the snapshot holds, and nothing newer
-//! let snapshot = file.commit(change)?;               // durable, or nothing changed
+//! change.put("lamp", &Lamp { lit: true })?;          // conflicts if the record changed since the snapshot
+//! let snapshot = file.commit(change)?;               // atomic and durable
 //! ```
 //!
-//! A record that this program cannot read stays in the file as it is, through every change of others.
+//! Records that this program cannot decode are preserved when other records change.
 
 mod change;
 mod file;

@@ -1,4 +1,4 @@
-//! Locks that one process holds at a time: beside a file for writers, and on its directory for whoever acts by it.
+//! Exclusive `flock` locks: on a lock file for writers, and on a directory for the daemon that owns it.
 
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
@@ -8,14 +8,14 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-const FIRST_PAUSE: Duration = Duration::from_micros(200);
-/// Short, because whoever writes again and again leaves the lock free only for a moment.
-const LONGEST_PAUSE: Duration = Duration::from_millis(1);
+const INITIAL_BACKOFF: Duration = Duration::from_micros(200);
+/// Kept short, because a busy writer releases the lock only briefly.
+const MAX_BACKOFF: Duration = Duration::from_millis(1);
 
-/// Why the lock could not be had.
+/// An error acquiring a lock.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    /// Somebody else holds it.
+    /// Another process held the lock until the timeout.
     #[error("{path} was locked by another process for {waited:?}")]
     Held {
         /// The lock.
@@ -23,40 +23,40 @@ pub enum LockError {
         /// How long this process waited.
         waited: Duration,
     },
-    /// It cannot be opened or made.
+    /// The lock file cannot be opened or created.
     #[error("cannot lock {path}")]
     Io {
         /// The lock.
         path: PathBuf,
-        /// What went wrong.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
 /// A lock that is held until it is dropped or the process ends.
 #[derive(Debug)]
-#[must_use = "it is let go when it is dropped"]
+#[must_use = "the lock is released when this is dropped"]
 pub struct Lock(File);
 
 impl Lock {
-    /// Waits at most `wait`. Who can open the file can hold the lock, so nobody but those whom `mode` names can.
+    /// Locks `path`, waiting at most `wait`. Also enforces `mode`, because any user who can open the file can lock it.
     pub(crate) fn acquire(path: &Path, mode: u32, group: Option<u32>, wait: Duration) -> Result<Self, LockError> {
-        Self::of(path, || open(path, mode, group), wait)
+        Self::acquire_with(path, || open(path, mode, group), wait)
     }
 
-    /// Locks a directory itself, which nobody removes by mistake while there is something in it.
+    /// Locks a directory. Unlike a lock file, it is unlikely to be deleted by accident.
     pub(crate) fn directory(path: &Path, wait: Duration) -> Result<Self, LockError> {
-        Self::of(path, || File::open(path), wait)
+        Self::acquire_with(path, || File::open(path), wait)
     }
 
-    fn of(path: &Path, open: impl Fn() -> io::Result<File>, wait: Duration) -> Result<Self, LockError> {
+    fn acquire_with(path: &Path, open: impl Fn() -> io::Result<File>, wait: Duration) -> Result<Self, LockError> {
         let failed = |source| LockError::Io { path: path.to_owned(), source };
-        let (start, mut pause) = (Instant::now(), FIRST_PAUSE);
+        let (start, mut backoff) = (Instant::now(), INITIAL_BACKOFF);
         loop {
             let file = open().map_err(failed)?;
             match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
-                Ok(()) if is_at(&file, path).map_err(failed)? => return Ok(Self(file)),
-                // Somebody removed it meanwhile; the lock is the one that others find.
+                Ok(()) if is_same_file(&file, path).map_err(failed)? => return Ok(Self(file)),
+                // The file was unlinked after we opened it. Retry with the one now at `path`.
                 Ok(()) => {}
                 Err(Errno::WOULDBLOCK | Errno::INTR) => {}
                 Err(error) => return Err(failed(error.into())),
@@ -65,15 +65,15 @@ impl Lock {
             if waited >= wait {
                 return Err(LockError::Held { path: path.to_owned(), waited });
             }
-            std::thread::sleep(pause.min(wait - waited));
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            std::thread::sleep(backoff.min(wait - waited));
+            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 }
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // A child that was just forked may have the descriptor too, and closing ours would leave it locked.
+        // Unlock explicitly: a newly forked child may share the descriptor, so closing it is not enough.
         let _ = rustix::fs::flock(&self.0, FlockOperation::Unlock);
     }
 }
@@ -90,7 +90,7 @@ fn open(path: &Path, mode: u32, group: Option<u32>) -> io::Result<File> {
         .open(path)?;
     let metadata = file.metadata()?;
     if !metadata.is_file() {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is no regular file"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a regular file"));
     }
     if group.is_some_and(|group| group != metadata.gid()) {
         fchown(&file, None, group)?;
@@ -101,7 +101,7 @@ fn open(path: &Path, mode: u32, group: Option<u32>) -> io::Result<File> {
     Ok(file)
 }
 
-fn is_at(file: &File, path: &Path) -> io::Result<bool> {
+fn is_same_file(file: &File, path: &Path) -> io::Result<bool> {
     let ours = file.metadata()?;
     match path.symlink_metadata() {
         Ok(found) => Ok((found.dev(), found.ino()) == (ours.dev(), ours.ino())),

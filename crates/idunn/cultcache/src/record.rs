@@ -1,4 +1,4 @@
-//! Records: structs that are kept as arrays of MessagePack in exactly one form.
+//! Records: structs with a canonical encoding as MessagePack arrays.
 
 #[cfg(test)]
 mod tests;
@@ -6,14 +6,14 @@ mod tests;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// A struct that can be kept in a file.
+/// A struct that can be stored in a file.
 ///
-/// Its bytes are an array: the schema first, then the fields in their order, `None` as nil. So fields have no names in
-/// a file, and a new, removed or moved field is a new schema. Do not leave fields out with serde's attributes, and use
-/// no collection whose order changes.
+/// It is encoded as an array: the schema name, then the fields in order, with `None` as nil. Field names are not
+/// stored, so adding, removing or reordering fields requires a new schema. Do not skip fields with serde attributes,
+/// and do not use unordered collections.
 ///
-/// A new schema names the one before it as the way up, and leaves a `From` the other way round for
-/// [`Change::convert`](crate::Change::convert), with which an operator goes back:
+/// A new schema should provide a `From` conversion to the previous one, for downgrades with
+/// [`Change::convert`](crate::Change::convert), and implement `upgrade` to read the previous one:
 ///
 /// ```text
 /// fn upgrade(older: Stored<'_>) -> Result<Self, DecodeError> {
@@ -21,15 +21,15 @@ use serde::de::DeserializeOwned;
 /// }
 /// ```
 pub trait Record: Serialize + DeserializeOwned {
-    /// What it is, whatever the version: `idunn.runtime_activation`.
+    /// The unversioned type name, such as `idunn.runtime_activation`.
     const TYPE: &'static str;
-    /// What it looks like: `idunn.runtime_activation.v2`. A schema belongs to one type.
+    /// The versioned schema name, such as `idunn.runtime_activation.v2`. A schema belongs to one type.
     const SCHEMA: &'static str;
 
-    /// Makes this record of one with another schema of the same type.
+    /// Decodes a record of the same type that is stored in another schema.
     ///
     /// # Errors
-    /// When the schema is unknown, as all are unless the type says otherwise, or the record is damaged.
+    /// If the record is corrupt or its schema is unknown. The default implementation rejects every schema.
     fn upgrade(older: Stored<'_>) -> Result<Self, DecodeError> {
         Err(DecodeError::Schema { found: older.schema.to_owned(), expected: Self::SCHEMA })
     }
@@ -43,7 +43,7 @@ pub struct Stored<'a> {
 }
 
 impl Stored<'_> {
-    /// Reads it, by way of older schemas if it has to be.
+    /// Decodes the record, upgrading from an older schema if necessary.
     ///
     /// # Errors
     /// When it is damaged, or has a schema that the type does not know.
@@ -52,15 +52,15 @@ impl Stored<'_> {
     }
 }
 
-/// Why bytes are not the record that was expected.
+/// An error decoding a record.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// The schema is newer than this program, or another's.
+    /// The schema is unknown to this program.
     #[error("it has the schema {found:?}, but this program knows {expected}")]
     Schema {
-        /// What the record says.
+        /// The record's schema.
         found: String,
-        /// What this program reads.
+        /// The schema that this program supports.
         expected: &'static str,
     },
     /// The bytes do not fit the schema.
@@ -68,10 +68,10 @@ pub enum DecodeError {
     Malformed {
         /// The schema.
         schema: &'static str,
-        /// What is wrong.
+        /// The underlying error.
         source: rmp_serde::decode::Error,
     },
-    /// The same record has other bytes, so its digest and its signature would mean nothing.
+    /// The encoding is not canonical. Digests and signatures require exactly one encoding per record.
     #[error("it is not in the canonical form of {schema}")]
     Noncanonical {
         /// The schema.
@@ -79,20 +79,20 @@ pub enum DecodeError {
     },
 }
 
-/// A value that cannot be kept, such as a path that is no text.
+/// A value that cannot be encoded, such as a path that is not UTF-8.
 #[derive(Debug, thiserror::Error)]
 #[error("the record cannot be written as {schema}")]
 pub struct EncodeError {
     /// The schema.
     pub schema: &'static str,
-    /// What is wrong.
+    /// The underlying error.
     pub source: rmp_serde::encode::Error,
 }
 
-/// The one form that a record has in bytes.
+/// Returns the canonical encoding of a record.
 ///
 /// # Errors
-/// When a field refuses to be written. Types of numbers, text, and the like never do.
+/// If a field fails to serialize. Numbers, strings and bytes never do.
 pub fn encode<R: Record>(record: &R) -> Result<Vec<u8>, EncodeError> {
     let failed = |source| EncodeError { schema: R::SCHEMA, source };
     let fields = rmp_serde::to_vec(record).map_err(failed)?;
@@ -103,7 +103,7 @@ pub fn encode<R: Record>(record: &R) -> Result<Vec<u8>, EncodeError> {
     let mut payload = Vec::with_capacity(fields.len() + R::SCHEMA.len() + 8);
     let header = rmp::encode::write_array_len(&mut payload, count + 1)
         .and_then(|_| rmp::encode::write_str(&mut payload, R::SCHEMA));
-    header.expect("memory takes every write");
+    header.expect("writing to a Vec cannot fail");
     payload.extend_from_slice(rest);
     Ok(payload)
 }
@@ -111,7 +111,7 @@ pub fn encode<R: Record>(record: &R) -> Result<Vec<u8>, EncodeError> {
 /// Reads a record of exactly the schema of `R`.
 ///
 /// # Errors
-/// When the bytes are anything but what [`encode`] makes of the record.
+/// If `payload` is not the canonical encoding of such a record.
 pub fn decode<R: Record>(payload: &[u8]) -> Result<R, DecodeError> {
     let malformed = |source| DecodeError::Malformed { schema: R::SCHEMA, source };
     let (count, schema, rest) = split(payload).ok_or_else(|| {
@@ -121,7 +121,7 @@ pub fn decode<R: Record>(payload: &[u8]) -> Result<R, DecodeError> {
         return Err(DecodeError::Schema { found: schema.to_owned(), expected: R::SCHEMA });
     }
     let mut fields = Vec::with_capacity(rest.len() + 5);
-    rmp::encode::write_array_len(&mut fields, count - 1).expect("memory takes every write");
+    rmp::encode::write_array_len(&mut fields, count - 1).expect("writing to a Vec cannot fail");
     fields.extend_from_slice(rest);
     let record: R = rmp_serde::from_slice(&fields).map_err(malformed)?;
     match encode(&record) {
@@ -130,7 +130,7 @@ pub fn decode<R: Record>(payload: &[u8]) -> Result<R, DecodeError> {
     }
 }
 
-/// How many slots the array has, its first, and the bytes of the others.
+/// Splits a payload into its array length, its schema name and the encoded fields.
 fn split(payload: &[u8]) -> Option<(u32, &str, &[u8])> {
     let mut rest = payload;
     let count = rmp::decode::read_array_len(&mut rest).ok().filter(|count| *count > 0)?;

@@ -1,31 +1,29 @@
-//! Replaces a file whole, so that after a crash there is the old one or the new one.
+//! Atomic file replacement: a crash leaves either the old file or the new one.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{self as unix, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// `path` with `suffix` behind its name.
-pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
+/// Appends `suffix` to the file name of `path`.
+pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     name.into()
 }
 
-/// Whether this crate puts something beside a file with this behind its name, or this is the file itself.
+/// Returns whether `suffix` is empty or denotes one of this crate's auxiliary files.
 pub(crate) fn is_part(suffix: &[u8]) -> bool {
     matches!(suffix, b"" | b".lock" | b".new" | b".link" | b".previous") || suffix.starts_with(b".unreadable-")
 }
 
-/// Writes `bytes` to `path`. The caller holds the file's lock.
+/// Atomically replaces `path` with `bytes` and returns the open new file. The caller must hold the file's lock.
 ///
-/// What was there becomes `<path>.previous`, and gives its owner and mode to the new file; `mode` and `group` are for the
-/// first one.
-/// When it fails, the old file is still there and nothing else, but for one case: the new file is in place and the
-/// device did not confirm it. Returns the new file, open.
+/// The old file is kept as `<path>.previous`, and the new one inherits its owner and mode. `mode` and `group` apply
+/// only if there was no file. On error the old file stays in place, unless the final directory fsync failed.
 pub(crate) fn replace(path: &Path, bytes: &[u8], mode: u32, group: Option<u32>) -> io::Result<File> {
-    let staged = beside(path, ".new");
-    // Left by a writer that was killed.
+    let staged = with_suffix(path, ".new");
+    // A killed writer may have left a temporary file.
     remove(&staged)?;
     let swap = || {
         let file = stage(path, &staged, bytes, mode, group)?;
@@ -33,18 +31,18 @@ pub(crate) fn replace(path: &Path, bytes: &[u8], mode: u32, group: Option<u32>) 
         fs::rename(&staged, path).map(|()| file)
     };
     let file = swap().inspect_err(|_| {
-        // The first error is the one to tell; the next writer removes what is left.
+        // Report the original error. If this cleanup fails, the next writer repeats it.
         let _ = fs::remove_file(&staged);
     })?;
     sync_directory(path)?;
     Ok(file)
 }
 
-/// Puts the generation before it in the place of `path`; `false` when there is none. Needs no room on the device.
+/// Restores the previous generation without copying data. Returns `false` if there is none.
 pub(crate) fn restore_previous(path: &Path) -> io::Result<bool> {
-    let staged = beside(path, ".new");
+    let staged = with_suffix(path, ".new");
     remove(&staged)?;
-    match fs::hard_link(beside(path, ".previous"), &staged) {
+    match fs::hard_link(with_suffix(path, ".previous"), &staged) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         other => other?,
     }
@@ -77,16 +75,16 @@ fn stage(path: &Path, staged: &Path, bytes: &[u8], mode: u32, group: Option<u32>
     Ok(file)
 }
 
-/// Gives the present file a second name.
+/// Hard-links the current file as `<path>.previous`.
 fn keep_previous(path: &Path) -> io::Result<()> {
-    let (previous, link) = (beside(path, ".previous"), beside(path, ".link"));
+    let (previous, link) = (with_suffix(path, ".previous"), with_suffix(path, ".link"));
     remove(&link)?;
     match fs::hard_link(path, &link) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => other?,
     }
     fs::rename(&link, &previous)?;
-    // Renaming one name of a file to another name of it does nothing.
+    // `rename` leaves the source in place if both names refer to the same inode.
     remove(&link)
 }
 
@@ -97,12 +95,12 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes what happened to names beside `path` durable.
+/// Fsyncs the directory that contains `path`.
 pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(directory(path))?.sync_all()
 }
 
-/// Where a file is.
+/// Returns the directory that contains `path`.
 pub(crate) fn directory(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

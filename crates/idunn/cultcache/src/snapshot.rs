@@ -1,4 +1,4 @@
-//! What a file held at one moment.
+//! Point-in-time views of a file.
 
 use crate::change::Change;
 use crate::format::{Contents, FormatError, Id};
@@ -16,7 +16,7 @@ pub struct Snapshot {
     pub(crate) found: Option<Generation>,
 }
 
-/// Tells one generation of a file from the next. It stays open, so that no later one gets the number of its inode.
+/// Identifies one version of a file. The file is kept open so that its inode number cannot be reused.
 #[derive(Clone, Debug)]
 pub(crate) struct Generation {
     _open: Arc<File>,
@@ -29,38 +29,38 @@ impl Generation {
         Ok(Self { _open: Arc::new(file), metadata })
     }
 
-    /// Whether a directory entry with this metadata is still this generation, untouched.
+    /// Returns whether `found` describes this generation, unmodified.
     pub(crate) fn is(&self, found: &Metadata) -> bool {
-        let print = |of: &Metadata| (of.dev(), of.ino(), of.len(), of.mtime(), of.mtime_nsec());
-        // Without a name it was removed, even if a mount of the file alone still shows it.
-        found.nlink() > 0 && print(&self.metadata) == print(found)
+        let fingerprint = |of: &Metadata| (of.dev(), of.ino(), of.len(), of.mtime(), of.mtime_nsec());
+        // A link count of zero means that the file was deleted, even if a bind mount still exposes it.
+        found.nlink() > 0 && fingerprint(&self.metadata) == fingerprint(found)
     }
 }
 
-/// A record that this program cannot read. It stays in the file as it is.
+/// A record that this program cannot decode. It is preserved in the file.
 #[derive(Debug, thiserror::Error)]
 #[error("the record {id} cannot be read")]
 pub struct Unreadable {
-    /// Which one.
+    /// The record's ID.
     pub id: Id,
-    /// Why not.
+    /// The underlying error.
     pub source: DecodeError,
 }
 
 /// The records of one type.
 #[derive(Debug)]
 pub struct Listing<R> {
-    /// Those that can be read, by key.
+    /// The decoded records, by key.
     pub records: BTreeMap<String, R>,
-    /// The others.
+    /// The records that failed to decode.
     pub unreadable: Vec<Unreadable>,
 }
 
 impl Snapshot {
-    /// Reads a file's bytes that came by another way than a path.
+    /// Parses a file from memory.
     ///
     /// # Errors
-    /// When they are not those of a CultCache file.
+    /// If `bytes` is not a valid CultCache file.
     pub fn parse(bytes: &[u8]) -> Result<Self, FormatError> {
         Ok(Self { contents: Contents::parse(bytes)?, found: None })
     }
@@ -68,7 +68,7 @@ impl Snapshot {
     /// Reads one record.
     ///
     /// # Errors
-    /// When there is one, but this program cannot read it.
+    /// If the record exists but cannot be decoded.
     pub fn get<R: Record>(&self, key: &str) -> Result<Option<R>, Unreadable> {
         let id = Id { kind: R::TYPE.to_owned(), key: key.to_owned() };
         let Some(raw) = self.contents.records.get(&id) else { return Ok(None) };
@@ -90,7 +90,7 @@ impl Snapshot {
         listing
     }
 
-    /// The records of other types than these, which another program or a newer one wrote.
+    /// Returns the IDs of records whose type is not in `types`, such as those written by a newer program.
     pub fn other_than<'a>(&'a self, types: &'a [&str]) -> impl Iterator<Item = &'a Id> {
         self.contents.records.keys().filter(|id| !types.contains(&id.kind.as_str()))
     }
@@ -101,7 +101,7 @@ impl Snapshot {
         self.found.as_ref().map(|generation| generation.metadata.uid())
     }
 
-    /// Begins a change of what this snapshot holds.
+    /// Begins a change based on this snapshot.
     #[must_use]
     pub fn change(&self) -> Change<'_> {
         Change::new(self)

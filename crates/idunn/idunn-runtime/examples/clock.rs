@@ -1,4 +1,4 @@
-//! A service over UDP, without state: it answers every datagram with the time.
+//! A stateless UDP service that replies to every datagram with the time.
 //!
 //! `clock --alone 127.0.0.1:8080` runs it without Idunn.
 
@@ -30,10 +30,11 @@ fn run() -> Result<(), Box<dyn Error>> {
     std::thread::spawn(move || {
         let mut datagram = vec![0; 1 << 16];
         loop {
-            // What cannot be taken or answered is lost, as datagrams may be.
+            // Ignore I/O errors: UDP clients must tolerate loss anyway.
             let Ok((count, client)) = socket.recv_from(&mut datagram) else { continue };
-            let question = service.answer_datagram(&datagram[..count]);
-            let _ = socket.send_to(&question.unwrap_or_else(|| format!("{}\n", unix_millis()).into_bytes()), client);
+            let presence_response = service.answer_datagram(&datagram[..count]);
+            let _ = socket
+                .send_to(&presence_response.unwrap_or_else(|| format!("{}\n", unix_millis()).into_bytes()), client);
         }
     });
     termination.wait();

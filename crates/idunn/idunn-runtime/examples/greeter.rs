@@ -1,4 +1,4 @@
-//! A service without state, which Idunn can replace at any time: `GET /` greets.
+//! A stateless HTTP service. `GET /` returns a greeting.
 //!
 //! `greeter --alone 127.0.0.1:8080` runs it without Idunn.
 
@@ -11,7 +11,7 @@ use std::net::TcpListener;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// The commit it was built from, if the recipe stamps it.
+/// The source commit, if the recipe sets it at build time.
 const COMMIT: &str = match option_env!("GREETER_COMMIT") {
     Some(commit) => commit,
     None => "an unknown commit",
@@ -39,21 +39,21 @@ fn run() -> Result<(), Box<dyn Error>> {
         ["--alone", address] => (Service::alone(), address.parse()?),
         _ => return Err("usage: greeter [--alone <IP>:<port>]".into()),
     };
-    let answering = service.clone();
-    let server = Server::start(TcpListener::bind(address)?, move |request| answer(&answering, request))?;
+    let handler_service = service.clone();
+    let server = Server::start(TcpListener::bind(address)?, move |request| handle(&handler_service, request))?;
     service.report(Health::Active, "");
     println!("greeter listens on {}", server.address());
     termination.wait();
-    server.end(Duration::from_secs(10));
+    server.shutdown(Duration::from_secs(10));
     Ok(())
 }
 
-fn answer(service: &Service, request: &Request) -> Response {
+fn handle(service: &Service, request: &Request) -> Response {
     match (request.method.as_str(), request.path.as_str()) {
         ("GET", "/") => Response::text("200 OK", format!("Hello from {COMMIT}\n")),
         ("POST", PATH) => match service.answer(&request.body) {
             Ok(body) => Response { status: "200 OK", content_type: CONTENT_TYPE, retry_after_seconds: None, body },
-            Err(why) => Response::text("400 Bad Request", format!("{why}\n")),
+            Err(error) => Response::text("400 Bad Request", format!("{error}\n")),
         },
         _ => Response::text("404 Not Found", "there is only GET /\n"),
     }

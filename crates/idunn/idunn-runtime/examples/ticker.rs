@@ -1,4 +1,4 @@
-//! A worker: nobody connects to it, and once a second it writes the time into its state, if it may.
+//! A worker without a network endpoint. While it holds the write lease, it appends the time to a file every second.
 //!
 //! `ticker <directory> --alone` runs it without Idunn.
 
@@ -32,23 +32,23 @@ fn run() -> Result<(), Box<dyn Error>> {
     std::thread::spawn(move || {
         let mut lease = None;
         loop {
-            let whole = ticks.lock().unwrap_or_else(PoisonError::into_inner);
+            let guard = ticks.lock().unwrap_or_else(PoisonError::into_inner);
             match tick(&service, &path) {
                 Ok(true) => service.report(Health::Active, "ticks"),
                 Ok(false) => service.report(Health::Warming, "waits for the write lease"),
                 Err(error) => service.report(Health::Failed, &format!("the time cannot be written: {error}")),
             }
-            drop(whole);
+            drop(guard);
             lease = service.lease().changed(lease, Duration::from_secs(1));
         }
     });
     termination.wait();
-    // Held until this process has ended, so that no line is left half written.
-    let _whole = ticking.lock();
+    // Wait for the current tick, so that no line is left half written.
+    let _guard = ticking.lock();
     Ok(())
 }
 
-/// Writes one line, and says whether it might.
+/// Appends one line. Returns `false` if this process does not hold the write lease.
 fn tick(service: &Service, path: &Path) -> std::io::Result<bool> {
     let Ok(_guard) = service.lease().write() else { return Ok(false) };
     let mut file = File::options().append(true).create(true).open(path)?;

@@ -1,4 +1,4 @@
-//! SHA-256 digests, which name releases, plans and records by what they hold.
+//! SHA-256 digests, which identify releases, plans and records by content.
 
 use ring::digest;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -19,7 +19,7 @@ impl Digest {
         Self(digest.as_ref().try_into().expect("SHA-256 has 32 bytes"))
     }
 
-    /// A digest that was worked out elsewhere, such as piece by piece.
+    /// Wraps an already computed digest.
     #[must_use]
     pub const fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(bytes)
@@ -34,7 +34,7 @@ impl Digest {
     /// Its hexadecimal digits alone, for file and unit names.
     #[must_use]
     pub fn hex(&self) -> String {
-        // Everything is looked up by it, so it is worth not to format byte by byte.
+        // This is a hot path, so avoid calling `format!` per byte.
         const DIGITS: [char; 16] = ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9', 'a', 'b', 'c', 'd', 'e', 'f'];
         self.0.iter().flat_map(|byte| [byte >> 4, byte & 15]).map(|digit| DIGITS[usize::from(digit)]).collect()
     }
@@ -52,9 +52,9 @@ impl fmt::Debug for Digest {
     }
 }
 
-/// The text is no digest.
+/// The string is not a valid digest.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no digest: expected `sha256-` and 64 lower-case hexadecimal digits")]
+#[error("{0:?} is not a valid digest: expected `sha256-` and 64 lower-case hexadecimal digits")]
 pub struct ParseDigestError(String);
 
 impl FromStr for Digest {
@@ -95,18 +95,18 @@ impl<'de> Deserialize<'de> for Digest {
 
 #[cfg(test)]
 mod tests {
-    //! What they look like, and what is none.
+    //! Tests of formatting and parsing.
 
     use super::*;
 
     #[test]
-    fn a_digest_reads_as_it_is_written() {
+    fn digest_round_trips_and_rejects_invalid_text() {
         let digest = Digest::of("abc");
         let text = "sha256-ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
         assert_eq!(digest.to_string(), text);
         assert_eq!(text.parse(), Ok(digest));
         for wrong in ["", "abc", &text[7..], &text[..70], &format!("{text}0"), &text.to_uppercase()] {
-            assert!(wrong.parse::<Digest>().is_err(), "{wrong}");
+            assert_eq!(wrong.parse::<Digest>(), Err(ParseDigestError(wrong.to_owned())));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What Idunn hands to a process that it starts: the bundle of records, the keys, and where to listen.
+//! The startup configuration that Idunn passes to a process: identity records, keys and a listening address.
 
 use crate::records::{Activation, Expected};
 use crate::signing::{KeyFileError, Role, SigningKey};
@@ -7,33 +7,32 @@ use std::io::{self, Read, Seek};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// Variable with the directory of the bundle.
+/// Environment variable with the directory of the [`Bundle`].
 pub const BUNDLE: &str = "GAMECULT_IDUNN_RUNTIME_BUNDLE";
-/// Variable with the address, `<IP>:<port>`, at which a service that takes traffic listens.
+/// Environment variable with the listening address (`<IP>:<port>`) of a routed service.
 pub const CANDIDATE_BIND: &str = "GAMECULT_IDUNN_CANDIDATE_BIND";
-/// Variable with the path of the socket at which a service answers questions that takes no traffic.
+/// Environment variable with the Unix socket path on which a service without a route serves presence requests.
 pub const PRESENCE_SOCKET: &str = "GAMECULT_IDUNN_PRESENCE_SOCKET";
-/// Variable with the path of the record that says who may write.
+/// Environment variable with the path of the write lease record.
 pub const WRITE_LEASE: &str = "GAMECULT_IDUNN_PROCESS_WRITE_LEASE";
-/// The secret with the key of this start: 32 bytes. It is a variable with the path of a file, or the name of a passed
-/// descriptor in lower case with hyphens.
+/// Environment variable with the path of this instance's 32-byte key seed. If it is unset, the seed is read from an
+/// inherited descriptor with the same name, in lower case with hyphens.
 pub const ACTIVATION_KEY: &str = "GAMECULT_IDUNN_RUNTIME_ACTIVATION_KEY";
-/// The secret with the service's own key: the bytes of its key file. Handed over as [`ACTIVATION_KEY`].
+/// Like [`ACTIVATION_KEY`], for the service's long-lived key file.
 pub const PRESENCE_IDENTITY: &str = "GAMECULT_RUNTIME_PRESENCE_IDENTITY";
-const MOST_SECRET_BYTES: u64 = 4096;
+const MAX_SECRET_BYTES: u64 = 4096;
 
-/// The two records that say who a process is.
+/// The two records that identify a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bundle {
-    /// What was sealed.
+    /// The sealed incarnation.
     pub expected: Expected,
-    /// This start of it.
+    /// This instance of it.
     pub activation: Activation,
 }
 
 impl Bundle {
-    /// Writes `expected.cc` and `activation.cc` to a directory, readable for everybody who may enter it. Writing the
-    /// same again is a success.
+    /// Writes `expected.cc` and `activation.cc` to `directory` with mode 0644. Idempotent.
     ///
     /// # Errors
     /// When they cannot be written.
@@ -47,8 +46,8 @@ impl Bundle {
     /// # Errors
     /// When one is missing, damaged, or does not belong to the other.
     pub fn read(directory: &Path) -> Result<Self, HandoverError> {
-        let expected: Expected = only(&directory.join("expected.cc"))?;
-        let activation: Activation = only(&directory.join("activation.cc"))?;
+        let expected: Expected = read_single_record(&directory.join("expected.cc"))?;
+        let activation: Activation = read_single_record(&directory.join("activation.cc"))?;
         if activation.expected != expected.digest() {
             return Err(HandoverError::Mismatch("the activation belongs to another incarnation"));
         }
@@ -64,7 +63,7 @@ fn put<R: Record>(directory: &Path, name: &str, key: &str, record: &R) -> Result
     file.commit(change).map(drop)
 }
 
-fn only<R: Record>(path: &Path) -> Result<R, HandoverError> {
+fn read_single_record<R: Record>(path: &Path) -> Result<R, HandoverError> {
     let snapshot = File::new(path, Options::default()).read()?;
     let listing = snapshot.list::<R>();
     if let Some(unreadable) = listing.unreadable.into_iter().next() {
@@ -77,37 +76,37 @@ fn only<R: Record>(path: &Path) -> Result<R, HandoverError> {
     }
 }
 
-/// Everything that a process under Idunn is handed.
+/// The startup configuration of a process managed by Idunn.
 #[derive(Debug)]
 pub struct Handover {
-    /// Who it is.
+    /// The identity records.
     pub bundle: Bundle,
-    /// The service's own key.
+    /// The service's long-lived key.
     pub service_key: SigningKey,
-    /// The key of this start.
+    /// This instance's key.
     pub activation_key: SigningKey,
-    /// Where to listen, if it takes traffic.
+    /// The listening address, if the service has a route.
     pub address: Option<SocketAddr>,
-    /// Where to answer questions, if it takes none.
+    /// The socket for presence requests, if the service has no route.
     pub socket: Option<PathBuf>,
-    /// The record that says who may write, if it has state.
+    /// The path of the write lease record, if the service is stateful.
     pub write_lease: Option<PathBuf>,
 }
 
-/// Why a process cannot say who it is.
+/// An error loading the startup configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum HandoverError {
-    /// Nobody handed anything over.
+    /// The process was not started by Idunn.
     #[error("{BUNDLE} is not set: this process was not started by Idunn")]
     NotUnderIdunn,
-    /// A variable makes no sense.
+    /// An environment variable has an invalid value.
     #[error("{variable} is {value:?}, but must be {must}")]
     Variable {
         /// Its name.
         variable: &'static str,
         /// Its value.
         value: String,
-        /// What it must be.
+        /// The expected format.
         must: &'static str,
     },
     /// A file of the bundle cannot be read.
@@ -116,15 +115,15 @@ pub enum HandoverError {
     /// A record of the bundle cannot be read.
     #[error(transparent)]
     Record(#[from] cultcache::Unreadable),
-    /// A file of the bundle has no such record or several.
+    /// A file of the bundle does not contain exactly one record of the expected type.
     #[error("{path} must have exactly one record {schema}")]
     NotOne {
         /// The file.
         path: PathBuf,
-        /// What it must have.
+        /// The expected schema.
         schema: &'static str,
     },
-    /// A key was not handed over.
+    /// A key was not provided.
     #[error("the secret {0} is missing: the variable names no file, and no descriptor was passed")]
     SecretMissing(&'static str),
     /// A key cannot be read.
@@ -132,19 +131,19 @@ pub enum HandoverError {
     Secret {
         /// Its name.
         name: &'static str,
-        /// What went wrong.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A key is none.
-    #[error("the secret {PRESENCE_IDENTITY} is no key")]
+    /// The service's key file is invalid.
+    #[error("the secret {PRESENCE_IDENTITY} is not a valid key")]
     Key(#[from] KeyFileError),
-    /// The parts do not belong together.
-    #[error("what Idunn handed over does not fit together: {0}")]
+    /// The configuration is inconsistent.
+    #[error("inconsistent startup configuration: {0}")]
     Mismatch(&'static str),
 }
 
 impl Handover {
-    /// Takes what this process was handed in its environment.
+    /// Loads the configuration from this process's environment.
     ///
     /// # Errors
     /// When something is missing, damaged, or not meant for this process.
@@ -152,8 +151,10 @@ impl Handover {
         let directory = std::env::var_os(BUNDLE).ok_or(HandoverError::NotUnderIdunn)?;
         let bundle = Bundle::read(Path::new(&directory))?;
         let seed = secret(ACTIVATION_KEY)?;
-        let seed =
-            seed.as_slice().try_into().map_err(|_| HandoverError::Mismatch("the activation key has not 32 bytes"))?;
+        let seed = seed
+            .as_slice()
+            .try_into()
+            .map_err(|_| HandoverError::Mismatch("the activation key is not 32 bytes long"))?;
         let identity = secret(PRESENCE_IDENTITY)?;
         Self {
             bundle,
@@ -166,23 +167,23 @@ impl Handover {
         .checked()
     }
 
-    /// Refuses what Idunn would refuse later anyway, with a reason that says what was handed over wrongly.
+    /// Checks consistency early, which gives a clearer error than a failed challenge later.
     pub(crate) fn checked(self) -> Result<Self, HandoverError> {
         let Bundle { expected, activation } = &self.bundle;
-        let wrong = if self.activation_key.id() != activation.signer {
-            "the activation key is another start's"
+        let problem = if self.activation_key.id() != activation.signer {
+            "the activation key belongs to another instance"
         } else if self.service_key.id() != expected.signer {
             "the service's key is not the one that the operator bound"
         } else if expected.route.is_some() != self.address.is_some() {
-            "a service has an address to listen at if and only if it takes traffic"
+            "a listening address must be set exactly when the service has a route"
         } else if expected.route.is_none() != self.socket.is_some() {
-            "a service has a socket to answer questions at if and only if it takes no traffic"
+            "a presence socket must be set exactly when the service has no route"
         } else if expected.needs_write_lease != self.write_lease.is_some() {
-            "a service has a write lease's path if and only if it has state to write"
+            "a write lease path must be set exactly when the service writes state"
         } else {
             return Ok(self);
         };
-        Err(HandoverError::Mismatch(wrong))
+        Err(HandoverError::Mismatch(problem))
     }
 }
 
@@ -195,7 +196,7 @@ fn address() -> Result<Option<SocketAddr>, HandoverError> {
     }
 }
 
-/// A secret, from the file that the variable names, or else from a passed descriptor.
+/// Reads a secret from the file named by the environment variable, or else from an inherited descriptor.
 fn secret(name: &'static str) -> Result<Vec<u8>, HandoverError> {
     let read = || {
         let mut file = match std::env::var_os(name) {
@@ -205,10 +206,10 @@ fn secret(name: &'static str) -> Result<Vec<u8>, HandoverError> {
                 None => return Ok(None),
             },
         };
-        // From the beginning, whoever read a passed one before.
+        // An inherited descriptor shares its offset with earlier readers.
         file.rewind()?;
         let mut bytes = Vec::new();
-        file.take(MOST_SECRET_BYTES).read_to_end(&mut bytes)?;
+        file.take(MAX_SECRET_BYTES).read_to_end(&mut bytes)?;
         Ok(Some(bytes))
     };
     let secret = read().map_err(|source| HandoverError::Secret { name, source })?;

@@ -1,5 +1,5 @@
-//! The right to write, as a service holds it: taken when Idunn grants it, let go when the last write has ended after
-//! Idunn took it back.
+//! The service's side of the write lease. The lease is acquired when Idunn grants it, and released when Idunn has
+//! revoked it and all in-flight writes have finished.
 
 mod file;
 mod lock;
@@ -15,38 +15,38 @@ use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// A process's hold on its target's write lease. Clones are the same hold.
+/// A handle to the target's write lease. Clones share state.
 ///
-/// It has the lease while the record names this process and this process holds the lock beside it. A background thread
-/// takes and leaves the lease within moments of the record's change, whether anybody writes or not.
+/// A process holds the lease while the lease record names it and it holds the record's lock file. A background thread
+/// reacts to grants and revocations promptly, even if the service is not writing.
 #[derive(Clone, Debug)]
 pub struct WriteLease(Kind);
 
 #[derive(Clone, Debug)]
 enum Kind {
     /// Without Idunn, for development.
-    Alone,
-    /// A service that was started without a lease's path.
-    Never,
-    Managed(Arc<Hold>),
+    Standalone,
+    /// A stateless service, which has no lease.
+    Stateless,
+    Managed(Arc<Shared>),
 }
 
-/// This process may not write now. Its client should try again: another process may, or this one soon.
+/// This process does not hold the write lease. The client should retry, and may then reach the new holder.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this process may not write now: {0}; try again")]
 pub struct NoLease(String);
 
-/// One write in progress. The lease is not let go before it is dropped, so keep it until the write is on the disk.
+/// Keeps the lease from being released during a write. Hold it until the write is durable.
 #[derive(Debug)]
 #[must_use = "the write must happen while this is held"]
 pub struct WriteGuard {
     lease: Digest,
-    hold: Option<Arc<Hold>>,
+    shared: Option<Arc<Shared>>,
 }
 
 impl WriteGuard {
-    /// Which lease the write happens under. When it is another than that of the last write, another process may have
-    /// written since: read the state again before changing it.
+    /// Returns the digest of the lease. If it differs from that of the previous write, another process may have written
+    /// in between, so reload the state first.
     #[must_use]
     pub fn lease(&self) -> Digest {
         self.lease
@@ -55,23 +55,23 @@ impl WriteGuard {
 
 impl Drop for WriteGuard {
     fn drop(&mut self) {
-        let Some(hold) = &self.hold else { return };
-        let mut state = hold.state();
+        let Some(shared) = &self.shared else { return };
+        let mut state = shared.state();
         if let Some(held) = &mut state.held {
             held.writes -= 1;
         }
-        hold.leave_if_revoked(&mut state);
+        shared.release_if_revoked(&mut state);
     }
 }
 
-/// Stands for the lease of a process without Idunn.
+/// The placeholder lease digest of a process that runs without Idunn.
 fn alone() -> Digest {
     Digest::of("alone")
 }
 
-/// Who this process is, which the record must name.
+/// This process's identity, which the lease record must match.
 #[derive(Debug)]
-struct Me {
+struct Identity {
     target: Name,
     expected: Digest,
     activation: Digest,
@@ -79,8 +79,8 @@ struct Me {
 }
 
 #[derive(Debug)]
-struct Hold {
-    me: Me,
+struct Shared {
+    identity: Identity,
     file: File,
     state: Mutex<State>,
     changed: Condvar,
@@ -90,7 +90,7 @@ struct Hold {
 struct State {
     held: Option<Held>,
     /// Why there is no lease.
-    why: String,
+    reason: String,
 }
 
 #[derive(Debug)]
@@ -104,81 +104,83 @@ struct Held {
 }
 
 impl WriteLease {
-    /// The hold of a process that runs without Idunn and may always write.
+    /// Creates a handle that always allows writes, for running without Idunn.
     pub(crate) fn alone() -> Self {
-        Self(Kind::Alone)
+        Self(Kind::Standalone)
     }
 
-    /// The hold of a service that has no state of its own.
+    /// Creates a handle that never allows writes, for a stateless service.
     pub(crate) fn never() -> Self {
-        Self(Kind::Never)
+        Self(Kind::Stateless)
     }
 
-    /// Waits for a lease at `path` for this activation of what was expected.
+    /// Creates a handle that watches `path` for a lease granted to this instance.
     pub(crate) fn managed(
         path: PathBuf,
         expected: &Expected,
         activation: Digest,
         instance: Digest,
     ) -> io::Result<Self> {
-        let me = Me { target: expected.target.clone(), expected: expected.digest(), activation, instance };
-        let state = State { held: None, why: "no lease was granted yet".to_owned() };
+        let identity = Identity { target: expected.target.clone(), expected: expected.digest(), activation, instance };
+        let state = State { held: None, reason: "no lease was granted yet".to_owned() };
         let file = File::new(path, Options::default());
-        let hold = Arc::new(Hold { me, file, state: Mutex::new(state), changed: Condvar::new() });
-        watch::start(&hold)?;
-        Ok(Self(Kind::Managed(hold)))
+        let shared = Arc::new(Shared { identity, file, state: Mutex::new(state), changed: Condvar::new() });
+        watch::start(&shared)?;
+        Ok(Self(Kind::Managed(shared)))
     }
 
-    /// Begins a write. Costs one look at a directory entry.
+    /// Begins a write. Costs one `lstat` while the lease is held.
     ///
     /// # Errors
     /// When this process has no lease now. Nothing may be written then; the client should try again.
     pub fn write(&self) -> Result<WriteGuard, NoLease> {
-        let hold = match &self.0 {
-            Kind::Alone => return Ok(WriteGuard { lease: alone(), hold: None }),
-            Kind::Never => return Err(NoLease("it was started without a write lease".to_owned())),
-            Kind::Managed(hold) => hold,
+        let shared = match &self.0 {
+            Kind::Standalone => return Ok(WriteGuard { lease: alone(), shared: None }),
+            Kind::Stateless => return Err(NoLease("it was started without a write lease".to_owned())),
+            Kind::Managed(shared) => shared,
         };
-        let mut state = hold.state();
-        hold.refresh(&mut state);
-        let State { held, why } = &mut *state;
+        let mut state = shared.state();
+        shared.refresh(&mut state);
+        let State { held, reason } = &mut *state;
         match held {
             Some(held) if !held.revoked => {
                 held.writes += 1;
-                Ok(WriteGuard { lease: held.lease, hold: Some(hold.clone()) })
+                Ok(WriteGuard { lease: held.lease, shared: Some(shared.clone()) })
             }
             Some(_) => Err(NoLease("its lease was revoked".to_owned())),
-            None => Err(NoLease(why.clone())),
+            None => Err(NoLease(reason.clone())),
         }
     }
 
     /// The digest of the lease under which this process can write now; `None` when it cannot.
     #[must_use]
     pub fn current(&self) -> Option<Digest> {
-        let hold = match &self.0 {
-            Kind::Alone => return Some(alone()),
-            Kind::Never => return None,
-            Kind::Managed(hold) => hold,
+        let shared = match &self.0 {
+            Kind::Standalone => return Some(alone()),
+            Kind::Stateless => return None,
+            Kind::Managed(shared) => shared,
         };
-        let mut state = hold.state();
-        hold.refresh(&mut state);
+        let mut state = shared.state();
+        shared.refresh(&mut state);
         state.current()
     }
 
-    /// Waits until the lease is another than `known`, at most for `limit`, and returns what it is then.
+    /// Waits up to `timeout` for the lease to differ from `known`, and returns the current lease.
     #[must_use]
-    pub fn changed(&self, known: Option<Digest>, limit: Duration) -> Option<Digest> {
-        let Kind::Managed(hold) = &self.0 else {
+    pub fn changed(&self, known: Option<Digest>, timeout: Duration) -> Option<Digest> {
+        let Kind::Managed(shared) = &self.0 else {
             if self.current() == known {
-                std::thread::sleep(limit);
+                std::thread::sleep(timeout);
             }
             return self.current();
         };
         let start = Instant::now();
-        let mut state = hold.state();
+        let mut state = shared.state();
         while state.current() == known {
-            let Some(left) = limit.checked_sub(start.elapsed()).filter(|left| !left.is_zero()) else { break };
-            state = hold.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            let Some(remaining) = timeout.checked_sub(start.elapsed()).filter(|remaining| !remaining.is_zero()) else {
+                break;
+            };
+            state = shared.changed.wait_timeout(state, remaining).unwrap_or_else(PoisonError::into_inner).0;
         }
         state.current()
     }
@@ -190,51 +192,51 @@ impl State {
     }
 }
 
-impl Hold {
+impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes the hold what the record says now.
+    /// Acquires or releases the lease to match the record on disk.
     fn refresh(&self, state: &mut State) {
         if let Some(held) = &mut state.held {
-            // The record is only ever replaced or removed. If that cannot be told, this process does not write.
+            // The record is only ever replaced or removed. Treat a failed check as a revocation.
             if !held.revoked && !self.file.is_current(&held.record).unwrap_or(false) {
                 held.revoked = true;
                 self.changed.notify_all();
             }
-            self.leave_if_revoked(state);
+            self.release_if_revoked(state);
         }
         if state.held.is_none() {
-            match self.take() {
+            match self.try_acquire() {
                 Ok(held) => {
                     state.held = Some(held);
                     self.changed.notify_all();
                 }
-                Err(why) => state.why = why,
+                Err(reason) => state.reason = reason,
             }
         }
     }
 
-    fn leave_if_revoked(&self, state: &mut State) {
+    fn release_if_revoked(&self, state: &mut State) {
         if let Some(held) = state.held.take_if(|held| held.revoked && held.writes == 0) {
             lock::unlock(&held.lock);
-            "its lease was revoked".clone_into(&mut state.why);
+            "its lease was revoked".clone_into(&mut state.reason);
         }
     }
 
-    /// Takes the lock if the record names this process, and looks at the record again under it.
-    fn take(&self) -> Result<Held, String> {
+    /// Takes the lock if the record names this process, then rechecks the record under the lock.
+    fn try_acquire(&self) -> Result<Held, String> {
         let path = self.file.path().display();
         let record = self.file.read().map_err(|error| error.to_string())?;
-        let lease: Option<Lease> = record.get(self.me.target.as_str()).map_err(|error| error.to_string())?;
+        let lease: Option<Lease> = record.get(self.identity.target.as_str()).map_err(|error| error.to_string())?;
         let lease = lease.ok_or_else(|| format!("no lease is granted at {path}"))?;
-        if !self.me.is_named_by(&lease) {
-            return Err(format!("the lease at {path} is another instance's"));
+        if !self.identity.is_named_by(&lease) {
+            return Err(format!("the lease at {path} belongs to another instance"));
         }
         let failed = |error: io::Error| format!("cannot lock {path}.lock: {error}");
         let lock = lock::open(self.file.path()).map_err(failed)?;
-        // Idunn has it while it writes the record, and tells so by closing it.
+        // Idunn holds the lock while it writes the record. Its close triggers an inotify event and a retry.
         if !lock::try_lock(&lock, lock::Kind::Shared).map_err(failed)? {
             return Err(format!("{path}.lock is held by Idunn"));
         }
@@ -246,7 +248,7 @@ impl Hold {
     }
 }
 
-impl Me {
+impl Identity {
     fn is_named_by(&self, lease: &Lease) -> bool {
         (&lease.target, lease.expected, lease.activation, lease.instance)
             == (&self.target, self.expected, self.activation, self.instance)

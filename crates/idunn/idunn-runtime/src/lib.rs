@@ -1,7 +1,7 @@
-//! What a service needs to run under Idunn, and the records that both sides read.
+//! The library for services that run under Idunn, and the records that they exchange with it.
 //!
-//! A service opens its [`Service`], listens where that says, answers questions about its presence, reports how it is,
-//! and takes a [`WriteGuard`] around each write of its state:
+//! A service creates a [`Service`], listens on its address, reports its health, and responds to Idunn's challenges with
+//! a *presence*: a signed statement of its identity and health. It holds a [`WriteGuard`] during each write:
 //!
 //! ```text
 //! let service = Service::from_environment()?;              // or Service::alone(), to run without Idunn
@@ -9,15 +9,16 @@
 //! service.report(Health::Active, "");
 //! ...                                                      // POST /cultnet/snapshot:
 //! let answer = service.answer(&request_body)?;
-//! ...                                                      // before a write, until it is on the disk:
-//! let guard = service.lease().write()?;                    // refused: answer "503, try again"
+//! ...                                                      // hold until the write is durable:
+//! let guard = service.lease().write()?;                    // on error, respond with 503
 //! ```
 //!
-//! A worker, to which nobody connects, calls [`Service::attend`] instead of listening.
+//! A worker without a network endpoint calls [`Service::attend`] instead of listening.
 //!
-//! `docs/idunn-wire-format.md` tells the same to services in other languages.
+//! `docs/idunn-wire-format.md` specifies the protocol for services in other languages.
 
 mod ask;
+mod deprecated;
 mod digest;
 mod handover;
 mod lease;
@@ -29,6 +30,7 @@ mod signing;
 mod wire;
 
 pub use ask::{AskError, ask, ask_over};
+pub use deprecated::*;
 pub use digest::{Digest, ParseDigestError};
 pub use handover::{
     ACTIVATION_KEY, BUNDLE, Bundle, CANDIDATE_BIND, Handover, HandoverError, PRESENCE_IDENTITY, PRESENCE_SOCKET,
@@ -45,14 +47,11 @@ pub use records::{
 pub use service::{Service, ServiceError};
 pub use signing::{IdentityId, KeyFileError, ParseIdentityError, PublicKey, Role, SigningKey, new_seed};
 pub use wire::{
-    AnswerError, CONTENT_TYPE, MOST_ANSWER_BYTES, MOST_REQUEST_BYTES, PATH, RequestError, presence_of, read_frame,
+    AnswerError, CONTENT_TYPE, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, PATH, RequestError, presence_of, read_frame,
     request, write_frame,
 };
 
-/// Milliseconds since 1970, as records tell times.
-///
-/// # Panics
-/// Never: a clock before 1970 reads as 1970.
+/// Returns the Unix time in milliseconds, as used in records, or zero if the clock is before 1970.
 #[must_use]
 pub fn unix_millis() -> u64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();

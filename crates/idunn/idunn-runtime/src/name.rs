@@ -1,10 +1,10 @@
-//! Names of targets, runtimes, capabilities and whatever else people choose.
+//! Validated names of targets, runtimes, capabilities and other user-defined objects.
 
 use serde::{Deserialize, Deserializer, Serialize, de};
 use std::fmt;
 use std::str::FromStr;
 
-const MOST: usize = 96;
+const MAX_LEN: usize = 96;
 
 /// A name: 1 to 96 characters of `a-z0-9-_.:`, of which the first is a letter or a digit. Safe as a file name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
@@ -12,7 +12,7 @@ const MOST: usize = 96;
 pub struct Name(String);
 
 impl Name {
-    /// The text.
+    /// Returns the name as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -31,10 +31,10 @@ impl fmt::Debug for Name {
     }
 }
 
-/// The text is no name.
+/// The string is not a valid name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is no name: expected 1 to {MOST} characters of a-z, 0-9, `-`, `_`, `.` and `:`, beginning with a letter or a digit"
+    "{0:?} is not a valid name: expected 1 to {MAX_LEN} characters of a-z, 0-9, `-`, `_`, `.` and `:`, beginning with a letter or a digit"
 )]
 pub struct ParseNameError(String);
 
@@ -42,11 +42,11 @@ impl FromStr for Name {
     type Err = ParseNameError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-        let fits = text.len() <= MOST
-            && text.bytes().next().is_some_and(plain)
-            && text.bytes().all(|byte| plain(byte) || b"-_.:".contains(&byte));
-        if fits { Ok(Self(text.to_owned())) } else { Err(ParseNameError(text.chars().take(MOST + 1).collect())) }
+        let alphanumeric = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+        let valid = text.len() <= MAX_LEN
+            && text.bytes().next().is_some_and(alphanumeric)
+            && text.bytes().all(|byte| alphanumeric(byte) || b"-_.:".contains(&byte));
+        if valid { Ok(Self(text.to_owned())) } else { Err(ParseNameError(text.chars().take(MAX_LEN + 1).collect())) }
     }
 }
 
@@ -58,17 +58,17 @@ impl<'de> Deserialize<'de> for Name {
 
 #[cfg(test)]
 mod tests {
-    //! What may be a name.
+    //! Tests of name validation.
 
     use super::*;
 
     #[test]
-    fn names_are_plain() {
+    fn names_are_validated() {
         for name in ["a", "lantern", "profile:full", "odin.verse-rendezvous", "9_lives"] {
             assert_eq!(name.parse::<Name>().map(|name| name.to_string()), Ok(name.to_owned()));
         }
         for wrong in ["", ".", "..", "-x", "A", "a/b", "a b", "a\n", "ä", &"x".repeat(97)] {
-            assert!(wrong.parse::<Name>().is_err(), "{wrong:?}");
+            assert_eq!(wrong.parse::<Name>(), Err(ParseNameError(wrong.to_owned())));
         }
     }
 }

@@ -1,11 +1,11 @@
-//! The records that cross the border between Idunn and a service. Their fields stand in the order of their bytes.
+//! The records exchanged between Idunn and a service. The order of their fields defines the wire format.
 
 use crate::signing::{IdentityId, PublicKey, Role, SigningKey};
 use crate::{Digest, Name};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// Makes a struct a record, and gives it the digest by which other records name it.
+/// Implements `Record`, `digest` and `bytes` for a struct.
 macro_rules! record {
     ($record:ty, $kind:literal, $version:literal) => {
         impl cultcache::Record for $record {
@@ -14,13 +14,13 @@ macro_rules! record {
         }
 
         impl $record {
-            /// The digest of its bytes, by which other records name it.
+            /// Returns the digest of the encoded record, by which other records refer to it.
             #[must_use]
             pub fn digest(&self) -> Digest {
                 Digest::of(self.bytes())
             }
 
-            /// Its one form in bytes.
+            /// Returns the canonical encoding.
             #[must_use]
             pub fn bytes(&self) -> Vec<u8> {
                 cultcache::encode(self).expect("numbers, text and bytes can be written")
@@ -36,7 +36,7 @@ record!(Lease, "idunn.process_write_lease", ".v1");
 record!(TrustAnchor, "gamecult.service_trust_anchor", ".v1");
 record!(Presence, "gamecult.runtime_presence_health", ".v2");
 
-/// How a service speaks.
+/// A service's network protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Transport {
@@ -48,7 +48,7 @@ pub enum Transport {
     Udp,
     /// CultNet's reliable datagrams.
     Rudp,
-    /// Nothing that Idunn routes.
+    /// No endpoint that Idunn routes to.
     Private,
 }
 
@@ -67,42 +67,42 @@ impl Transport {
     }
 }
 
-/// Something that a service can do for others.
+/// An interface that a service provides to others.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Capability {
-    /// What it is.
+    /// The capability's name.
     pub capability: Name,
-    /// The schema in which it speaks.
+    /// Its message schema.
     pub schema: Name,
-    /// Compared as it is: a provider fits when it is the same.
+    /// A version string, which must match the consumer's exactly.
     pub compatibility: String,
-    /// How many users it can have; of an expectation, the least.
+    /// The number of consumers supported. In an [`Expected`] record, this is a minimum.
     pub capacity: u32,
 }
 
 impl Capability {
-    /// What has to be the same for whoever needs it: the capability, its schema and its version.
+    /// Returns the name, schema and version that a dependency must match.
     #[must_use]
     pub fn interface(&self) -> (&Name, &Name, &str) {
         (&self.capability, &self.schema, &self.compatibility)
     }
 }
 
-/// How much a service depends on a capability.
+/// The type of a dependency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DependencyKind {
-    /// Must be there before the process starts.
+    /// Must be available before the process starts.
     Bootstrap,
-    /// Must be there.
+    /// Must be available.
     Required,
-    /// Is used when it is there.
+    /// Used if available.
     Optional,
-    /// One for all, never started for this service alone.
+    /// Shared by all services, and never started just for this one.
     SharedInfrastructure,
-    /// For this service alone.
+    /// Dedicated to this service.
     Private,
-    /// Not run by Idunn; the operator says where it is.
+    /// Not managed by Idunn. The operator configures its endpoint.
     ExternalOperatorBinding,
 }
 
@@ -116,74 +116,74 @@ pub enum Startup {
     BeforePromotion,
 }
 
-/// A capability that a service needs, and who provides it.
+/// A capability that a service needs, and its resolved provider.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Dependency {
-    /// How much it is needed.
+    /// The type of dependency.
     pub kind: DependencyKind,
-    /// What is needed.
+    /// The capability's name.
     pub capability: Name,
-    /// In which schema.
+    /// Its message schema.
     pub schema: Name,
-    /// Compared as it is.
+    /// A version string, which must match the provider's exactly.
     pub compatibility: String,
-    /// The least capacity.
+    /// The minimum capacity of the provider.
     pub minimum_capacity: u32,
     /// When it is needed.
     pub startup: Startup,
-    /// The provider that was chosen: a target, or the operator's name of it.
+    /// The selected provider: a target, or the operator's name for an external one.
     pub provider: Option<Name>,
-    /// Who says so: `idunn` or `operator`.
+    /// The source of that selection: `idunn` or `operator`.
     pub provider_authority: Option<Name>,
-    /// What was expected of the provider when it was chosen.
+    /// Digest of the provider's [`Expected`] record at the time of selection.
     pub provider_expected: Option<Digest>,
-    /// Where it is.
+    /// The provider's endpoint.
     pub provider_endpoint: Option<String>,
 }
 
 impl Dependency {
-    /// What has to be the same of a provider: the capability, its schema and its version.
+    /// Returns the name, schema and version that a provider must match.
     #[must_use]
     pub fn interface(&self) -> (&Name, &Name, &str) {
         (&self.capability, &self.schema, &self.compatibility)
     }
 }
 
-/// Where an incarnation takes traffic.
+/// The endpoints of an incarnation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {
     /// The route's name.
     pub route: Name,
-    /// How it speaks.
+    /// The network protocol.
     pub transport: Transport,
-    /// Where clients reach whoever is admitted.
+    /// The endpoint for clients, which forwards to the admitted process.
     pub stable_endpoint: String,
     /// Where this incarnation listens.
     pub candidate_endpoint: String,
 }
 
-/// `idunn.expected_incarnation`: what Idunn sealed, as far as others may know.
+/// `idunn.expected_incarnation`: the public description of a sealed incarnation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expected {
     /// The target.
     pub target: Name,
-    /// The plan it was made by.
+    /// The deployment plan.
     pub plan: Digest,
     /// The incarnation.
     pub incarnation: Digest,
     /// The sealed release.
     pub release: Digest,
-    /// Where the source is from.
+    /// The source repository.
     pub source_repository: String,
     /// The exact commit.
     pub source_revision: String,
     /// The recipe.
     pub recipe: Digest,
-    /// Who it is while it runs.
+    /// The runtime ID, which names the service on its host.
     pub runtime: Name,
-    /// Whose signature its presence must have.
+    /// The identity that must sign its presence.
     pub signer: IdentityId,
-    /// What its health means.
+    /// The contract that defines its health states.
     pub health_contract: Name,
     /// The program.
     pub artifact: Digest,
@@ -193,24 +193,24 @@ pub struct Expected {
     pub state_contract: Option<Digest>,
     /// Whether it may write only with a lease.
     pub needs_write_lease: bool,
-    /// Where it takes traffic, if it does.
+    /// Its route, if any.
     pub route: Option<Route>,
-    /// What it provides.
+    /// The capabilities that it provides.
     pub capabilities: BTreeSet<Capability>,
-    /// What it needs.
+    /// The capabilities that it depends on.
     pub dependencies: BTreeSet<Dependency>,
 }
 
 impl Expected {
-    /// Its key, and that of the activation and the lease that belong to it, where several incarnations stand side by
-    /// side: `<target>@<digest>`.
+    /// Returns `<target>@<digest>`: the key of this record, its activation and its lease in a file that holds several
+    /// incarnations.
     #[must_use]
     pub fn key(&self) -> String {
         format!("{}@{}", self.target, self.digest())
     }
 }
 
-/// The one algorithm of signatures.
+/// The signature algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Algorithm {
@@ -219,26 +219,26 @@ pub enum Algorithm {
     Ed25519,
 }
 
-/// `idunn.runtime_activation`: one start of an incarnation, with the key that only this start has.
+/// `idunn.runtime_activation`: one start of an incarnation, with a key unique to that process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Activation {
     /// Digest of the [`Expected`] record.
     pub expected: Digest,
-    /// Who it is while it runs.
+    /// The runtime ID, which names the service on its host.
     pub runtime: Name,
-    /// The process that is meant, and no later one.
+    /// The unique ID of the process.
     pub instance: Digest,
-    /// The identity of the key of this start.
+    /// The identity of the activation key.
     pub signer: IdentityId,
-    /// That key.
+    /// The public activation key.
     pub public_key: PublicKey,
-    /// When, in milliseconds since 1970.
+    /// The record's creation time, in Unix milliseconds.
     pub issued_at: u64,
-    /// The Idunn that activated it.
+    /// The identity of the issuing Idunn daemon.
     pub issuer: IdentityId,
-    /// How it is signed.
+    /// The signature algorithm.
     pub algorithm: Algorithm,
-    /// Idunn's signature of this record without it.
+    /// Idunn's signature, computed with this field empty.
     #[serde(with = "serde_bytes")]
     pub signature: Vec<u8>,
 }
@@ -246,7 +246,7 @@ pub struct Activation {
 impl Activation {
     const PURPOSE: &str = "idunn.runtime_activation.v2";
 
-    /// Activates an instance of what is expected, with the public half of a key that was made for it.
+    /// Issues a signed activation for `instance`, whose public activation key is `key`.
     #[must_use]
     pub fn issue(expected: &Expected, instance: Digest, key: PublicKey, issued_at: u64, idunn: &SigningKey) -> Self {
         let mut activation = Self {
@@ -273,15 +273,15 @@ impl Activation {
     }
 }
 
-/// `idunn.activation_issuer`: the key by which whoever reads activations knows that this host's Idunn issued them.
+/// `idunn.activation_issuer`: the key for verifying activations issued by this host's Idunn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Issuer {
-    /// Its public half.
+    /// The public key.
     pub public_key: PublicKey,
 }
 
 impl Issuer {
-    /// The key of the one record.
+    /// The key under which this record is stored.
     pub const KEY: &str = "idunn";
 }
 
@@ -304,20 +304,20 @@ pub struct Lease {
     pub state_generation: Option<Name>,
     /// The contract of the state.
     pub state_contract: Option<Digest>,
-    /// Who it is while it runs.
+    /// The runtime ID, which names the service on its host.
     pub runtime: Name,
     /// The process.
     pub instance: Digest,
-    /// Digest of the [`Presence`] that it showed before it was granted.
+    /// Digest of the process's [`Presence`] before the grant.
     pub warming_presence: Digest,
-    /// One more than that of the lease before.
+    /// Incremented with each grant.
     pub epoch: u64,
-    /// When, in milliseconds since 1970.
+    /// The record's creation time, in Unix milliseconds.
     pub issued_at: u64,
 }
 
 impl Lease {
-    /// The lease for an instance that showed this presence.
+    /// Creates a lease for the instance that returned the presence `warming`.
     #[must_use]
     pub fn issue(expected: &Expected, activation: &Activation, warming: &Presence, epoch: u64, issued_at: u64) -> Self {
         Self {
@@ -338,37 +338,37 @@ impl Lease {
     }
 }
 
-/// `gamecult.service_trust_anchor`: whose signature a service's presence must have. Root binds it.
+/// `gamecult.service_trust_anchor`: the key that root has authorized to sign a service's presence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrustAnchor {
-    /// Its own name, which is also its key: `root/<target>/runtime-presence`.
+    /// The record's ID and storage key: `root/<target>/runtime-presence`.
     pub id: String,
     /// The target.
     pub service: Name,
-    /// Who it is while it runs.
+    /// The runtime ID, which names the service on its host.
     pub runtime: Name,
     /// The identity.
     pub signer: IdentityId,
     /// Its key.
     pub public_key: PublicKey,
-    /// How it signs.
+    /// The signature algorithm.
     pub algorithm: Algorithm,
-    /// What it may sign for.
+    /// The signature purpose that the key is trusted for.
     pub purpose: String,
-    /// What it may sign.
+    /// The schema that the key may sign.
     pub signed_schema: String,
-    /// Who bound it: `root`.
+    /// The authorizing user, always `root`.
     pub authority: String,
-    /// When, in milliseconds since 1970.
+    /// The record's creation time, in Unix milliseconds.
     pub bound_at: u64,
-    /// Until when, in milliseconds since 1970.
+    /// The expiry time, in Unix milliseconds.
     pub expires_at: Option<u64>,
     /// Always false: the record has no secret.
     pub private_state_exposed: bool,
 }
 
 impl TrustAnchor {
-    /// The key of the one for a service's presence, which is also its id.
+    /// Returns the ID and storage key of a target's trust anchor.
     #[must_use]
     pub fn key(target: &Name) -> String {
         format!("root/{target}/runtime-presence")
@@ -394,22 +394,22 @@ impl TrustAnchor {
     }
 }
 
-/// How a service is.
+/// A service's self-reported health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Health {
-    /// It gets ready, or could write but has no lease yet.
+    /// Starting up, or waiting for the write lease.
     Warming,
-    /// It does all that it is for.
+    /// Fully functional.
     Active,
-    /// It does some of it.
+    /// Partly functional.
     Degraded,
-    /// It does not work and will not by itself.
+    /// Not functional, and not expected to recover.
     Failed,
 }
 
-/// `gamecult.runtime_presence_health`: what a running service says about itself, signed with its own key and with that
-/// of its activation.
+/// `gamecult.runtime_presence_health`: a running service's identity and health, signed with both the service key and
+/// the activation key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Presence {
     /// The target.
@@ -428,29 +428,29 @@ pub struct Presence {
     pub state_generation: Option<Name>,
     /// The contract of the state.
     pub state_contract: Option<Digest>,
-    /// Who it is while it runs.
+    /// The runtime ID, which names the service on its host.
     pub runtime: Name,
     /// The process.
     pub instance: Digest,
     /// Where it listens, if it takes traffic.
     pub bound_endpoint: Option<String>,
-    /// What it provides.
+    /// The capabilities that it provides.
     pub capabilities: BTreeSet<Capability>,
-    /// What its health means.
+    /// The contract that defines its health states.
     pub health_contract: Name,
-    /// How it is.
+    /// The reported health.
     pub state: Health,
-    /// The question that this answers, and then the service's own words: at most 512 bytes.
+    /// The challenge's nonce, followed by the service's status message. At most 512 bytes.
     pub detail: String,
     /// Digest of the [`Lease`] under which it can write now.
     pub lease: Option<Digest>,
     /// The identity of the service.
     pub signer: IdentityId,
-    /// Rises with every presence of one activation, from 1.
+    /// Incremented with each presence of an activation, starting at 1.
     pub sequence: u64,
-    /// When, in milliseconds since 1970.
+    /// The record's creation time, in Unix milliseconds.
     pub observed_at: u64,
-    /// How it is signed.
+    /// The signature algorithm.
     pub algorithm: Algorithm,
     /// The service's signature of this record without signatures.
     #[serde(with = "serde_bytes")]
@@ -475,13 +475,13 @@ impl Presence {
         self
     }
 
-    /// Whether this key of a service signed it.
+    /// Verifies the service signature with `key`.
     #[must_use]
     pub fn is_signed_by_service(&self, key: &PublicKey) -> bool {
         key.verifies(Role::Service, Self::PURPOSE, &self.unsigned_bytes(), &self.signature)
     }
 
-    /// Whether this key of an activation signed it.
+    /// Verifies the activation signature with `key`.
     #[must_use]
     pub fn is_signed_by_activation(&self, key: &PublicKey) -> bool {
         let payload = self.unsigned_bytes();

@@ -1,4 +1,4 @@
-//! A service's side of the contract: who it is, how it is, and whether it may write.
+//! The main API for services: identity, health reporting, presence responses and the write lease.
 
 use crate::handover::{Bundle, Handover, HandoverError};
 use crate::lease::WriteLease;
@@ -11,17 +11,17 @@ use std::os::unix::net::UnixListener;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// The longest `detail` of a presence, in bytes.
-const MOST_DETAIL_BYTES: usize = 512;
+/// Maximum length of a presence's `detail`.
+const MAX_DETAIL_BYTES: usize = 512;
 
-/// How long whoever asks at the socket may take, and how long it rests after something went wrong there.
-const PATIENCE: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(10);
+/// Read and write timeout on the presence socket.
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// A running service, as Idunn knows it. Clones are the same service.
+/// A handle to the running service. Clones share state.
 #[derive(Clone, Debug)]
 pub struct Service {
-    /// Nothing without Idunn.
+    /// `None` when running without Idunn.
     identity: Option<Arc<Identity>>,
     lease: WriteLease,
 }
@@ -37,14 +37,14 @@ struct Identity {
 struct Status {
     health: Health,
     detail: String,
-    /// Of the last presence.
+    /// The sequence number of the last presence.
     sequence: u64,
 }
 
 /// Why a service cannot run under Idunn.
 #[derive(Debug, thiserror::Error)]
 pub enum ServiceError {
-    /// What it was handed is not enough.
+    /// The startup configuration is missing or invalid.
     #[error(transparent)]
     Handover(#[from] HandoverError),
     /// Its write lease cannot be watched.
@@ -53,18 +53,18 @@ pub enum ServiceError {
 }
 
 impl Service {
-    /// The service that Idunn started this process as. It is [`Health::Warming`].
+    /// Creates the service from the environment set by Idunn. Its initial health is [`Health::Warming`].
     ///
     /// # Errors
-    /// When Idunn did not start it, or handed over something that is missing or wrong.
+    /// If the process was not started by Idunn, or its configuration is invalid.
     pub fn from_environment() -> Result<Self, ServiceError> {
         Self::new(Handover::from_environment()?)
     }
 
-    /// The service of a process that was handed this.
+    /// Creates the service from an explicit configuration.
     ///
     /// # Errors
-    /// When the parts do not belong together, or the write lease cannot be watched.
+    /// If the configuration is inconsistent, or the write lease cannot be watched.
     pub fn new(handover: Handover) -> Result<Self, ServiceError> {
         let handover = handover.checked()?;
         let Bundle { expected, activation: record } = &handover.bundle;
@@ -79,26 +79,26 @@ impl Service {
         Ok(Self { identity: Some(Arc::new(Identity { handover, activation, status })), lease })
     }
 
-    /// A service that runs without Idunn: it has no presence and may always write. For development, and only when the
-    /// user says so: two of them on the same state would both write.
+    /// Creates a standalone service, which has no presence and may always write. Use it only for development, behind an
+    /// explicit flag: nothing prevents two such processes from writing the same state.
     #[must_use]
     pub fn alone() -> Self {
         Self { identity: None, lease: WriteLease::alone() }
     }
 
-    /// Where it must listen, if Idunn says so.
+    /// Returns the listening address assigned by Idunn, if any.
     #[must_use]
     pub fn address(&self) -> Option<SocketAddr> {
         self.identity.as_ref()?.handover.address
     }
 
-    /// The right to write its state.
+    /// Returns the write lease.
     #[must_use]
     pub fn lease(&self) -> &WriteLease {
         &self.lease
     }
 
-    /// Says how the service is from now on, with a few words for the operator. Secrets do not belong there.
+    /// Sets the reported health and a short status message. The message is public and must not contain secrets.
     pub fn report(&self, health: Health, detail: &str) {
         let Some(identity) = &self.identity else { return };
         let mut status = identity.status.lock().unwrap_or_else(PoisonError::into_inner);
@@ -106,57 +106,56 @@ impl Service {
         detail.clone_into(&mut status.detail);
     }
 
-    /// Answers a question about its presence: the body of a request to [`PATH`](crate::PATH), or a frame.
+    /// Handles a presence request, given as the body of a `POST` to [`PATH`](crate::PATH) or as a frame's payload.
     ///
     /// # Errors
-    /// When it is no such question; tell the sender why (HTTP: 400).
-    pub fn answer(&self, question: &[u8]) -> Result<Vec<u8>, RequestError> {
+    /// If the request is invalid. An HTTP service should respond with status 400.
+    pub fn answer(&self, request: &[u8]) -> Result<Vec<u8>, RequestError> {
         let identity = self.identity.as_ref().ok_or(RequestError::Alone)?;
         let target = &identity.handover.bundle.expected.target;
-        wire::answer(question, target, |id| identity.presence(id, self.lease.current()))
+        wire::answer(request, target, |id| identity.presence(id, self.lease.current()))
     }
 
-    /// The answer to a datagram that is a question about its presence; any other is a client's. It is never longer than the
-    /// question, so that nobody can have it sent to others in bulk.
+    /// Handles a datagram if it is a presence request, and otherwise returns `None`. To prevent amplification attacks,
+    /// also returns `None` if the response would be longer than the request.
     #[must_use]
     pub fn answer_datagram(&self, datagram: &[u8]) -> Option<Vec<u8>> {
         self.answer(datagram).ok().filter(|answer| answer.len() <= datagram.len())
     }
 
-    /// Answers questions about a service that takes no traffic, from now on and in a thread of its own. For any other this
-    /// does nothing: it answers where it listens.
+    /// Serves presence requests on a Unix socket, in a background thread. Does nothing for a routed service, which
+    /// handles them on its own listener.
     ///
     /// # Errors
-    /// When there is no socket or thread to be had.
+    /// If the socket or the thread cannot be created.
     pub fn attend(&self) -> io::Result<()> {
         let Some(path) = self.identity.as_ref().and_then(|identity| identity.handover.socket.as_ref()) else {
             return Ok(());
         };
         let (listener, service) = (UnixListener::bind(path)?, self.clone());
-        let answer = move || {
+        let serve = move || {
             loop {
-                let answered = listener.accept().and_then(|(mut connection, _)| {
-                    connection.set_read_timeout(Some(PATIENCE))?;
-                    connection.set_write_timeout(Some(PATIENCE))?;
+                let result = listener.accept().and_then(|(mut connection, _)| {
+                    connection.set_read_timeout(Some(IO_TIMEOUT))?;
+                    connection.set_write_timeout(Some(IO_TIMEOUT))?;
                     service.answer_frames(&mut connection)
                 });
-                // Whoever asked may have gone. If there was no descriptor for it, there may be one later.
-                if answered.is_err() {
-                    std::thread::sleep(PAUSE);
+                // Errors such as a disconnect or too many open files are transient.
+                if result.is_err() {
+                    std::thread::sleep(ACCEPT_RETRY_DELAY);
                 }
             }
         };
-        std::thread::Builder::new().name("presence".to_owned()).spawn(answer).map(drop)
+        std::thread::Builder::new().name("presence".to_owned()).spawn(serve).map(drop)
     }
 
-    /// Answers the questions that come in frames over a connection, until the other side closes it. Set its timeouts
-    /// before.
+    /// Serves framed presence requests until the peer closes the connection. The caller should set timeouts on it.
     ///
     /// # Errors
-    /// When the connection breaks or something else comes than questions.
+    /// On an I/O error or an invalid request.
     pub fn answer_frames(&self, connection: &mut (impl Read + Write)) -> io::Result<()> {
-        while let Some(question) = wire::read_frame(connection, wire::MOST_REQUEST_BYTES)? {
-            let answer = self.answer(&question).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))?;
+        while let Some(request) = wire::read_frame(connection, wire::MAX_REQUEST_BYTES)? {
+            let answer = self.answer(&request).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
             wire::write_frame(connection, &answer)?;
         }
         Ok(())
@@ -164,12 +163,12 @@ impl Service {
 }
 
 impl Identity {
-    fn presence(&self, question: &str, lease: Option<Digest>) -> Presence {
+    fn presence(&self, nonce: &str, lease: Option<Digest>) -> Presence {
         let Bundle { expected, activation } = &self.handover.bundle;
         let (health, detail, sequence) = {
             let mut status = self.status.lock().unwrap_or_else(PoisonError::into_inner);
             status.sequence += 1;
-            (status.health, format!("{question} {}", status.detail), status.sequence)
+            (status.health, format!("{nonce} {}", status.detail), status.sequence)
         };
         let detail = detail.trim_end();
         let endpoint = expected.route.as_ref().zip(self.handover.address);
@@ -188,7 +187,7 @@ impl Identity {
             capabilities: expected.capabilities.clone(),
             health_contract: expected.health_contract.clone(),
             state: health,
-            detail: detail[..detail.floor_char_boundary(MOST_DETAIL_BYTES)].to_owned(),
+            detail: detail[..detail.floor_char_boundary(MAX_DETAIL_BYTES)].to_owned(),
             lease,
             signer: self.handover.service_key.id(),
             sequence,

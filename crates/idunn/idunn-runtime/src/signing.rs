@@ -1,4 +1,4 @@
-//! Who signs what: Ed25519 keys for one purpose each, the identities they prove, and the files they are kept in.
+//! Ed25519 keys with domain separation by role, the identities derived from them, and key files.
 
 #[cfg(test)]
 mod tests;
@@ -16,25 +16,24 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-/// The longest key file that is read.
-const MOST_KEY_FILE_BYTES: u64 = 4096;
+const MAX_KEY_FILE_BYTES: u64 = 4096;
 
-/// What a key is for. Identities and signatures of one role mean nothing in another.
+/// The role of a key. Identities and signatures are valid in one role only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
     /// Idunn itself, which activates instances.
     Idunn,
-    /// A service, for as long as its operator keeps the key.
+    /// A service's long-lived key.
     Service,
-    /// One start of a service; Idunn makes the key and forgets it.
+    /// A key generated for one process. Idunn does not retain it.
     Activation,
-    /// Odin, which correlates what it sees.
+    /// Odin, which signs its topology reports.
     Odin,
 }
 
 impl Role {
-    /// What identities and signatures of this role begin with before they are hashed or signed.
+    /// Returns the domain separation prefixes for identities and for signatures.
     const fn domains(self) -> (&'static str, &'static str) {
         match self {
             Self::Idunn => ("idunn.service-identity.id.v1\0", "idunn.service-identity.signature.v1\0"),
@@ -45,7 +44,7 @@ impl Role {
     }
 }
 
-/// Names a key in its role: 64 hexadecimal digits.
+/// The fingerprint of a key and its role, written as 64 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IdentityId(Digest);
 
@@ -69,9 +68,9 @@ impl fmt::Debug for IdentityId {
     }
 }
 
-/// The text is no identity.
+/// The string is not a valid identity.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no identity: expected 64 lower-case hexadecimal digits")]
+#[error("{0:?} is not a valid identity: expected 64 lower-case hexadecimal digits")]
 pub struct ParseIdentityError(String);
 
 impl FromStr for IdentityId {
@@ -95,13 +94,13 @@ impl<'de> Deserialize<'de> for IdentityId {
     }
 }
 
-/// The public half of a key.
+/// An Ed25519 public key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct PublicKey(ByteArray<32>);
 
 impl PublicKey {
-    /// Whether `signature` is this key's, in this role, for this purpose, over exactly this payload.
+    /// Verifies `signature` for the given role, purpose and payload.
     #[must_use]
     pub fn verifies(&self, role: Role, purpose: &str, payload: &[u8], signature: &[u8]) -> bool {
         let key = UnparsedPublicKey::new(&ED25519, self.0.as_slice());
@@ -109,28 +108,28 @@ impl PublicKey {
     }
 }
 
-/// A whole key, which signs in one role. What it prints does not tell it.
+/// A key pair for one role. Its `Debug` output omits the private key.
 pub struct SigningKey {
     role: Role,
     pair: Ed25519KeyPair,
 }
 
 impl SigningKey {
-    /// The key that grows from a secret seed.
+    /// Derives a key pair from a secret seed.
     #[must_use]
     pub fn from_seed(role: Role, seed: &[u8; 32]) -> Self {
         let pair = Ed25519KeyPair::from_seed_unchecked(seed).expect("a seed of Ed25519 has 32 bytes");
         Self { role, pair }
     }
 
-    /// The public half.
+    /// Returns the public key.
     #[must_use]
     pub fn public_key(&self) -> PublicKey {
         let bytes: [u8; 32] = self.pair.public_key().as_ref().try_into().expect("a key of Ed25519 has 32 bytes");
         PublicKey(ByteArray::new(bytes))
     }
 
-    /// The identity that it proves.
+    /// Returns the key's identity.
     #[must_use]
     pub fn id(&self) -> IdentityId {
         IdentityId::of(self.role, &self.public_key())
@@ -149,7 +148,7 @@ impl fmt::Debug for SigningKey {
     }
 }
 
-/// Lengths stand before what they measure, so that no two purposes and payloads make the same bytes.
+/// Builds the message to sign. Length prefixes make the boundary between purpose and payload unambiguous.
 fn signed_bytes(role: Role, purpose: &str, payload: &[u8]) -> Vec<u8> {
     let mut bytes = role.domains().1.as_bytes().to_vec();
     for part in [purpose.as_bytes(), payload] {
@@ -159,14 +158,14 @@ fn signed_bytes(role: Role, purpose: &str, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// New secret bytes from the system.
+/// Generates a random seed.
 ///
 /// # Errors
-/// When it has none.
+/// If the system's random number generator fails.
 pub fn new_seed() -> io::Result<[u8; 32]> {
     let mut seed = [0; 32];
     let filled = ring::rand::SystemRandom::new().fill(&mut seed);
-    filled.map_err(|_| io::Error::other("the system gives no random bytes"))?;
+    filled.map_err(|_| io::Error::other("the system's random number generator failed"))?;
     Ok(seed)
 }
 
@@ -184,38 +183,38 @@ impl Record for KeyRecord {
 
 const KEY: &str = "key";
 
-/// Why there is no key.
+/// An error creating or loading a key file.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileError {
-    /// The system refused.
+    /// An I/O error.
     #[error("cannot read the key file {path}")]
     Read {
         /// The file.
         path: PathBuf,
-        /// What went wrong.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Others could have read the key or put it there.
+    /// Other users could have read or replaced the key.
     #[error("the key file {path} is refused: {why}")]
     Exposed {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it, and what it must be.
+        /// The problem and a suggested fix.
         why: &'static str,
     },
-    /// The bytes are no key of this role.
-    #[error("this is no key of the role {role:?}")]
+    /// The file does not contain a valid key for this role.
+    #[error("not a valid key for the role {role:?}")]
     Malformed {
-        /// The role that was asked for.
+        /// The expected role.
         role: Role,
     },
     /// A new key could not be stored.
     #[error("cannot write a key file")]
     Write(#[from] cultcache::CommitError),
-    /// There is a key already, which is not lost by writing over it.
+    /// The key file already exists and was not overwritten.
     #[error("the key file {0} exists")]
     Exists(PathBuf),
-    /// There are no random bytes to make a key of.
+    /// The system's random number generator failed.
     #[error("cannot make a key")]
     Random(#[source] io::Error),
 }
@@ -229,11 +228,11 @@ impl SigningKey {
         let seed = new_seed().map_err(KeyFileError::Random)?;
         let exists = || KeyFileError::Exists(path.to_owned());
         let file = cultcache::File::new(path, cultcache::Options::default());
-        let nothing = file.read().map_err(|_| exists())?;
-        if nothing.owner().is_some() {
+        let snapshot = file.read().map_err(|_| exists())?;
+        if snapshot.owner().is_some() {
             return Err(exists());
         }
-        let mut change = nothing.change();
+        let mut change = snapshot.change();
         change.put(KEY, &KeyRecord { role, seed: ByteArray::new(seed) }).expect("a seed can be written");
         match file.commit(change) {
             Ok(_) => Ok(Self::from_seed(role, &seed)),
@@ -242,11 +241,11 @@ impl SigningKey {
         }
     }
 
-    /// Opens the key in a file, if the file can have been read and written by its owner alone: it belongs to this user
-    /// or root, nobody else may open it (mode 0600 or less), and it has one name.
+    /// Loads a key file. It must be owned by this user or root, be inaccessible to group and others, and have exactly
+    /// one hard link.
     ///
     /// # Errors
-    /// When the file is anything else, or holds no key of this role.
+    /// If the file fails these checks or contains no key for this role.
     pub fn open(path: &Path, role: Role) -> Result<Self, KeyFileError> {
         let failed = |source| KeyFileError::Read { path: path.to_owned(), source };
         let exposed = |why| Err(KeyFileError::Exposed { path: path.to_owned(), why });
@@ -255,20 +254,20 @@ impl SigningKey {
         let metadata = file.metadata().map_err(failed)?;
         let user = rustix::process::geteuid().as_raw();
         if !metadata.is_file() {
-            return exposed("it is no regular file");
+            return exposed("it is not a regular file");
         } else if metadata.mode() & 0o077 != 0 {
-            return exposed("others may open it; make its mode 0600, and a new key if they did");
+            return exposed("others may open it; set its mode to 0600, and replace the key if it was exposed");
         } else if metadata.nlink() != 1 {
             return exposed("it has more than one name; remove the other hard links");
         } else if ![user, 0].contains(&metadata.uid()) {
             return exposed("it belongs to another user");
         }
         let mut bytes = Vec::new();
-        file.take(MOST_KEY_FILE_BYTES).read_to_end(&mut bytes).map_err(failed)?;
+        file.take(MAX_KEY_FILE_BYTES).read_to_end(&mut bytes).map_err(failed)?;
         Self::from_file_bytes(&bytes, role)
     }
 
-    /// Takes the key from the bytes of a key file, which came by a way that is private itself.
+    /// Parses the contents of a key file. The caller must have obtained them over a private channel.
     ///
     /// # Errors
     /// When they hold no key of this role.

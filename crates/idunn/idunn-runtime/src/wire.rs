@@ -1,4 +1,4 @@
-//! Questions about a service's presence and their answers, as CultNet writes them: MessagePack maps, over HTTP or in
+//! The CultNet encoding of presence requests and responses: MessagePack maps, sent over HTTP or in length-prefixed
 //! frames.
 
 use crate::Name;
@@ -7,17 +7,17 @@ use cultcache::Record;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read, Write};
 
-/// Where HTTP services take questions, by `POST`.
+/// The HTTP path to which presence requests are posted.
 pub const PATH: &str = "/cultnet/snapshot";
-/// The content type of questions and answers.
+/// The content type of requests and responses.
 pub const CONTENT_TYPE: &str = "application/msgpack";
-/// The longest question that a service reads.
-pub const MOST_REQUEST_BYTES: usize = 16 << 10;
-/// The longest answer that is read.
-pub const MOST_ANSWER_BYTES: usize = 1 << 20;
+/// Maximum size of a request.
+pub const MAX_REQUEST_BYTES: usize = 16 << 10;
+/// Maximum size of a response.
+pub const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
-/// Of a question, so that it fits with the service's own words into the answer.
-const MOST_ID_BYTES: usize = 128;
+/// Maximum length of a message ID. It leaves space for the status message in a presence's `detail`.
+const MAX_ID_BYTES: usize = 128;
 const REQUEST: &str = "cultnet.snapshot_request.v0";
 const RESPONSE: &str = "cultnet.snapshot_response_raw.v0";
 const ENCODING: &str = "messagepack";
@@ -51,41 +51,41 @@ struct Document {
     payload: serde_bytes::ByteBuf,
 }
 
-/// A question that a service does not answer.
+/// The reason that a service rejects a request.
 #[derive(Debug, thiserror::Error)]
 pub enum RequestError {
-    /// It is no question in the known form.
-    #[error("this is no {REQUEST}")]
+    /// The request is malformed.
+    #[error("the request is not a valid {REQUEST}")]
     Malformed(#[source] Option<rmp_serde::decode::Error>),
-    /// It is longer than [`MOST_REQUEST_BYTES`].
-    #[error("the request has more than {MOST_REQUEST_BYTES} bytes")]
+    /// It is longer than [`MAX_REQUEST_BYTES`].
+    #[error("the request has more than {MAX_REQUEST_BYTES} bytes")]
     TooLong,
-    /// Its id could not be repeated in an answer.
-    #[error("the messageId must have 1 to {MOST_ID_BYTES} visible ASCII characters")]
+    /// The message ID is empty, too long or not visible ASCII.
+    #[error("the messageId must have 1 to {MAX_ID_BYTES} visible ASCII characters")]
     MessageId,
-    /// The service runs without Idunn, and has nothing to prove.
+    /// The service runs without Idunn and has no presence.
     #[error("this service runs without Idunn")]
     Alone,
 }
 
-/// An answer that tells no presence.
+/// The reason that a response is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum AnswerError {
-    /// It is no answer in the known form.
-    #[error("the answer is no {RESPONSE}")]
+    /// The response is malformed.
+    #[error("the response is not a valid {RESPONSE}")]
     Malformed(#[source] Option<rmp_serde::decode::Error>),
-    /// It answers another question.
-    #[error("the answer is to another question")]
+    /// The message ID does not match the request's.
+    #[error("the response does not match the request's messageId")]
     OtherQuestion,
-    /// It has no presence of this target.
-    #[error("the answer has no presence of {0}")]
+    /// The response contains no presence for this target.
+    #[error("the response contains no presence for {0}")]
     Missing(Name),
     /// The presence is damaged, or newer than this program.
     #[error("the presence cannot be read")]
     Unreadable(#[source] cultcache::DecodeError),
 }
 
-/// The question for the presence of `target`; the answer repeats `nonce`, see [`Challenge`](crate::Challenge).
+/// Encodes a request for the presence of `target`. See [`Challenge`](crate::Challenge) for `nonce`.
 #[must_use]
 pub fn request(nonce: &str, target: &Name) -> Vec<u8> {
     let request = SnapshotRequest {
@@ -97,12 +97,13 @@ pub fn request(nonce: &str, target: &Name) -> Vec<u8> {
     rmp_serde::to_vec_named(&request).expect("text can be written")
 }
 
-/// The presence of `target` in an answer. That the answer is to this question says nothing yet of who gave it.
+/// Extracts the presence of `target` from a response, without verifying its signatures.
 ///
 /// # Errors
-/// When there is none.
+/// If the response is invalid or does not contain that presence.
 pub fn presence_of(target: &Name, nonce: &str, answer: &[u8]) -> Result<Presence, AnswerError> {
-    let response: SnapshotResponse = rmp_serde::from_slice(answer).map_err(|why| AnswerError::Malformed(Some(why)))?;
+    let response: SnapshotResponse =
+        rmp_serde::from_slice(answer).map_err(|error| AnswerError::Malformed(Some(error)))?;
     if response.schema_version != RESPONSE {
         return Err(AnswerError::Malformed(None));
     }
@@ -118,28 +119,28 @@ pub fn presence_of(target: &Name, nonce: &str, answer: &[u8]) -> Result<Presence
     cultcache::decode(&document.payload).map_err(AnswerError::Unreadable)
 }
 
-/// Answers a question by `presence`, which is asked only when the question is for it, with the question's id.
+/// Builds the response to a request. Calls `presence` with the message ID if the request's filters select it.
 pub(crate) fn answer(
-    question: &[u8],
+    request: &[u8],
     target: &Name,
     presence: impl FnOnce(&str) -> Presence,
 ) -> Result<Vec<u8>, RequestError> {
-    if question.len() > MOST_REQUEST_BYTES {
+    if request.len() > MAX_REQUEST_BYTES {
         return Err(RequestError::TooLong);
     }
-    let question: SnapshotRequest =
-        rmp_serde::from_slice(question).map_err(|why| RequestError::Malformed(Some(why)))?;
-    if question.schema_version != REQUEST {
+    let request: SnapshotRequest =
+        rmp_serde::from_slice(request).map_err(|error| RequestError::Malformed(Some(error)))?;
+    if request.schema_version != REQUEST {
         return Err(RequestError::Malformed(None));
     }
-    let id = question.message_id;
-    if !(1..=MOST_ID_BYTES).contains(&id.len()) || !id.bytes().all(|byte| byte.is_ascii_graphic()) {
+    let id = request.message_id;
+    if !(1..=MAX_ID_BYTES).contains(&id.len()) || !id.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(RequestError::MessageId);
     }
-    let asks =
+    let selects =
         |wanted: &Option<Vec<String>>, own: &str| wanted.as_ref().is_none_or(|all| all.iter().any(|one| one == own));
     let mut documents = Vec::new();
-    if asks(&question.schema_ids, Presence::SCHEMA) && asks(&question.record_keys, target.as_str()) {
+    if selects(&request.schema_ids, Presence::SCHEMA) && selects(&request.record_keys, target.as_str()) {
         let presence = presence(&id);
         let at = i64::try_from(presence.observed_at).ok().and_then(|at| jiff::Timestamp::from_millisecond(at).ok());
         documents.push(Document {
@@ -154,21 +155,23 @@ pub(crate) fn answer(
     Ok(rmp_serde::to_vec_named(&response).expect("text and bytes can be written"))
 }
 
-/// Reads one frame of a TCP service: four bytes of length, the most significant first, and the message. `None` when
-/// the other side closed instead.
+/// Reads one frame: a 4-byte big-endian length, then the message. Returns `None` at the end of the stream.
 ///
 /// # Errors
-/// When the frame is cut off or has more than `most` bytes.
-pub fn read_frame(from: &mut impl Read, most: usize) -> io::Result<Option<Vec<u8>>> {
+/// If the frame is truncated or longer than `max_bytes`.
+pub fn read_frame(from: &mut impl Read, max_bytes: usize) -> io::Result<Option<Vec<u8>>> {
     let mut length = [0; 4];
-    // The first byte tells a closed connection from one that breaks off.
+    // Read one byte first, to distinguish a clean close from a truncated frame.
     if from.read(&mut length[..1])? == 0 {
         return Ok(None);
     }
     from.read_exact(&mut length[1..])?;
     let length = u32::from_be_bytes(length) as usize;
-    if length > most {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a frame of {length} bytes, more than {most}")));
+    if length > max_bytes {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("a frame of {length} bytes, more than {max_bytes}"),
+        ));
     }
     let mut frame = Vec::new();
     from.take(length as u64).read_to_end(&mut frame)?;
@@ -181,7 +184,7 @@ pub fn read_frame(from: &mut impl Read, most: usize) -> io::Result<Option<Vec<u8
 /// Writes one frame, see [`read_frame`].
 ///
 /// # Errors
-/// When the other side does not take it.
+/// On an I/O error.
 pub fn write_frame(to: &mut impl Write, message: &[u8]) -> io::Result<()> {
     let length = u32::try_from(message.len()).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
     to.write_all(&[&length.to_be_bytes(), message].concat())?;

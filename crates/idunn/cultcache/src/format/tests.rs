@@ -1,4 +1,4 @@
-//! What is a file, and what is none.
+//! Tests of parsing and serializing files.
 
 use super::*;
 use proptest::prelude::*;
@@ -12,12 +12,12 @@ fn contents(records: &[(&str, &str, &str)]) -> Contents {
     contents
 }
 
-fn refusal(file: impl Serialize) -> String {
+fn parse_error(file: impl Serialize) -> String {
     Contents::parse(&rmp_serde::to_vec(&file).unwrap()).unwrap_err().to_string()
 }
 
 #[test]
-fn a_file_reads_as_it_is_written_and_order_does_not_matter() {
+fn round_trip_is_independent_of_insertion_order() {
     let one = contents(&[("a", "a.v1", "x"), ("a", "a.v2", "y"), ("b", "b.v1", "x")]);
     let other = contents(&[("b", "b.v1", "x"), ("a", "a.v2", "y"), ("a", "a.v1", "x")]);
     assert_eq!(one.to_bytes(), other.to_bytes());
@@ -25,7 +25,7 @@ fn a_file_reads_as_it_is_written_and_order_does_not_matter() {
 }
 
 #[test]
-fn what_others_say_about_their_schemas_is_kept() {
+fn foreign_catalogue_entries_are_preserved() {
     let entry = Entry("a.v1".into(), "a".into(), "?".into(), "hash".into(), "{}".into(), vec![], vec!["m".into()]);
     let record = ("key", "a.v1", "then", serde_bytes::Bytes::new(b"\xc1"));
     let file = rmp_serde::to_vec(&(MAGIC, [entry], [record])).unwrap();
@@ -37,28 +37,29 @@ fn what_others_say_about_their_schemas_is_kept() {
 }
 
 #[test]
-fn refusals_say_what_is_wrong() {
+fn parse_errors_name_the_cause() {
     let (a, record) = (|| Entry::new("a.v1", "a"), ("key", "a.v1", "then", serde_bytes::Bytes::new(b"")));
     let none: [u8; 0] = [];
     assert_eq!(Contents::parse(&none).unwrap_err().to_string(), "the file is empty");
-    assert_eq!(refusal(("other", [a()], [record])), "it begins with \"other\" instead of `cultcache.store.v1`");
-    assert_eq!(refusal((MAGIC, [a(), a()], [record])), "the schema \"a.v1\" stands twice in its catalogue");
-    assert_eq!(refusal((MAGIC, [a()], [record, record])), "it has the record a \"key\" twice");
-    let missing = refusal((MAGIC, [Entry::new("b.v1", "b")], [record]));
+    assert_eq!(parse_error(("other", [a()], [record])), "it begins with \"other\" instead of `cultcache.store.v1`");
+    assert_eq!(parse_error((MAGIC, [a(), a()], [record])), "the schema \"a.v1\" appears twice in its catalogue");
+    assert_eq!(parse_error((MAGIC, [a()], [record, record])), "it has the record a \"key\" twice");
+    let missing = parse_error((MAGIC, [Entry::new("b.v1", "b")], [record]));
     assert_eq!(missing, "the schema \"a.v1\" of the record \"key\" is missing from its catalogue");
     let mut long = contents(&[("a", "a.v1", "x")]).to_bytes();
     long.extend([0, 0]);
-    assert_eq!(Contents::parse(&long).unwrap_err().to_string(), "2 bytes follow its end");
+    assert_eq!(Contents::parse(&long).unwrap_err().to_string(), "2 trailing bytes");
 }
 
 proptest! {
     #[test]
-    fn no_bytes_can_do_harm(at: usize, byte: u8, cut: usize) {
+    fn corrupt_input_never_panics(at: usize, byte: u8, cut: usize) {
         let mut bytes = contents(&[("a", "a.v1", "x"), ("b", "b.v1", "x")]).to_bytes();
         let at = at % bytes.len();
         bytes[at] = byte;
         let _ = Contents::parse(&bytes);
         bytes.truncate(cut % bytes.len());
-        prop_assert!(Contents::parse(&bytes).is_err(), "a part is never taken for the whole");
+        let error = Contents::parse(&bytes).unwrap_err();
+        prop_assert!(matches!(error, FormatError::Empty | FormatError::Malformed(_) | FormatError::Trailing(_)));
     }
 }

@@ -1,4 +1,4 @@
-//! One form in bytes, and the way between schemas.
+//! Tests of canonical encoding and schema upgrades.
 
 use super::*;
 use proptest::prelude::*;
@@ -42,25 +42,28 @@ fn a_record_is_an_array_that_begins_with_its_schema() {
 }
 
 #[test]
-fn only_one_form_is_accepted() {
+fn only_the_canonical_encoding_is_accepted() {
     let wrong: [&[u8]; 9] = [
         b"",
         b"\x90",
         b"\xc0",
-        b"\x94\xactest.lamp.v2\xa4hall\xc0\xc4\x02\x01", // cut off
-        b"\x94\xactest.lamp.v2\xa4hall\xc0\xc4\x02\x01\x02\x00", // goes on
-        b"\x95\xactest.lamp.v2\xa4hall\xc0\xc4\x02\x01\x02\x00", // a field too many
-        b"\x94\xactest.lamp.v2\xa4hall\xcc\x07\xc4\x02\x01\x02", // a number that is longer than it must be
-        b"\xdc\x00\x04\xactest.lamp.v2\xa4hall\xc0\xc4\x02\x01\x02", // the same of the array
-        b"\x94\xd9\x0ctest.lamp.v2\xa4hall\xc0\xc4\x02\x01\x02", // and of the schema
+        b"\x94\xactest.lamp.v2\xa4hall\xc0\xc4\x02\x01", // truncated
+        b"\x94\xactest.lamp.v2\xa4hall\xc0\xc4\x02\x01\x02\x00", // trailing byte
+        b"\x95\xactest.lamp.v2\xa4hall\xc0\xc4\x02\x01\x02\x00", // extra field
+        b"\x94\xactest.lamp.v2\xa4hall\xcc\x07\xc4\x02\x01\x02", // overlong integer
+        b"\xdc\x00\x04\xactest.lamp.v2\xa4hall\xc0\xc4\x02\x01\x02", // overlong array header
+        b"\x94\xd9\x0ctest.lamp.v2\xa4hall\xc0\xc4\x02\x01\x02", // overlong string header
     ];
     for payload in wrong {
-        assert!(decode::<Lamp>(payload).is_err(), "{payload:x?}");
+        assert!(
+            matches!(decode::<Lamp>(payload), Err(DecodeError::Malformed { .. } | DecodeError::Noncanonical { .. })),
+            "{payload:x?}"
+        );
     }
 }
 
 #[test]
-fn an_older_schema_is_read_and_a_newer_one_is_named() {
+fn older_schema_is_upgraded_and_newer_is_rejected() {
     let payload = encode(&LampV1 { name: "hall".into(), lit: true }).unwrap();
     let stored = Stored { schema: LampV1::SCHEMA, payload: &payload };
     assert_eq!(stored.read::<Lamp>().unwrap().watts, Some(40));
@@ -69,25 +72,25 @@ fn an_older_schema_is_read_and_a_newer_one_is_named() {
 }
 
 #[test]
-fn a_value_that_is_no_struct_is_no_record() {
+fn non_struct_cannot_be_encoded() {
     #[derive(Serialize, Deserialize)]
     struct Number(u8);
     impl Record for Number {
         const TYPE: &'static str = "test.number";
         const SCHEMA: &'static str = "test.number.v1";
     }
-    assert!(encode(&Number(1)).is_err());
+    assert!(encode(&Number(1)).unwrap_err().source.to_string().contains("struct with named fields"));
 }
 
 proptest! {
     #[test]
-    fn every_record_reads_as_it_was_written(name: String, watts: Option<u32>, colour: Vec<u8>) {
+    fn records_round_trip(name: String, watts: Option<u32>, colour: Vec<u8>) {
         let lamp = Lamp { name, watts, colour };
         prop_assert_eq!(decode::<Lamp>(&encode(&lamp).unwrap()).unwrap(), lamp);
     }
 
     #[test]
-    fn bytes_that_are_accepted_are_the_only_ones_of_their_record(
+    fn accepted_payloads_are_canonical(
         at in 0usize..64, byte: u8, name in "[a-z]{0,40}", watts: Option<u32>
     ) {
         let mut payload = encode(&Lamp { name, watts, colour: vec![7; 9] }).unwrap();

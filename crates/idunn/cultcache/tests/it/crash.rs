@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 const FILE: &str = "CULTCACHE_CRASH_FILE";
 const ROUNDS: &str = "CULTCACHE_CRASH_ROUNDS";
 /// Records that every change sets to the same number.
-const TOGETHER: [&str; 3] = ["a", "b", "c"];
+const ATOMIC_KEYS: [&str; 3] = ["a", "b", "c"];
 
-/// The child process: counts until it is killed and tells each number that is stored.
-/// Without the variable this is not the child, and there is nothing to do.
+/// Entry point of the child process: increments a counter until killed, printing each committed value. Does nothing in
+/// a normal test run, where the environment variable is unset.
 #[test]
 fn writer_process() {
     let Ok(path) = std::env::var(FILE) else { return };
@@ -23,12 +23,12 @@ fn writer_process() {
     loop {
         let number = snapshot.get::<Count>("a").unwrap().map_or(0, |count| count.number) + 1;
         let mut change = snapshot.change();
-        for key in TOGETHER {
-            let ballast = ".".repeat(usize::try_from(number * 37 % 5000).unwrap());
-            change.put(key, &Count { number, ballast }).unwrap();
+        for key in ATOMIC_KEYS {
+            let padding = ".".repeat(usize::try_from(number * 37 % 5000).unwrap());
+            change.put(key, &Count { number, padding }).unwrap();
         }
         snapshot = file.commit(change).unwrap();
-        // One write call, so that a kill tears no line.
+        // Use a single write call, so that a kill cannot leave a partial line.
         std::io::stdout().write_all(format!("\nstored {number}\n").as_bytes()).unwrap();
     }
 }
@@ -41,12 +41,19 @@ fn a_writer_killed_at_any_moment_leaves_the_old_generation_or_the_new() {
     let mut changes = 0;
     for round in 0..rounds {
         // Spreads the kills evenly over the microseconds after some acknowledged change.
-        let told = run_and_kill(&file, round % 4, Duration::from_micros(u64::from(round) * 7919 % 1500));
+        let acknowledged = run_and_kill(&file, round % 4, Duration::from_micros(u64::from(round) * 7919 % 1500));
         let counts = file.read().unwrap().list::<Count>();
         assert!(counts.unreadable.is_empty());
         let numbers: Vec<_> = counts.records.values().map(|count| count.number).collect();
-        assert!(numbers.len() == TOGETHER.len() && numbers.iter().all(|number| *number == numbers[0]), "{numbers:?}");
-        assert!((told..=told + 1).contains(&numbers[0]), "{told} was acknowledged, {} is there", numbers[0]);
+        assert!(
+            numbers.len() == ATOMIC_KEYS.len() && numbers.iter().all(|number| *number == numbers[0]),
+            "{numbers:?}"
+        );
+        assert!(
+            (acknowledged..=acknowledged + 1).contains(&numbers[0]),
+            "{acknowledged} was acknowledged, {} is there",
+            numbers[0]
+        );
         file.read_previous().unwrap();
         assert!(names(&directory).len() <= 5, "leftovers do not grow: {:?}", names(&directory));
         changes = numbers[0];
@@ -54,23 +61,23 @@ fn a_writer_killed_at_any_moment_leaves_the_old_generation_or_the_new() {
     assert!(changes >= u64::from(rounds));
 }
 
-/// Returns the last number that was told.
-fn run_and_kill(file: &File, after: u32, then: Duration) -> u64 {
+/// Starts and kills a writer. Returns the last value that it acknowledged.
+fn run_and_kill(file: &File, after: u32, delay: Duration) -> u64 {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "crash::writer_process", "--nocapture", "--test-threads=1"])
         .env(FILE, file.path())
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let (mut told, mut count) = (0, 0);
+    let (mut acknowledged, mut count) = (0, 0);
     for line in BufReader::new(child.stdout.take().unwrap()).lines() {
         let Some(number) = line.unwrap().strip_prefix("stored ").map(|number| number.parse().unwrap()) else {
             continue;
         };
-        (told, count) = (number, count + 1);
+        (acknowledged, count) = (number, count + 1);
         if count == after + 1 {
-            // By the clock: the moment of the kill is the input of this test.
-            let end = Instant::now() + then;
+            // Busy-wait for precision, because the time of the kill is the test's input.
+            let end = Instant::now() + delay;
             while Instant::now() < end {
                 std::hint::spin_loop();
             }
@@ -79,5 +86,5 @@ fn run_and_kill(file: &File, after: u32, then: Duration) -> u64 {
     }
     let status = child.wait().unwrap();
     assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status), Some(9), "not killed by us");
-    told
+    acknowledged
 }

@@ -1,12 +1,12 @@
-//! Files that are no longer what they were, and things that are no files.
+//! Corrupt files, special files, size limits and permissions.
 
 use crate::records::{Lamp, file, lamp, names, put};
-use cultcache::{File, Options, ReadError};
+use cultcache::{CommitError, File, LockError, Options, ReadError};
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 
 #[test]
-fn a_damaged_file_is_never_taken_for_an_empty_one() {
+fn corrupt_file_is_not_treated_as_empty() {
     let directory = tempfile::tempdir().unwrap();
     let file = file(&directory);
     let before = put(&file, "a", &lamp(1));
@@ -15,13 +15,13 @@ fn a_damaged_file_is_never_taken_for_an_empty_one() {
         assert!(matches!(file.read(), Err(ReadError::Malformed { .. })), "{damage:?}");
         let mut change = before.change();
         change.put("b", &lamp(2)).unwrap();
-        assert!(file.commit(change).is_err());
-        assert_eq!(fs::read(file.path()).unwrap(), damage, "nobody writes over it");
+        assert!(matches!(file.commit(change), Err(CommitError::Read(ReadError::Malformed { .. }))));
+        assert_eq!(fs::read(file.path()).unwrap(), damage, "the corrupt file is not overwritten");
     }
 }
 
 #[test]
-fn the_owner_sets_a_damaged_file_aside_and_goes_on_with_the_generation_before() {
+fn recovery_restores_the_previous_generation() {
     let directory = tempfile::tempdir().unwrap();
     let file = file(&directory);
     put(&file, "a", &lamp(1));
@@ -41,14 +41,14 @@ fn the_owner_sets_a_damaged_file_aside_and_goes_on_with_the_generation_before() 
 }
 
 #[test]
-fn without_a_readable_generation_before_the_file_begins_anew() {
+fn recovery_without_a_previous_generation_starts_empty() {
     let directory = tempfile::tempdir().unwrap();
     let file = file(&directory);
     fs::write(file.path(), b"damage").unwrap();
     let recovery = file.recover().unwrap().unwrap();
     assert!(!recovery.restored_previous);
     assert_eq!(file.read().unwrap().owner(), None);
-    assert_eq!(names(&directory).len(), 2, "the lock and what was set aside");
+    assert_eq!(names(&directory).len(), 2, "the lock file and the renamed corrupt file");
 }
 
 #[test]
@@ -56,22 +56,22 @@ fn links_pipes_and_directories_are_refused() {
     let directory = tempfile::tempdir().unwrap();
     let (target, file) = (directory.path().join("target"), file(&directory));
     fs::write(&target, b"").unwrap();
-    let refused = |what: &str| {
-        assert!(matches!(file.read(), Err(ReadError::Io { .. })), "{what}");
-        assert!(file.recover().is_err(), "{what}");
+    let assert_rejected = |case: &str| {
+        assert!(matches!(file.read(), Err(ReadError::Io { .. })), "{case}");
+        assert!(matches!(file.recover(), Err(CommitError::Read(ReadError::Io { .. }))), "{case}");
     };
     symlink(&target, file.path()).unwrap();
-    refused("a link");
+    assert_rejected("a link");
     fs::remove_file(file.path()).unwrap();
     rustix::fs::mkfifoat(rustix::fs::CWD, file.path(), rustix::fs::Mode::RWXU).unwrap();
-    refused("a pipe, which would make a reader wait");
+    assert_rejected("a pipe, which would make a reader wait");
     fs::remove_file(file.path()).unwrap();
     fs::create_dir(file.path()).unwrap();
-    refused("a directory");
+    assert_rejected("a directory");
 }
 
 #[test]
-fn a_link_in_the_place_of_the_lock_or_the_next_generation_leads_nowhere() {
+fn symlinks_at_lock_and_temporary_paths_are_not_followed() {
     let directory = tempfile::tempdir().unwrap();
     let (target, file) = (directory.path().join("target"), file(&directory));
     fs::write(&target, b"untouched").unwrap();
@@ -80,27 +80,30 @@ fn a_link_in_the_place_of_the_lock_or_the_next_generation_leads_nowhere() {
     assert_eq!(fs::read(&target).unwrap(), b"untouched");
     fs::remove_file(directory.path().join("state.cc.lock")).unwrap();
     symlink(&target, directory.path().join("state.cc.lock")).unwrap();
-    assert!(file.recover().is_err());
+    assert!(matches!(file.recover(), Err(CommitError::Lock(LockError::Io { .. }))));
 }
 
 #[test]
-fn bounds_hold_for_readers_and_writers() {
+fn limits_apply_to_reads_and_writes() {
     let directory = tempfile::tempdir().unwrap();
-    let wide = file(&directory);
-    put(&wide, "a", &lamp(1));
-    put(&wide, "b", &lamp(1));
-    let few = File::new(wide.path(), Options { max_records: 1, ..Options::default() });
-    assert_eq!(few.read().unwrap_err().to_string(), format!("{} has more than 1 records", wide.path().display()));
-    let short = File::new(wide.path(), Options { max_bytes: 400, ..Options::default() });
-    let snapshot = short.read().unwrap();
+    let unlimited = file(&directory);
+    put(&unlimited, "a", &lamp(1));
+    put(&unlimited, "b", &lamp(1));
+    let record_limited = File::new(unlimited.path(), Options { max_records: 1, ..Options::default() });
+    assert_eq!(
+        record_limited.read().unwrap_err().to_string(),
+        format!("{} has more than 1 records", unlimited.path().display())
+    );
+    let size_limited = File::new(unlimited.path(), Options { max_bytes: 400, ..Options::default() });
+    let snapshot = size_limited.read().unwrap();
     let mut change = snapshot.change();
     change.put("c".repeat(400).as_str(), &lamp(1)).unwrap();
-    assert!(short.commit(change).unwrap_err().to_string().ends_with("has more than 400 bytes"));
-    assert!(wide.is_current(&snapshot).unwrap());
+    assert!(size_limited.commit(change).unwrap_err().to_string().ends_with("has more than 400 bytes"));
+    assert!(unlimited.is_current(&snapshot).unwrap());
 }
 
 #[test]
-fn a_file_keeps_its_mode_and_a_new_one_has_that_of_the_options() {
+fn configured_mode_applies_only_to_new_files() {
     let directory = tempfile::tempdir().unwrap();
     let file = File::new(directory.path().join("state.cc"), Options { mode: 0o644, ..Options::default() });
     let mode = |name: &str| directory.path().join(name).symlink_metadata().unwrap().mode() & 0o7777;
@@ -112,10 +115,10 @@ fn a_file_keeps_its_mode_and_a_new_one_has_that_of_the_options() {
 }
 
 #[test]
-fn a_file_and_its_lock_belong_to_the_group_that_reads_them() {
+fn file_and_lock_get_the_configured_group() {
     const GROUP: u32 = 4242;
     if !rustix::process::geteuid().is_root() {
-        println!("skipped: only root gives files to a group that it is not in");
+        println!("skipped: changing a file's group needs root");
         return;
     }
     let directory = tempfile::tempdir().unwrap();

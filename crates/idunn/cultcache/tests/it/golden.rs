@@ -1,4 +1,4 @@
-//! Committed files, which every later version must read and write to the same bytes.
+//! Golden files, which every later version must read and reproduce byte for byte.
 
 use crate::records::{Lamp, LampV1, lamp};
 use cultcache::{File, Options};
@@ -6,7 +6,7 @@ use cultcache::{File, Options};
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/lamps.cc");
 
 #[test]
-fn the_committed_file_reads() {
+fn golden_file_is_readable() {
     let snapshot = File::new(GOLDEN, Options::default()).read().unwrap();
     let lamps = snapshot.list::<Lamp>();
     assert!(lamps.unreadable.is_empty());
@@ -15,14 +15,14 @@ fn the_committed_file_reads() {
 }
 
 #[test]
-fn what_is_written_has_the_committed_form() {
+fn written_file_matches_the_golden_file() {
     let directory = tempfile::tempdir().unwrap();
     let file = crate::records::file(&directory);
     crate::records::put(&file, "new", &lamp(60));
     crate::records::put(&file, "old", &LampV1 { lit: true });
     let (mut written, golden) = (std::fs::read(file.path()).unwrap(), std::fs::read(GOLDEN).unwrap());
     assert_eq!(written.len(), golden.len());
-    // Only the two times may differ.
+    // Only the two timestamps may differ.
     const TIME: usize = "2026-01-02T03:04:05.678Z".len();
     let mut at = 0;
     while let Some(next) = golden[at..].windows(4).position(|window| window == b"2026") {

@@ -1,4 +1,4 @@
-//! Writers wait for each other, but not for ever, and nobody else can make them wait.
+//! Lock timeouts, lock file permissions and concurrent writers.
 
 use crate::records::{Count, file, lamp, put};
 use cultcache::{CommitError, File, LockError, Options};
@@ -14,32 +14,32 @@ fn a_writer_waits_for_another_for_a_bounded_time() {
     put(&file(&directory), "a", &lamp(1));
     let holder = OpenOptions::new().read(true).open(directory.path().join("state.cc.lock")).unwrap();
     flock(&holder, FlockOperation::NonBlockingLockShared).unwrap();
-    let hasty = File::new(path, Options { lock_wait: Duration::from_millis(20), ..Options::default() });
-    let snapshot = hasty.read().unwrap();
-    let refused = hasty.commit(snapshot.change()).unwrap_err();
-    assert!(matches!(refused, CommitError::Lock(LockError::Held { .. })), "{refused:?}");
+    let contender = File::new(path, Options { lock_wait: Duration::from_millis(20), ..Options::default() });
+    let snapshot = contender.read().unwrap();
+    let error = contender.commit(snapshot.change()).unwrap_err();
+    assert!(matches!(error, CommitError::Lock(LockError::Held { .. })), "{error:?}");
     drop(holder);
-    hasty.commit(snapshot.change()).unwrap();
+    contender.commit(snapshot.change()).unwrap();
 }
 
 #[test]
-fn one_process_acts_by_a_file_whatever_is_removed_and_others_still_write_to_it() {
+fn directory_claim_survives_file_deletion_and_allows_commits() {
     let directory = tempfile::tempdir().unwrap();
     let path = file(&directory).path().to_owned();
-    let hasty = File::new(path, Options { lock_wait: Duration::ZERO, ..Options::default() });
-    let claim = hasty.claim().unwrap();
-    assert!(matches!(hasty.claim(), Err(LockError::Held { .. })));
-    put(&hasty, "a", &lamp(1));
+    let contender = File::new(path, Options { lock_wait: Duration::ZERO, ..Options::default() });
+    let claim = contender.claim().unwrap();
+    assert!(matches!(contender.claim(), Err(LockError::Held { .. })));
+    put(&contender, "a", &lamp(1));
     for entry in fs::read_dir(directory.path()).unwrap() {
         fs::remove_file(entry.unwrap().path()).unwrap();
     }
-    assert!(matches!(hasty.claim(), Err(LockError::Held { .. })));
+    assert!(matches!(contender.claim(), Err(LockError::Held { .. })));
     drop(claim);
-    drop(hasty.claim().unwrap());
+    drop(contender.claim().unwrap());
 }
 
 #[test]
-fn a_lock_that_others_could_hold_is_closed_to_them() {
+fn permissive_lock_file_mode_is_reset() {
     let directory = tempfile::tempdir().unwrap();
     let lock = directory.path().join("state.cc.lock");
     fs::write(&lock, b"").unwrap();
@@ -49,7 +49,7 @@ fn a_lock_that_others_could_hold_is_closed_to_them() {
 }
 
 #[test]
-fn writers_at_the_same_time_lose_nothing() {
+fn concurrent_writers_lose_no_update() {
     const WRITERS: u64 = 4;
     const ROUNDS: u64 = 50;
     let directory = tempfile::tempdir().unwrap();
@@ -57,19 +57,19 @@ fn writers_at_the_same_time_lose_nothing() {
     let file = File::new(file(&directory).path(), options);
     std::thread::scope(|scope| {
         for _ in 0..WRITERS {
-            scope.spawn(|| (0..ROUNDS).for_each(|_| count_one(&file)));
+            scope.spawn(|| (0..ROUNDS).for_each(|_| increment(&file)));
         }
     });
     assert_eq!(file.read().unwrap().get::<Count>("all").unwrap().unwrap().number, WRITERS * ROUNDS);
 }
 
-/// Reads, decides and writes until nobody came between.
-fn count_one(file: &File) {
+/// Increments the counter, retrying on conflict.
+fn increment(file: &File) {
     loop {
         let snapshot = file.read().unwrap();
         let number = snapshot.get::<Count>("all").unwrap().map_or(0, |count| count.number);
         let mut change = snapshot.change();
-        change.put("all", &Count { number: number + 1, ballast: String::new() }).unwrap();
+        change.put("all", &Count { number: number + 1, padding: String::new() }).unwrap();
         match file.commit(change) {
             Ok(_) => return,
             Err(CommitError::Conflict(_)) => {}

@@ -1,4 +1,4 @@
-//! Files on a real disk: golden bytes, conflicts, damage, kills, and disks without room.
+//! Integration tests on a real file system: golden files, conflicts, corruption, crashes and full disks.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! The records that these tests keep, in two versions.
+//! Record types and helpers shared by the tests. `Lamp` has two schema versions.
 
 use cultcache::{DecodeError, File, Options, Record, Snapshot, Stored};
 use serde::{Deserialize, Serialize};
@@ -43,7 +43,7 @@ impl From<Lamp> for LampV1 {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Count {
     pub(crate) number: u64,
-    pub(crate) ballast: String,
+    pub(crate) padding: String,
 }
 
 impl Record for Count {
@@ -59,7 +59,7 @@ pub(crate) fn file(directory: &tempfile::TempDir) -> File {
     File::new(directory.path().join("state.cc"), Options::default())
 }
 
-/// Sets one record by what the file holds now.
+/// Commits one record on top of a fresh snapshot.
 pub(crate) fn put<R: Record>(file: &File, key: &str, record: &R) -> Snapshot {
     let snapshot = file.read().unwrap();
     let mut change = snapshot.change();

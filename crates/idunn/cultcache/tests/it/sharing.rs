@@ -1,4 +1,4 @@
-//! Several programs, of several versions, on one file.
+//! One file shared by several programs and schema versions.
 
 use crate::records::{Count, Lamp, LampV1, file, lamp, put};
 use cultcache::{ChangeError, CommitError};
@@ -18,17 +18,17 @@ fn a_missing_file_has_no_records_and_the_first_change_makes_it() {
 }
 
 #[test]
-fn a_change_holds_only_if_nobody_changed_what_it_names() {
+fn change_conflicts_only_on_the_records_it_refers_to() {
     let directory = tempfile::tempdir().unwrap();
     let file = file(&directory);
     let old = put(&file, "a", &lamp(1));
     put(&file, "b", &lamp(2));
 
-    let mut blind = old.change();
-    blind.put("b", &lamp(3)).unwrap();
-    blind.put("c", &lamp(3)).unwrap();
-    let refused = file.commit(blind).unwrap_err();
-    assert_eq!(refused.to_string(), "the record test.lamp \"b\" changed since it was read");
+    let mut stale = old.change();
+    stale.put("b", &lamp(3)).unwrap();
+    stale.put("c", &lamp(3)).unwrap();
+    let error = file.commit(stale).unwrap_err();
+    assert_eq!(error.to_string(), "the record test.lamp \"b\" changed since it was read");
 
     let mut depends = old.change();
     depends.put("c", &lamp(3)).unwrap();
@@ -53,25 +53,25 @@ fn a_change_that_changes_nothing_writes_nothing() {
 }
 
 #[test]
-fn what_a_program_cannot_read_stays_as_it_is_and_is_named() {
+fn unreadable_records_are_preserved_and_reported() {
     let directory = tempfile::tempdir().unwrap();
     let file = file(&directory);
     put(&file, "newer", &lamp(60));
-    put(&file, "foreign", &Count { number: 1, ballast: String::new() });
+    put(&file, "foreign", &Count { number: 1, padding: String::new() });
 
     // An older program, which knows the first version only.
     let snapshot = put(&file, "own", &LampV1 { lit: true });
     let listing = snapshot.list::<LampV1>();
     assert_eq!(listing.records.into_keys().collect::<Vec<_>>(), ["own"]);
     assert_eq!(listing.unreadable[0].to_string(), "the record test.lamp \"newer\" cannot be read");
-    assert!(snapshot.get::<LampV1>("newer").is_err(), "unreadable is not absent");
+    assert!(matches!(snapshot.get::<LampV1>("newer").unwrap_err().source, cultcache::DecodeError::Schema { .. }));
     let foreign: Vec<_> = snapshot.other_than(&["test.lamp"]).map(|id| id.to_string()).collect();
     assert_eq!(foreign, ["test.count \"foreign\""]);
     let mut change = snapshot.change();
     assert!(matches!(change.put("newer", &LampV1 { lit: true }), Err(ChangeError::Unreadable(_))));
     assert!(matches!(change.remove::<LampV1>("newer"), Err(ChangeError::Unreadable(_))));
 
-    // The newer program comes back and has lost nothing.
+    // The newer program can still read all records.
     let lamps = file.read().unwrap().list::<Lamp>();
     assert!(lamps.unreadable.is_empty());
     assert_eq!(lamps.records["newer"], lamp(60));
@@ -79,7 +79,7 @@ fn what_a_program_cannot_read_stays_as_it_is_and_is_named() {
 }
 
 #[test]
-fn an_older_program_can_be_given_back_what_it_reads() {
+fn records_can_be_downgraded() {
     let directory = tempfile::tempdir().unwrap();
     let file = file(&directory);
     put(&file, "off", &lamp(0));

@@ -1,4 +1,4 @@
-//! HTTP/1.1, as much of it as the example services need: bounded, with keep-alive, and with an end that loses no request.
+//! A minimal HTTP/1.1 server for the examples, with size limits, keep-alive and graceful shutdown.
 
 use std::collections::HashMap;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
@@ -6,22 +6,22 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-const MOST_HEAD_BYTES: u64 = 32 << 10;
-const MOST_BODY_BYTES: u64 = 64 << 10;
-const MOST_CONNECTIONS: usize = 256;
-/// How long a client may send nothing, or take nothing.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// How long a client that asks nothing may keep its connection when the server ends.
+const MAX_HEAD_BYTES: u64 = 32 << 10;
+const MAX_BODY_BYTES: u64 = 64 << 10;
+const MAX_CONNECTIONS: usize = 256;
+/// Read and write timeout of a connection.
+const IO_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long idle connections stay open during shutdown.
 const IDLE_GRACE: Duration = Duration::from_secs(1);
 
-/// What a client asks.
+/// An HTTP request.
 pub(crate) struct Request {
     pub(crate) method: String,
     pub(crate) path: String,
     pub(crate) body: Vec<u8>,
 }
 
-/// What it gets.
+/// An HTTP response.
 pub(crate) struct Response {
     pub(crate) status: &'static str,
     pub(crate) content_type: &'static str,
@@ -30,7 +30,7 @@ pub(crate) struct Response {
 }
 
 impl Response {
-    /// An answer in words.
+    /// Creates a plain text response.
     pub(crate) fn text(status: &'static str, body: impl Into<String>) -> Self {
         let body = body.into().into_bytes();
         Self { status, content_type: "text/plain; charset=utf-8", retry_after_seconds: None, body }
@@ -53,42 +53,41 @@ struct Shared {
 struct State {
     next: u64,
     connections: HashMap<u64, TcpStream>,
-    /// No new connections, and no second request on the old ones.
-    ending: bool,
-    /// Nobody is left who waited to be accepted.
+    /// Set during shutdown: each connection closes after its next response.
+    shutting_down: bool,
+    /// Set once the accept queue has been drained.
     closed: bool,
 }
 
 impl Server {
-    /// Answers every request by `answer`, each connection in a thread of its own.
-    pub(crate) fn start<F>(listener: TcpListener, answer: F) -> io::Result<Self>
+    /// Serves requests with `handler`, using one thread per connection.
+    pub(crate) fn start<F>(listener: TcpListener, handler: F) -> io::Result<Self>
     where
         F: Fn(&Request) -> Response + Send + Sync + 'static,
     {
-        let (address, shared, answer) = (listener.local_addr()?, Arc::new(Shared::default()), Arc::new(answer));
+        let (address, shared, handler) = (listener.local_addr()?, Arc::new(Shared::default()), Arc::new(handler));
         let server = Self { address, shared: shared.clone() };
         std::thread::spawn(move || {
-            accept(&listener, &shared, &answer);
+            accept(&listener, &shared, &handler);
             shared.state().closed = true;
             shared.changed.notify_all();
         });
         Ok(server)
     }
 
-    /// Where it listens.
+    /// Returns the listening address.
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Takes no new connections, answers one more request on those that are open, and returns when all are closed, at
-    /// the latest after `limit`.
-    pub(crate) fn end(self, limit: Duration) {
+    /// Shuts down gracefully: stops accepting, serves one more request per open connection, and waits up to `timeout`.
+    pub(crate) fn shutdown(self, timeout: Duration) {
         let start = Instant::now();
-        self.shared.state().ending = true;
-        // Wakes the thread that accepts.
+        self.shared.state().shutting_down = true;
+        // Wake the accept thread.
         let _ = TcpStream::connect(self.address);
-        self.shared.wait_until_idle(start + IDLE_GRACE.min(limit), Shutdown::Read);
-        self.shared.wait_until_idle(start + limit, Shutdown::Both);
+        self.shared.wait_until_idle(start + IDLE_GRACE.min(timeout), Shutdown::Read);
+        self.shared.wait_until_idle(start + timeout, Shutdown::Both);
     }
 }
 
@@ -97,103 +96,103 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until all connections are closed, and at `end` shuts those down that are left.
-    fn wait_until_idle(&self, end: Instant, how: Shutdown) {
+    /// Waits for all connections to close, and shuts down those still open at the deadline.
+    fn wait_until_idle(&self, deadline: Instant, how: Shutdown) {
         let mut state = self.state();
         while !(state.closed && state.connections.is_empty()) {
-            let left = end.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 break;
             }
-            state = self.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            state = self.changed.wait_timeout(state, remaining).unwrap_or_else(PoisonError::into_inner).0;
         }
         for connection in state.connections.values() {
             let _ = connection.shutdown(how);
         }
     }
 
-    /// Waits for room and remembers the connection.
+    /// Waits until the server is below its connection limit, then registers the connection.
     fn admit(&self, connection: &TcpStream) -> io::Result<u64> {
-        let second = connection.try_clone()?;
+        let handle = connection.try_clone()?;
         let mut state = self.state();
-        while state.connections.len() >= MOST_CONNECTIONS {
+        while state.connections.len() >= MAX_CONNECTIONS {
             state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
         state.next += 1;
         let id = state.next;
-        state.connections.insert(id, second);
+        state.connections.insert(id, handle);
         Ok(id)
     }
 }
 
-fn accept<F>(listener: &TcpListener, shared: &Arc<Shared>, answer: &Arc<F>)
+fn accept<F>(listener: &TcpListener, shared: &Arc<Shared>, handler: &Arc<F>)
 where
     F: Fn(&Request) -> Response + Send + Sync + 'static,
 {
     loop {
-        if shared.state().ending && listener.set_nonblocking(true).is_err() {
+        if shared.state().shutting_down && listener.set_nonblocking(true).is_err() {
             return;
         }
         match listener.accept() {
             Ok((connection, _)) => {
                 let Ok(id) = shared.admit(&connection) else { continue };
-                let (shared, answer) = (shared.clone(), answer.clone());
+                let (shared, handler) = (shared.clone(), handler.clone());
                 std::thread::spawn(move || {
-                    // A client that breaks off is nobody's failure.
-                    let _ = converse(&connection, &shared, &*answer);
+                    // Client disconnects are expected.
+                    let _ = serve_connection(&connection, &shared, &*handler);
                     shared.state().connections.remove(&id);
                     shared.changed.notify_all();
                 });
             }
-            // Everybody who was waiting when the end began has been accepted.
+            // Shutting down, and the accept queue is empty.
             Err(error) if error.kind() == ErrorKind::WouldBlock => return,
-            // A client that is gone already, or too many open files: others will be accepted.
+            // A transient error, such as an aborted connection or too many open files.
             Err(_) => std::thread::sleep(Duration::from_millis(10)),
         }
     }
 }
 
-fn converse(connection: &TcpStream, shared: &Shared, answer: &dyn Fn(&Request) -> Response) -> io::Result<()> {
+fn serve_connection(connection: &TcpStream, shared: &Shared, handler: &dyn Fn(&Request) -> Response) -> io::Result<()> {
     connection.set_nodelay(true)?;
-    connection.set_read_timeout(Some(PATIENCE))?;
-    connection.set_write_timeout(Some(PATIENCE))?;
+    connection.set_read_timeout(Some(IO_TIMEOUT))?;
+    connection.set_write_timeout(Some(IO_TIMEOUT))?;
     let mut input = BufReader::new(connection);
     loop {
-        let (response, last) = match read(&mut input, connection) {
+        let (response, close) = match read(&mut input, connection) {
             Ok(None) => return Ok(()),
-            Ok(Some((request, last))) => (answer(&request), last),
-            Err(Broken::Connection(error)) => return Err(error),
-            Err(Broken::Request(status)) => (Response::text(status, status), true),
+            Ok(Some((request, close))) => (handler(&request), close),
+            Err(ReadError::Connection(error)) => return Err(error),
+            Err(ReadError::Request(status)) => (Response::text(status, status), true),
         };
-        let last = last || shared.state().ending;
-        write(connection, &response, last)?;
-        if last {
-            // Whoever closes with unread bytes resets the connection, and the client may lose the answer.
+        let close = close || shared.state().shutting_down;
+        write(connection, &response, close)?;
+        if close {
+            // Drain the input. Closing with unread data sends a reset, which can discard the response.
             connection.shutdown(Shutdown::Write)?;
             connection.set_read_timeout(Some(Duration::from_secs(1)))?;
-            io::copy(&mut input.take(MOST_BODY_BYTES), &mut io::sink())?;
+            io::copy(&mut input.take(MAX_BODY_BYTES), &mut io::sink())?;
             return Ok(());
         }
     }
 }
 
-enum Broken {
+enum ReadError {
     Connection(io::Error),
-    /// With the status that tells the client.
+    /// An invalid request, with the response status.
     Request(&'static str),
 }
 
-impl From<io::Error> for Broken {
+impl From<io::Error> for ReadError {
     fn from(error: io::Error) -> Self {
         Self::Connection(error)
     }
 }
 
-/// The next request, and whether the client wants no other answer on this connection.
-fn read(input: &mut BufReader<&TcpStream>, mut output: &TcpStream) -> Result<Option<(Request, bool)>, Broken> {
-    const MALFORMED: Broken = Broken::Request("400 Bad Request");
-    let mut head = input.by_ref().take(MOST_HEAD_BYTES);
-    let mut line = || -> Result<Option<String>, Broken> {
+/// Reads the next request. The flag is `true` if the connection should close after the response.
+fn read(input: &mut BufReader<&TcpStream>, mut output: &TcpStream) -> Result<Option<(Request, bool)>, ReadError> {
+    const MALFORMED: ReadError = ReadError::Request("400 Bad Request");
+    let mut head = input.by_ref().take(MAX_HEAD_BYTES);
+    let mut line = || -> Result<Option<String>, ReadError> {
         let mut line = Vec::new();
         head.read_until(b'\n', &mut line)?;
         match line.strip_suffix(b"\n") {
@@ -201,18 +200,18 @@ fn read(input: &mut BufReader<&TcpStream>, mut output: &TcpStream) -> Result<Opt
                 let line = line.strip_suffix(b"\r").unwrap_or(line);
                 String::from_utf8(line.to_vec()).map(Some).map_err(|_| MALFORMED)
             }
-            None if head.limit() == 0 => Err(Broken::Request("431 Request Header Fields Too Large")),
+            None if head.limit() == 0 => Err(ReadError::Request("431 Request Header Fields Too Large")),
             None => Ok(None),
         }
     };
     let Some(first) = line()? else { return Ok(None) };
     let [method, path, version] = first.split(' ').collect::<Vec<_>>()[..] else { return Err(MALFORMED) };
-    let mut last = match version {
+    let mut close = match version {
         "HTTP/1.1" => false,
         "HTTP/1.0" => true,
-        _ => return Err(Broken::Request("505 HTTP Version Not Supported")),
+        _ => return Err(ReadError::Request("505 HTTP Version Not Supported")),
     };
-    let (mut length, mut waits) = (None, false);
+    let (mut length, mut expects_continue) = (None, false);
     loop {
         let Some(field) = line()? else { return Ok(None) };
         if field.is_empty() {
@@ -225,17 +224,17 @@ fn read(input: &mut BufReader<&TcpStream>, mut output: &TcpStream) -> Result<Opt
                 length = Some(value.parse::<u64>().map_err(|_| MALFORMED)?);
             }
             "content-length" => return Err(MALFORMED),
-            "transfer-encoding" => return Err(Broken::Request("411 Length Required")),
-            "connection" => last |= value.split(',').any(|option| option.trim().eq_ignore_ascii_case("close")),
-            "expect" => waits = value.eq_ignore_ascii_case("100-continue"),
+            "transfer-encoding" => return Err(ReadError::Request("411 Length Required")),
+            "connection" => close |= value.split(',').any(|option| option.trim().eq_ignore_ascii_case("close")),
+            "expect" => expects_continue = value.eq_ignore_ascii_case("100-continue"),
             _ => {}
         }
     }
     let length = length.unwrap_or(0);
-    if length > MOST_BODY_BYTES {
-        return Err(Broken::Request("413 Content Too Large"));
+    if length > MAX_BODY_BYTES {
+        return Err(ReadError::Request("413 Content Too Large"));
     }
-    if waits {
+    if expects_continue {
         output.write_all(b"HTTP/1.1 100 Continue\r\n\r\n")?;
     }
     let mut body = Vec::new();
@@ -243,18 +242,18 @@ fn read(input: &mut BufReader<&TcpStream>, mut output: &TcpStream) -> Result<Opt
     if (body.len() as u64) < length {
         return Ok(None);
     }
-    Ok(Some((Request { method: method.to_owned(), path: path.to_owned(), body }, last)))
+    Ok(Some((Request { method: method.to_owned(), path: path.to_owned(), body }, close)))
 }
 
-fn write(mut connection: &TcpStream, response: &Response, last: bool) -> io::Result<()> {
+fn write(mut connection: &TcpStream, response: &Response, close: bool) -> io::Result<()> {
     let Response { status, content_type, retry_after_seconds, body } = response;
     let mut bytes = format!("HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n", body.len());
     if let Some(seconds) = retry_after_seconds {
         bytes += &format!("Retry-After: {seconds}\r\n");
     }
-    if last {
+    if close {
         bytes += "Connection: close\r\n";
     }
-    // One write, so that small answers are one packet.
+    // Use one write, so that a small response fits in one packet.
     connection.write_all(&[bytes.as_bytes(), b"\r\n", body].concat())
 }

@@ -1,4 +1,4 @@
-//! The journal: a file of lines that only grows. What was acknowledged is on the disk.
+//! An append-only file of lines. Each entry is fsynced before it is acknowledged.
 
 use idunn_runtime::{Digest, WriteGuard};
 use std::fs::{File, OpenOptions};
@@ -7,107 +7,107 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// How much is read at once.
-const PIECE: usize = 64 << 10;
+/// Size of the read buffer.
+const BUFFER_BYTES: usize = 64 << 10;
 
 pub(crate) struct Journal {
     path: PathBuf,
-    known: Mutex<Known>,
+    index: Mutex<Index>,
 }
 
-/// What this process has seen of the file so far.
+/// An index of the lines that this process has read so far.
 #[derive(Default)]
-struct Known {
+struct Index {
     file: Option<File>,
-    /// Where each line ends.
+    /// The end offset of each line.
     ends: Vec<u64>,
-    /// The lease under which this process wrote last. Under another one, somebody else may have written between.
+    /// The lease of this process's last write. If the lease has changed, another process may have written since.
     lease: Option<Digest>,
 }
 
 impl Journal {
-    /// The journal at `path`, which the first write makes.
+    /// Creates a handle. The first write creates the file.
     pub(crate) fn new(path: PathBuf) -> Self {
-        Self { path, known: Mutex::default() }
+        Self { path, index: Mutex::default() }
     }
 
-    /// How many entries there are.
+    /// Returns the number of entries.
     pub(crate) fn count(&self) -> io::Result<usize> {
-        self.caught_up().map(|known| known.ends.len())
+        self.caught_up().map(|index| index.ends.len())
     }
 
     /// Entry number `number`, counted from 1, with its newline.
     pub(crate) fn read(&self, number: usize) -> io::Result<Option<String>> {
-        let known = self.caught_up()?;
-        let Some(end) = number.checked_sub(1).and_then(|at| known.ends.get(at)) else { return Ok(None) };
-        let start = number.checked_sub(2).map_or(0, |at| known.ends[at]);
+        let index = self.caught_up()?;
+        let Some(end) = number.checked_sub(1).and_then(|at| index.ends.get(at)) else { return Ok(None) };
+        let start = number.checked_sub(2).map_or(0, |at| index.ends[at]);
         let mut line = vec![0; usize::try_from(end - start).map_err(io::Error::other)?];
-        known.file()?.read_exact_at(&mut line, start)?;
+        index.file()?.read_exact_at(&mut line, start)?;
         String::from_utf8(line).map(Some).map_err(io::Error::other)
     }
 
-    /// Appends an entry and returns its number when it is on the disk. The guard is held until then.
+    /// Appends and fsyncs an entry, and returns its number.
     pub(crate) fn append(&self, guard: &WriteGuard, line: &str) -> io::Result<usize> {
-        let mut known = self.known();
+        let mut index = self.index();
         // Open for writing only under the guard: without the lease, the state may be mounted read-only.
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(&self.path)?;
-        if known.file.is_none() {
-            // The file's name must be as durable as what it holds.
+        if index.file.is_none() {
+            // Fsync the directory, so that the new file survives a crash.
             File::open(self.path.parent().ok_or(ErrorKind::NotFound)?)?.sync_all()?;
-            known.file = Some(File::open(&self.path)?);
+            index.file = Some(File::open(&self.path)?);
         }
-        // Forgotten until this write has succeeded, so that the next one looks at what it left.
-        if known.lease.take() != Some(guard.lease()) {
-            known.ends.clear();
-            known.catch_up()?;
-            // Half a line is an entry that nobody was told of.
-            file.set_len(known.end())?;
+        // Clear the lease until this write succeeds, so that the next write rescans the file after a failure.
+        if index.lease.take() != Some(guard.lease()) {
+            index.ends.clear();
+            index.catch_up()?;
+            // Discard any partial last line, which was never acknowledged.
+            file.set_len(index.end())?;
         }
-        let (line, end) = (format!("{line}\n"), known.end());
+        let (line, end) = (format!("{line}\n"), index.end());
         let written = file.write_all_at(line.as_bytes(), end).and_then(|()| file.sync_data());
         if let Err(error) = written {
-            // If this fails too, the entry may be there although its client was told otherwise.
+            // If the truncation also fails, the entry may persist although the client got an error.
             let _ = file.set_len(end);
             return Err(error);
         }
-        known.ends.push(end + line.len() as u64);
-        known.lease = Some(guard.lease());
-        Ok(known.ends.len())
+        index.ends.push(end + line.len() as u64);
+        index.lease = Some(guard.lease());
+        Ok(index.ends.len())
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn index(&self) -> MutexGuard<'_, Index> {
+        self.index.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What the file holds now, whoever wrote it.
-    fn caught_up(&self) -> io::Result<MutexGuard<'_, Known>> {
-        let mut known = self.known();
-        if known.file.is_none() {
+    /// Updates the index with any new lines, including those written by other processes.
+    fn caught_up(&self) -> io::Result<MutexGuard<'_, Index>> {
+        let mut index = self.index();
+        if index.file.is_none() {
             match File::open(&self.path) {
-                Ok(file) => known.file = Some(file),
-                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(known),
+                Ok(file) => index.file = Some(file),
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(index),
                 Err(error) => return Err(error),
             }
         }
-        known.catch_up()?;
-        Ok(known)
+        index.catch_up()?;
+        Ok(index)
     }
 }
 
-impl Known {
+impl Index {
     fn file(&self) -> io::Result<&File> {
         self.file.as_ref().ok_or_else(|| ErrorKind::NotFound.into())
     }
 
     fn catch_up(&mut self) -> io::Result<()> {
         let mut at = self.end();
-        let mut piece = vec![0; PIECE];
+        let mut buffer = vec![0; BUFFER_BYTES];
         loop {
-            let count = self.file()?.read_at(&mut piece, at)?;
+            let count = self.file()?.read_at(&mut buffer, at)?;
             if count == 0 {
                 return Ok(());
             }
-            let lines = piece[..count].iter().enumerate().filter(|(_, byte)| **byte == b'\n');
+            let lines = buffer[..count].iter().enumerate().filter(|(_, byte)| **byte == b'\n');
             self.ends.extend(lines.map(|(offset, _)| at + offset as u64 + 1));
             at += count as u64;
         }

@@ -1,8 +1,8 @@
-//! A service with state: numbered lines in a journal, which one process at a time may write.
+//! A stateful service: a journal of numbered lines with a single writer.
 //!
-//! `POST /entries` appends the line in the body and answers its number when it is on the disk; `GET /entries` says how
-//! many there are; `GET /entries/<number>` reads one. Without the write lease it still reads, and answers writes with
-//! 503 and `Retry-After`.
+//! `POST /entries` durably appends the line in the body and returns its number. `GET /entries` returns the count, and
+//! `GET /entries/<number>` returns one entry. Without the write lease, reads still work and writes get a 503 response
+//! with `Retry-After`.
 //!
 //! `ledger <directory> --alone 127.0.0.1:8080` runs it without Idunn.
 
@@ -43,32 +43,33 @@ fn run() -> Result<(), Box<dyn Error>> {
         _ => return Err("usage: ledger <directory> [--alone <IP>:<port>]".into()),
     };
     let journal = Arc::new(Journal::new(Path::new(directory).join("journal")));
-    let (answering, entries) = (service.clone(), journal.clone());
-    let server = Server::start(TcpListener::bind(address)?, move |request| answer(&answering, &entries, request))?;
+    let (handler_service, entries) = (service.clone(), journal.clone());
+    let server =
+        Server::start(TcpListener::bind(address)?, move |request| handle(&handler_service, &entries, request))?;
     println!("ledger listens on {}", server.address());
-    std::thread::spawn(move || tell_health(&service, &journal));
+    std::thread::spawn(move || report_health(&service, &journal));
     termination.wait();
-    server.end(Duration::from_secs(10));
+    server.shutdown(Duration::from_secs(10));
     Ok(())
 }
 
-/// Reports what the service can do, which depends on whether it may write.
-fn tell_health(service: &Service, journal: &Journal) {
+/// Keeps the reported health up to date with the write lease and the journal.
+fn report_health(service: &Service, journal: &Journal) {
     let mut lease = service.lease().current();
-    let mut wrote = false;
+    let mut had_lease = false;
     loop {
         match (lease, journal.count()) {
             (_, Err(error)) => service.report(Health::Failed, &format!("the journal cannot be read: {error}")),
             (Some(_), Ok(count)) => service.report(Health::Active, &format!("{count} entries")),
-            (None, Ok(_)) if wrote => service.report(Health::Degraded, "reads only: the write lease is gone"),
+            (None, Ok(_)) if had_lease => service.report(Health::Degraded, "reads only: the write lease is gone"),
             (None, Ok(_)) => service.report(Health::Warming, "waits for the write lease"),
         }
-        wrote |= lease.is_some();
+        had_lease |= lease.is_some();
         lease = service.lease().changed(lease, Duration::from_secs(10));
     }
 }
 
-fn answer(service: &Service, journal: &Journal, request: &Request) -> Response {
+fn handle(service: &Service, journal: &Journal, request: &Request) -> Response {
     let failed = |error| Response::text("500 Internal Server Error", format!("the journal failed: {error}\n"));
     match (request.method.as_str(), request.path.as_str()) {
         ("POST", "/entries") => append(service, journal, &request.body),
@@ -85,7 +86,7 @@ fn answer(service: &Service, journal: &Journal, request: &Request) -> Response {
         }
         ("POST", PATH) => match service.answer(&request.body) {
             Ok(body) => Response { status: "200 OK", content_type: CONTENT_TYPE, retry_after_seconds: None, body },
-            Err(why) => Response::text("400 Bad Request", format!("{why}\n")),
+            Err(error) => Response::text("400 Bad Request", format!("{error}\n")),
         },
         _ => Response::text("404 Not Found", "there is /entries and /entries/<number>\n"),
     }
@@ -97,8 +98,8 @@ fn append(service: &Service, journal: &Journal, body: &[u8]) -> Response {
     };
     let guard = match service.lease().write() {
         Ok(guard) => guard,
-        Err(why) => {
-            let refusal = Response::text("503 Service Unavailable", format!("{why}\n"));
+        Err(error) => {
+            let refusal = Response::text("503 Service Unavailable", format!("{error}\n"));
             return Response { retry_after_seconds: Some(1), ..refusal };
         }
     };

@@ -1,4 +1,4 @@
-//! The file that says who may write, as Idunn handles it: grant, take back, and know when nobody writes any more.
+//! Idunn's side of the write lease: granting it, revoking it, and checking that the holder has stopped writing.
 
 use crate::Name;
 use crate::lease::lock;
@@ -8,10 +8,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The write lease of one target: a record, and a lock beside it that whoever writes holds shared.
+/// The write lease of one target: a record file, and a lock file on which the writer holds a shared lock.
 ///
-/// To move it: [`revoke`](Self::revoke), wait until [`is_free`](Self::is_free) or the holder's end is observed, then
-/// [`grant`](Self::grant). A grant needs the lock for itself, so there is never a second writer, whatever was forgotten.
+/// To transfer it, call [`revoke`](Self::revoke), wait for [`is_free`](Self::is_free) or for the holder to exit, then
+/// call [`grant`](Self::grant). A grant needs the lock exclusively, so even a misuse cannot create a second writer.
 #[derive(Clone, Debug)]
 pub struct LeaseFile {
     file: File,
@@ -21,13 +21,13 @@ pub struct LeaseFile {
 /// Why a lease was not granted.
 #[derive(Debug, thiserror::Error)]
 pub enum GrantError {
-    /// Another process has it.
+    /// The lease is granted to another process.
     #[error("the write lease at {0} is granted to another instance; revoke it first")]
     Granted(PathBuf),
-    /// A process that had it may still be writing.
-    #[error("the write lease at {0} was revoked, but its holder has not let go of the lock yet")]
+    /// The previous holder may still be writing.
+    #[error("the write lease at {0} was revoked, but its holder has not released the lock yet")]
     StillHeld(PathBuf),
-    /// What is there cannot be read. Revoking removes it.
+    /// The existing record is unreadable. Revoking removes it.
     #[error(transparent)]
     Read(#[from] ReadError),
     /// The lease could not be written.
@@ -36,27 +36,27 @@ pub enum GrantError {
 }
 
 impl LeaseFile {
-    /// Names the file at `path`. Its directory must let the service read and nobody write but Idunn; `group` is the
-    /// service's, which may open record and lock.
+    /// Creates a handle. The directory must be readable by the service and writable only by Idunn. `group` is the
+    /// service's group, which gets read access to the record and the lock file.
     #[must_use]
     pub fn new(path: impl Into<PathBuf>, target: Name, group: Option<u32>) -> Self {
         let options = Options { mode: 0o640, lock_mode: 0o640, group, lock_wait: Duration::ZERO, ..Options::default() };
         Self { file: File::new(path, options), target }
     }
 
-    /// Who may write, as far as the record says.
+    /// Returns the recorded lease.
     ///
     /// # Errors
-    /// When it cannot be told.
+    /// If the file cannot be accessed.
     pub fn current(&self) -> Result<Option<Lease>, ReadError> {
-        // A record that this version cannot read is no lease of an instance that this version started.
+        // A record that this version cannot decode does not belong to an instance that it started.
         Ok(self.file.read()?.get(self.target.as_str()).ok().flatten())
     }
 
-    /// Grants the lease. Granting the same again is a success.
+    /// Grants the lease. Idempotent.
     ///
     /// # Errors
-    /// When anybody else has it or may still write.
+    /// If another process has the lease or still holds its lock.
     pub fn grant(&self, lease: &Lease) -> Result<(), GrantError> {
         let path = || self.file.path().to_owned();
         let snapshot = self.file.read()?;
@@ -65,7 +65,7 @@ impl LeaseFile {
             return if present.as_ref() == Some(lease) { Ok(()) } else { Err(GrantError::Granted(path())) };
         }
         let mut change = snapshot.change();
-        change.put(self.target.as_str(), lease).expect("a lease can be written where nothing is");
+        change.put(self.target.as_str(), lease).expect("a lease can be added to an empty snapshot");
         match self.file.commit(change) {
             Ok(_) => Ok(()),
             Err(CommitError::Lock(LockError::Held { .. })) => Err(GrantError::StillHeld(path())),
@@ -74,7 +74,7 @@ impl LeaseFile {
         }
     }
 
-    /// Takes the lease back from whoever has it. Writes that began end; no new one begins.
+    /// Revokes the lease. In-flight writes may finish, but no new write starts.
     ///
     /// # Errors
     /// When the record could not be removed, or perhaps not durably.
@@ -87,11 +87,10 @@ impl LeaseFile {
         std::fs::File::open(path.parent().unwrap_or(Path::new("/")))?.sync_all()
     }
 
-    /// Whether no process holds the lock, so that nobody can be writing. Means something only after the lease was
-    /// revoked.
+    /// Returns whether the lock is free. After a revocation, this means that no process can be writing.
     ///
     /// # Errors
-    /// When it cannot be told.
+    /// If the file cannot be accessed.
     pub fn is_free(&self) -> io::Result<bool> {
         match lock::open(self.file.path()) {
             Ok(file) => lock::try_lock(&file, lock::Kind::Exclusive),

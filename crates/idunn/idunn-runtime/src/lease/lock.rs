@@ -1,4 +1,4 @@
-//! The lock beside a lease's record.
+//! The lock file of a lease record.
 
 use rustix::fs::{FlockOperation, OFlags};
 use rustix::io::Errno;
@@ -12,7 +12,7 @@ pub(crate) enum Kind {
     Exclusive,
 }
 
-/// Opens the lock of the record at `path`. Idunn made it when it granted the first lease.
+/// Opens the lock file of the record at `path`. Idunn creates it with the first grant.
 pub(crate) fn open(path: &Path) -> io::Result<File> {
     let mut name = path.as_os_str().to_owned();
     name.push(".lock");
@@ -20,7 +20,7 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(flags).open(name)
 }
 
-/// Whether the lock could be had at once. It is held until the file is closed everywhere or [`unlock`] is called.
+/// Tries to lock without blocking. The lock lasts until [`unlock`] or until all copies of the descriptor are closed.
 pub(crate) fn try_lock(file: &File, kind: Kind) -> io::Result<bool> {
     let operation = match kind {
         Kind::Shared => FlockOperation::NonBlockingLockShared,
@@ -33,8 +33,8 @@ pub(crate) fn try_lock(file: &File, kind: Kind) -> io::Result<bool> {
     }
 }
 
-/// Lets go even if a child that was just forked has the descriptor too.
+/// Releases the lock, even if a newly forked child shares the descriptor.
 pub(crate) fn unlock(file: &File) {
-    // Closing the file, which follows, is the other way to let go.
+    // If this fails, closing the file still releases the lock.
     let _ = rustix::fs::flock(file, FlockOperation::Unlock);
 }

@@ -1,11 +1,11 @@
-//! Key files, and what a signature is for.
+//! Tests of domain separation and key file checks.
 
 use super::*;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 
 #[test]
-fn a_signature_holds_for_its_role_its_purpose_and_its_payload() {
+fn signature_is_bound_to_role_purpose_and_payload() {
     let key = SigningKey::from_seed(Role::Service, &[7; 32]);
     let (public, signature) = (key.public_key(), key.sign("purpose", b"payload"));
     assert!(public.verifies(Role::Service, "purpose", b"payload", &signature));
@@ -18,7 +18,7 @@ fn a_signature_holds_for_its_role_its_purpose_and_its_payload() {
 }
 
 #[test]
-fn a_key_file_opens_again_and_is_never_written_over() {
+fn key_file_round_trips_and_is_never_overwritten() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("presence.cc");
     let key = SigningKey::create(&path, Role::Service).unwrap();
@@ -34,15 +34,17 @@ fn a_key_that_others_could_read_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let (path, other) = (directory.path().join("key.cc"), directory.path().join("other.cc"));
     SigningKey::create(&path, Role::Service).unwrap();
-    let refusal = |path: &Path| SigningKey::open(path, Role::Service).unwrap_err().to_string();
+    let open_error = |path: &Path| SigningKey::open(path, Role::Service).unwrap_err().to_string();
 
     fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
-    assert!(refusal(&path).ends_with("others may open it; make its mode 0600, and a new key if they did"));
+    assert!(
+        open_error(&path).ends_with("others may open it; set its mode to 0600, and replace the key if it was exposed")
+    );
     fs::set_permissions(&path, Permissions::from_mode(0o400)).unwrap();
     fs::hard_link(&path, &other).unwrap();
-    assert!(refusal(&path).ends_with("it has more than one name; remove the other hard links"));
+    assert!(open_error(&path).ends_with("it has more than one name; remove the other hard links"));
     fs::remove_file(&other).unwrap();
     symlink(&path, &other).unwrap();
-    assert!(refusal(&other).starts_with("cannot read"));
+    assert!(open_error(&other).starts_with("cannot read"));
     assert!(SigningKey::open(&path, Role::Service).is_ok());
 }

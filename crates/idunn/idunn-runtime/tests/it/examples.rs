@@ -1,4 +1,4 @@
-//! The example services as processes, handed what Idunn hands over.
+//! Runs the example services as processes, with the environment that Idunn would provide.
 
 use crate::samples::{activation_key, anchor, expected, idunn_key, name};
 use idunn_runtime::{
@@ -11,9 +11,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU8, Ordering};
-use test_support::{PATIENCE, ProcessGuard, eventually_blocking};
+use test_support::{ProcessGuard, WAIT_TIMEOUT, eventually_blocking};
 
-/// An address that no other test listens at: the network of the loopback device is large.
+/// Returns a loopback address that no other test uses.
 fn address() -> SocketAddr {
     static NEXT: AtomicU8 = AtomicU8::new(1);
     let [_, _, high, low] = std::process::id().to_be_bytes();
@@ -26,7 +26,7 @@ fn program(example: &str) -> PathBuf {
     program
 }
 
-/// One start of an example service.
+/// A running example service.
 struct Instance {
     bundle: Bundle,
     address: SocketAddr,
@@ -52,13 +52,13 @@ impl Instance {
         Self { bundle, address, process: ProcessGuard::spawn(&mut command) }
     }
 
-    /// Waits until it proves itself to be in this state, with this lease.
-    fn proves(&self, service: &SigningKey, state: Health, lease: Option<Digest>) -> Presence {
+    /// Waits for a valid presence with the given health and lease.
+    fn wait_for_presence(&self, service: &SigningKey, state: Health, lease: Option<Digest>) -> Presence {
         let Bundle { expected, activation } = &self.bundle;
         let anchor = idunn_runtime::TrustAnchor { public_key: service.public_key(), signer: service.id(), ..anchor() };
         eventually_blocking("the proof", || {
             let challenge = Challenge::new("test", unix_millis()).unwrap();
-            let presence = ask(&format!("http://{}", self.address), &expected.target, &challenge, PATIENCE);
+            let presence = ask(&format!("http://{}", self.address), &expected.target, &challenge, WAIT_TIMEOUT);
             let presence = presence.map_err(|error| format!("{error:?}"))?;
             let now = unix_millis();
             let (challenge, limits) = (Some(&challenge), Limits::default());
@@ -74,12 +74,12 @@ impl Instance {
     }
 }
 
-/// What Idunn keeps for the service: its key and the state that all instances share.
+/// Creates the service key that all instances share.
 fn provision(root: &Path) -> SigningKey {
     SigningKey::create(&root.join("identity.cc"), Role::Service).unwrap()
 }
 
-/// One request on a connection of its own: the head of the response and its body.
+/// Sends one request on a new connection. Returns the response's head and body.
 fn http(address: SocketAddr, request: &str, body: &str) -> std::io::Result<(String, String)> {
     let mut connection = TcpStream::connect(address)?;
     write!(connection, "{request} HTTP/1.1\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len())?;
@@ -110,24 +110,24 @@ fn a_ledger_changes_its_writer_without_losing_an_acknowledged_entry() {
     let (key, path) = (provision(root), root.join("write-lease.cc"));
     let idunn = LeaseFile::new(&path, name("ledger"), None);
     let grant = |to: &Instance, epoch| {
-        let warming = to.proves(&key, Health::Warming, None);
+        let warming = to.wait_for_presence(&key, Health::Warming, None);
         let lease = Lease::issue(&to.bundle.expected, &to.bundle.activation, &warming, epoch, unix_millis());
         eventually_blocking("the grant", || idunn.grant(&lease));
-        to.proves(&key, Health::Active, Some(lease.digest()));
+        to.wait_for_presence(&key, Health::Active, Some(lease.digest()));
     };
     let append = |to: &Instance, entry: &str| http(to.address, "POST /entries", entry).unwrap();
 
     let first = ledger(root, &path, "first", &key);
-    first.proves(&key, Health::Warming, None);
+    first.wait_for_presence(&key, Health::Warming, None);
     assert!(append(&first, "too early").0.starts_with("HTTP/1.1 503"));
     grant(&first, 1);
     for number in 1..=20 {
         assert_eq!(append(&first, &format!("entry {number}")).1, format!("{number}\n"));
     }
 
-    // The old one goes on reading while the new one becomes the writer.
+    // The old instance keeps serving reads while the new one becomes the writer.
     let second = ledger(root, &path, "second", &key);
-    second.proves(&key, Health::Warming, None);
+    second.wait_for_presence(&key, Health::Warming, None);
     idunn.revoke().unwrap();
     let (head, _) = append(&first, "refused");
     assert!(head.starts_with("HTTP/1.1 503") && head.contains("Retry-After: 1"), "{head}");
@@ -138,7 +138,7 @@ fn a_ledger_changes_its_writer_without_losing_an_acknowledged_entry() {
         assert_eq!(http(instance.address, "GET /entries", "").unwrap().1, "21\n");
     }
 
-    // Killed, and half an entry left behind: the next one continues after the last whole entry.
+    // After a kill that leaves a partial entry, the next instance continues from the last complete one.
     second.signal(Signal::KILL);
     idunn.revoke().unwrap();
     let mut journal = std::fs::OpenOptions::new().append(true).open(root.join("state/journal")).unwrap();
@@ -167,16 +167,16 @@ fn greeter(root: &Path, key: &SigningKey) -> Instance {
 }
 
 #[test]
-fn a_greeter_that_is_asked_to_end_answers_every_request_first() {
+fn greeter_shuts_down_gracefully() {
     let root = tempfile::tempdir().unwrap();
     let key = provision(root.path());
     let mut greeter = greeter(root.path(), &key);
-    greeter.proves(&key, Health::Active, None);
+    greeter.wait_for_presence(&key, Health::Active, None);
     let address = greeter.address;
     std::thread::scope(|scope| {
         let connections = (0..8).map(|_| TcpStream::connect(address).unwrap());
         let clients: Vec<_> =
-            connections.map(|connection| scope.spawn(move || ask_until_told_to_go(connection))).collect();
+            connections.map(|connection| scope.spawn(move || request_until_closed(connection))).collect();
         greeter.signal(Signal::TERM);
         for client in clients {
             assert!(client.join().unwrap() > 0);
@@ -185,8 +185,8 @@ fn a_greeter_that_is_asked_to_end_answers_every_request_first() {
     assert!(greeter.process.child().wait().unwrap().success());
 }
 
-/// Sends one request after the other on one connection until an answer says that it is the last; says how many.
-fn ask_until_told_to_go(mut connection: TcpStream) -> usize {
+/// Sends requests until a response has `Connection: close`, and returns their number.
+fn request_until_closed(mut connection: TcpStream) -> usize {
     let mut answers = BufReader::new(connection.try_clone().unwrap());
     for count in 1.. {
         connection.write_all(b"GET / HTTP/1.1\r\nHost: greeter\r\n\r\n").unwrap();
@@ -196,8 +196,8 @@ fn ask_until_told_to_go(mut connection: TcpStream) -> usize {
             answers.read_line(&mut line).unwrap();
             assert!(!line.is_empty(), "the connection broke off after {count} requests");
             last |= line == "Connection: close\r\n";
-            if let Some(told) = line.strip_prefix("Content-Length: ") {
-                length = told.trim().parse().unwrap();
+            if let Some(value) = line.strip_prefix("Content-Length: ") {
+                length = value.trim().parse().unwrap();
             }
             if line == "\r\n" {
                 break;
@@ -210,15 +210,15 @@ fn ask_until_told_to_go(mut connection: TcpStream) -> usize {
             return count;
         }
     }
-    unreachable!("it counts for ever")
+    unreachable!("the loop is unbounded")
 }
 
 #[test]
-fn requests_that_are_none_are_refused() {
+fn malformed_http_requests_are_rejected() {
     let root = tempfile::tempdir().unwrap();
     let key = provision(root.path());
     let greeter = greeter(root.path(), &key);
-    greeter.proves(&key, Health::Active, None);
+    greeter.wait_for_presence(&key, Health::Active, None);
     let long = format!("GET / HTTP/1.1\r\nX: {}\r\n\r\n", "x".repeat(40_000));
     for (request, status) in [
         ("GET /\r\n\r\n", "400"),

@@ -1,4 +1,4 @@
-//! Committed bytes of every record, which another implementation of the format wrote.
+//! Golden encodings of every record, produced by another implementation of the format.
 
 use crate::samples;
 use cultcache::Record;
@@ -12,7 +12,7 @@ fn golden<R: Record + PartialEq + Debug>(name: &str, record: &R) {
 }
 
 #[test]
-fn records_have_the_committed_form() {
+fn records_match_the_golden_files() {
     golden("expected", &samples::expected());
     golden("activation", &samples::activation());
     golden("presence", &samples::presence());

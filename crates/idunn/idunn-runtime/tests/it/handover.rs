@@ -1,10 +1,10 @@
-//! The bundle on its way from Idunn to the process.
+//! Writing and reading the bundle of identity records.
 
 use crate::samples::{activate, activation, expected};
 use idunn_runtime::{Bundle, HandoverError};
 
 #[test]
-fn a_bundle_reads_as_it_was_written_and_can_be_written_again() {
+fn bundle_round_trips_and_writing_is_idempotent() {
     let directory = tempfile::tempdir().unwrap();
     let bundle = Bundle { expected: expected(), activation: activation() };
     for _ in 0..2 {
@@ -14,7 +14,7 @@ fn a_bundle_reads_as_it_was_written_and_can_be_written_again() {
 }
 
 #[test]
-fn a_bundle_of_two_incarnations_is_refused() {
+fn missing_or_mismatched_bundle_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     assert!(matches!(Bundle::read(directory.path()), Err(HandoverError::NotOne { .. })));
     let mut other = expected();

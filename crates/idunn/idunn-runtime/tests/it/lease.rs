@@ -1,11 +1,11 @@
-//! One writer at a time, whatever happens in between.
+//! The write lease allows at most one writer at a time.
 
 use crate::samples::{activate, expected, handover, lease, name, presence};
 use idunn_runtime::{Digest, GrantError, Lease, LeaseFile, Service, WriteLease};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use test_support::{PATIENCE, eventually_blocking};
+use test_support::{WAIT_TIMEOUT, eventually_blocking};
 
 struct Target {
     _directory: tempfile::TempDir,
@@ -36,12 +36,12 @@ fn a_candidate_cannot_write_before_its_process_bound_lease() {
     let candidate = target.start("candidate");
     assert!(candidate.write().unwrap_err().to_string().contains("no lease is granted"));
     target.idunn.grant(&lease_of("incumbent", 1)).unwrap();
-    assert!(candidate.write().unwrap_err().to_string().contains("another instance's"));
+    assert!(candidate.write().unwrap_err().to_string().contains("another instance"));
     assert_eq!(candidate.current(), None);
     target.idunn.revoke().unwrap();
     let lease = lease_of("candidate", 2);
     target.idunn.grant(&lease).unwrap();
-    assert_eq!(candidate.changed(None, PATIENCE), Some(lease.digest()));
+    assert_eq!(candidate.changed(None, WAIT_TIMEOUT), Some(lease.digest()));
     assert_eq!(candidate.write().unwrap().lease(), lease.digest());
 }
 
@@ -51,26 +51,26 @@ fn the_old_process_rejects_writes_immediately_after_revocation() {
     let incumbent = target.start("incumbent");
     for epoch in 1..50 {
         target.idunn.grant(&lease_of("incumbent", epoch)).unwrap();
-        assert!(incumbent.changed(None, PATIENCE).is_some());
+        assert!(incumbent.changed(None, WAIT_TIMEOUT).is_some());
         drop(incumbent.write().unwrap());
         target.idunn.revoke().unwrap();
-        let refusal = incumbent.write().unwrap_err().to_string();
-        assert!(refusal.starts_with("this process may not write now") && refusal.ends_with("try again"), "{refusal}");
+        let error = incumbent.write().unwrap_err().to_string();
+        assert!(error.starts_with("this process may not write now") && error.ends_with("try again"), "{error}");
         eventually_blocking("the lock", || if target.idunn.is_free().unwrap() { Ok(()) } else { Err("held") });
     }
 }
 
 #[test]
-fn a_revoked_lease_is_let_go_exactly_when_the_last_write_has_ended() {
+fn revoked_lease_is_released_when_the_last_write_finishes() {
     let target = target();
     let incumbent = target.start("incumbent");
     target.idunn.grant(&lease_of("incumbent", 1)).unwrap();
-    incumbent.changed(None, PATIENCE).unwrap();
+    incumbent.changed(None, WAIT_TIMEOUT).unwrap();
     let writes = [incumbent.write().unwrap(), incumbent.write().unwrap()];
     assert!(!target.idunn.is_free().unwrap());
     target.idunn.revoke().unwrap();
-    assert_eq!(incumbent.changed(Some(lease_of("incumbent", 1).digest()), PATIENCE), None);
-    assert!(incumbent.write().is_err(), "no new write begins");
+    assert_eq!(incumbent.changed(Some(lease_of("incumbent", 1).digest()), WAIT_TIMEOUT), None);
+    assert!(incumbent.write().unwrap_err().to_string().contains("revoked"), "no new write begins");
     let next = lease_of("candidate", 2);
     for write in writes {
         assert!(!target.idunn.is_free().unwrap());
@@ -82,7 +82,7 @@ fn a_revoked_lease_is_let_go_exactly_when_the_last_write_has_ended() {
 }
 
 #[test]
-fn a_lease_is_let_go_soon_after_revocation_even_when_no_write_comes() {
+fn idle_holder_releases_a_revoked_lease() {
     let target = target();
     let incumbent = target.start("incumbent");
     target.idunn.grant(&lease_of("incumbent", 1)).unwrap();
@@ -93,13 +93,13 @@ fn a_lease_is_let_go_soon_after_revocation_even_when_no_write_comes() {
 }
 
 #[test]
-fn a_lease_is_granted_once_and_to_one() {
+fn grant_is_idempotent_and_exclusive() {
     let target = target();
     target.idunn.grant(&lease()).unwrap();
     target.idunn.grant(&lease()).unwrap();
     assert_eq!(target.idunn.current().unwrap(), Some(lease()));
-    let refusal = target.idunn.grant(&lease_of("other", 2)).unwrap_err();
-    assert!(matches!(refusal, GrantError::Granted(_)));
+    let error = target.idunn.grant(&lease_of("other", 2)).unwrap_err();
+    assert!(matches!(error, GrantError::Granted(_)));
     target.idunn.revoke().unwrap();
     target.idunn.revoke().unwrap();
     assert_eq!(target.idunn.current().unwrap(), None);
@@ -107,12 +107,12 @@ fn a_lease_is_granted_once_and_to_one() {
 }
 
 #[test]
-fn a_damaged_record_lets_nobody_write_and_can_be_revoked() {
+fn corrupt_record_blocks_writes_and_can_be_revoked() {
     let target = target();
     let incumbent = target.start("incumbent");
     std::fs::write(&target.path, b"damage").unwrap();
-    assert!(incumbent.write().is_err());
-    assert!(target.idunn.grant(&lease_of("incumbent", 1)).is_err());
+    assert!(incumbent.write().unwrap_err().to_string().contains("cannot be parsed"));
+    assert!(matches!(target.idunn.grant(&lease_of("incumbent", 1)), Err(GrantError::Read(_))));
     target.idunn.revoke().unwrap();
     target.idunn.grant(&lease_of("incumbent", 1)).unwrap();
 }
@@ -120,7 +120,7 @@ fn a_damaged_record_lets_nobody_write_and_can_be_revoked() {
 /// Two instances write as fast as they can while the lease goes back and forth.
 #[test]
 fn two_instances_never_write_at_the_same_time() {
-    const MOVES: u64 = 150;
+    const TRANSFERS: u64 = 150;
     let target = target();
     let instances = ["one", "other"].map(|instance| (instance, target.start(instance)));
     let (writers, done) = ([AtomicU64::new(0), AtomicU64::new(0)], AtomicBool::new(false));
@@ -144,9 +144,9 @@ fn two_instances_never_write_at_the_same_time() {
                 }
             });
         }
-        // Ends the writers however this ends.
-        let _end = End(&done);
-        for epoch in 1..=MOVES {
+        // Stop the writers even if this thread panics.
+        let _stop = StopOnDrop(&done);
+        for epoch in 1..=TRANSFERS {
             let before = writes.load(Ordering::SeqCst);
             let next = lease_of(instances[usize::from(epoch % 2 == 0)].0, epoch);
             eventually_blocking("the grant", || target.idunn.grant(&next));
@@ -159,9 +159,9 @@ fn two_instances_never_write_at_the_same_time() {
     });
 }
 
-struct End<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for End<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::SeqCst);
     }

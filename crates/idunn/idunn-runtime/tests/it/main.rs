@@ -1,4 +1,4 @@
-//! The contract between Idunn and a service: committed bytes, lies that are found out, and one writer at a time.
+//! Integration tests of the protocol between Idunn and a service: encodings, presence verification and the write lease.
 
 #![allow(clippy::unwrap_used)]
 

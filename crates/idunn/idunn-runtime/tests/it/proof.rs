@@ -1,4 +1,4 @@
-//! A presence proves one running process, or it is said why not.
+//! Tests of presence verification.
 
 use crate::samples::{
     NONCE, TIME, activate, activation, activation_key, anchor, expected, idunn_key, name, presence, service_key,
@@ -50,14 +50,14 @@ impl Case {
 }
 
 #[test]
-fn the_process_that_is_meant_proves_itself() {
+fn valid_presence_is_accepted() {
     assert_eq!(Case::default().codes(&presence()), [""; 0]);
 }
 
 #[test]
-fn every_field_counts() {
-    type Lie = fn(&mut Presence);
-    let lies: [(&str, Lie); 17] = [
+fn every_field_is_checked() {
+    type Mutation = fn(&mut Presence);
+    let mutations: [(&str, Mutation); 17] = [
         ("target", |presence| presence.target = name("other")),
         ("expected-projection", |presence| presence.expected = Digest::of("other")),
         ("plan-id", |presence| presence.plan = Digest::of("other")),
@@ -76,17 +76,17 @@ fn every_field_counts() {
         ("expected-capability-000-missing", |presence| presence.capabilities.clear()),
         ("challenge", |presence| presence.detail = "another:question".to_owned()),
     ];
-    for (code, lie) in lies {
+    for (code, mutate) in mutations {
         let mut signed = unsigned_presence();
-        lie(&mut signed);
+        mutate(&mut signed);
         assert_eq!(Case::default().codes(&signed.signed(&service_key(), &activation_key())), [code]);
         let mut forged = presence();
-        lie(&mut forged);
+        mutate(&mut forged);
         assert_eq!(Case::default().codes(&forged), codes_of_a_forgery(code), "changed after it was signed");
     }
 }
 
-/// Signatures are judged before capabilities and the question, and after identity.
+/// Returns the expected codes in check order: identity, then signatures, then the challenge and capabilities.
 fn codes_of_a_forgery(code: &str) -> Vec<&str> {
     let broken = ["signature", "activation-signature"];
     if code.starts_with("expected-capability") || code == "challenge" {
@@ -98,12 +98,12 @@ fn codes_of_a_forgery(code: &str) -> Vec<&str> {
 
 #[test]
 fn both_keys_must_have_signed() {
-    let stranger = |role| SigningKey::from_seed(role, &[9; 32]);
-    let one = unsigned_presence().signed(&stranger(Role::Service), &activation_key());
+    let unknown_key = |role| SigningKey::from_seed(role, &[9; 32]);
+    let one = unsigned_presence().signed(&unknown_key(Role::Service), &activation_key());
     assert_eq!(Case::default().codes(&one), ["signature"]);
-    let other = unsigned_presence().signed(&service_key(), &stranger(Role::Activation));
+    let other = unsigned_presence().signed(&service_key(), &unknown_key(Role::Activation));
     assert_eq!(Case::default().codes(&other), ["activation-signature"]);
-    // The same secret in another role signs nothing for this one.
+    // A signature made with the same seed in another role is invalid.
     let role = unsigned_presence().signed(&SigningKey::from_seed(Role::Odin, &[1; 32]), &activation_key());
     assert_eq!(Case::default().codes(&role), ["signature"]);
     assert_eq!(Case::default().codes(&unsigned_presence()), ["signature", "activation-signature"]);
@@ -116,7 +116,7 @@ fn a_prior_runtime_instance_cannot_replay_its_presence_after_a_restart() {
 }
 
 #[test]
-fn replayed_and_stale_presences_prove_nothing() {
+fn replayed_and_stale_presences_are_rejected() {
     let codes = |case: Case| case.codes(&presence());
     assert_eq!(codes(Case { after_sequence: 1, ..Case::default() }), ["sequence"]);
     assert_eq!(codes(Case { now: TIME + 31_000, ..Case::default() }), [""; 0]);
@@ -143,7 +143,7 @@ fn a_lease_must_be_exactly_the_one_that_was_granted() {
 }
 
 #[test]
-fn an_anchor_is_for_one_service_and_one_time() {
+fn expired_or_foreign_trust_anchor_is_rejected() {
     let expired = TrustAnchor { expires_at: Some(TIME + 1500), ..anchor() };
     assert_eq!(Case { anchor: expired, ..Case::default() }.codes(&presence()), ["trust-anchor"]);
     let foreign = TrustAnchor { service: name("other"), ..anchor() };
@@ -151,7 +151,7 @@ fn an_anchor_is_for_one_service_and_one_time() {
 }
 
 #[test]
-fn only_idunn_activates() {
+fn activation_must_be_signed_by_idunn() {
     let activation = activation();
     assert!(activation.is_issued_by(&idunn_key().public_key()));
     assert!(!activation.is_issued_by(&service_key().public_key()));

@@ -1,4 +1,4 @@
-//! One service, `ledger`, with all that Idunn knows of it.
+//! Sample keys and records for a service named `ledger`.
 
 use idunn_runtime::{
     Activation, Algorithm, Bundle, Capability, Dependency, DependencyKind, Digest, Expected, Handover, Health, Lease,
@@ -119,7 +119,7 @@ pub(crate) fn lease() -> Lease {
     Lease::issue(&expected(), &activation(), &presence(), 1, TIME + 2000)
 }
 
-/// What Idunn hands to an instance whose lease is at `lease`.
+/// Returns the startup configuration of an instance whose lease record is at `lease`.
 pub(crate) fn handover(instance: &str, lease: &Path) -> Handover {
     let expected = expected();
     let activation = activate(&expected, instance);

@@ -1,4 +1,4 @@
-//! The example in `docs/idunn-wire-format.md` is what this crate does.
+//! Checks the example in `docs/idunn-wire-format.md` against the implementation.
 
 use crate::samples::{NONCE, activation, activation_key, expected, name, presence, service_key, unsigned_presence};
 use idunn_runtime::{presence_of, request};
@@ -13,19 +13,19 @@ fn block(label: &str) -> Vec<u8> {
 }
 
 #[test]
-fn the_documented_example_is_true() {
+fn documented_example_matches_the_implementation() {
     let presence = presence();
-    assert_eq!(block("question"), request(NONCE, &name("ledger")));
+    assert_eq!(block("request"), request(NONCE, &name("ledger")));
     assert_eq!(block("unsigned"), unsigned_presence().bytes());
     assert_eq!(block("signature"), presence.signature);
     assert_eq!(block("activation-signature"), presence.activation_signature);
-    assert_eq!(presence_of(&name("ledger"), NONCE, &block("answer")).unwrap(), presence);
-    for told in [
+    assert_eq!(presence_of(&name("ledger"), NONCE, &block("response")).unwrap(), presence);
+    for value in [
         service_key().id().to_string(),
         activation_key().id().to_string(),
         expected().digest().to_string(),
         activation().digest().to_string(),
     ] {
-        assert!(DOCUMENT.contains(&told), "{told}");
+        assert!(DOCUMENT.contains(&value), "{value}");
     }
 }
