@@ -1,7 +1,7 @@
-//! What is written down of requests.
+//! Audit logging.
 
-use crate::hook::Hook;
-use crate::support::{Running, builder, enforce, get, post, send, send_with, start_with};
+use crate::hook::MockWebhook;
+use crate::support::{TestServer, builder, create_policy, get, post, send, send_with, start_with};
 use apiserver::{Options, audit};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -22,39 +22,39 @@ rules:
 - {level: Metadata}
 ";
 
-async fn audited(directory: &Path) -> Running {
+async fn start_with_audit(directory: &Path) -> TestServer {
     let (policy, log) = (directory.join("policy.yaml"), directory.join("audit.log"));
     std::fs::write(&policy, POLICY).unwrap();
     start_with(builder(Options { audit: Some(audit::Options::new(policy, log)), ..Options::default() }).await).await
 }
 
-/// Ends the server, which writes what is left, and reads the events.
-async fn events(mut running: Running, directory: &Path) -> Vec<Value> {
-    running.shutdown.trigger();
-    (&mut running.ended).await.unwrap();
+/// Stops the server, which flushes the audit log, and returns its events.
+async fn events(mut env: TestServer, directory: &Path) -> Vec<Value> {
+    env.shutdown.trigger();
+    (&mut env.task).await.unwrap();
     let log = std::fs::read_to_string(directory.join("audit.log")).unwrap();
     log.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 #[tokio::test]
-async fn events_tell_who_did_what() {
+async fn events_record_user_verb_and_outcome() {
     let directory = tempfile::tempdir().unwrap();
-    let running = audited(directory.path()).await;
-    let admin = running.admin("root").await;
+    let env = start_with_audit(directory.path()).await;
+    let admin = env.admin("root").await;
     let headers = [("audit-id", "mine"), ("user-agent", "test"), ("content-type", "application/json")];
     let map = json!({"metadata": {"generateName": "m-"}, "data": {"k": "v"}});
-    let made = send_with(&admin, "POST", MAPS, &headers, Bytes::from(map.to_string())).await;
-    assert_eq!((made.status, made.headers["audit-id"].to_str().unwrap()), (201, "mine"));
+    let created = send_with(&admin, "POST", MAPS, &headers, Bytes::from(map.to_string())).await;
+    assert_eq!((created.status, created.headers["audit-id"].to_str().unwrap()), (201, "mine"));
     let secret = json!({"metadata": {"name": "s"}, "stringData": {"password": "hunter2"}});
     assert_eq!(post(&admin, "/api/v1/namespaces/default/secrets", secret).await.status, 201);
     get(&admin, "/version").await;
     assert_eq!(get(&admin, &format!("{MAPS}/none")).await.status, 404);
-    let user = running.user("root", "eve", &[]).await;
+    let user = env.user("root", "eve", &[]).await;
     assert_eq!(get(&user, "/clusters/root/api/v1/pods?limit=1").await.status, 403);
-    assert_eq!(get(&running.with_token("rubbish"), "/api/v1/pods").await.status, 401);
+    assert_eq!(get(&env.with_token("invalid"), "/api/v1/pods").await.status, 401);
 
-    let events = events(running, directory.path()).await;
-    let told: Vec<(&str, &str, &Value)> = events
+    let events = events(env, directory.path()).await;
+    let summary: Vec<(&str, &str, &Value)> = events
         .iter()
         .map(|event| {
             let text = |field: &str| event[field].as_str().unwrap();
@@ -70,33 +70,33 @@ async fn events_tell_who_did_what() {
         ("Metadata", "list", 403),
         ("Metadata", "list", 401),
     ];
-    assert_eq!(told, expected.map(|(level, verb, code)| (level, verb, &*Box::leak(Box::new(json!(code))))));
+    assert_eq!(summary, expected.map(|(level, verb, code)| (level, verb, &*Box::leak(Box::new(json!(code))))));
 
-    let [made, secret, missing, refused, unknown] = &events[..] else { panic!("{events:?}") };
-    let name = &made["responseObject"]["metadata"]["name"];
+    let [created, secret, missing, rejected, unknown] = &events[..] else { panic!("{events:?}") };
+    let name = &created["responseObject"]["metadata"]["name"];
     assert!(name.as_str().unwrap().starts_with("m-"));
     let reference = json!({"resource": "configmaps", "namespace": "default", "name": name, "apiVersion": "v1"});
-    assert_eq!(made["objectRef"], reference);
+    assert_eq!(created["objectRef"], reference);
     assert_eq!(
-        (&made["auditID"], &made["userAgent"], &made["requestURI"]),
+        (&created["auditID"], &created["userAgent"], &created["requestURI"]),
         (&json!("mine"), &json!("test"), &json!(MAPS))
     );
-    assert_eq!((&made["user"]["username"], &made["sourceIPs"]), (&json!("admin"), &json!(["127.0.0.1"])));
-    assert_eq!(made["requestObject"]["data"], json!({"k": "v"}));
-    assert_eq!(made["responseObject"]["metadata"]["managedFields"], Value::Null);
-    assert_eq!(made["annotations"]["authorization.k8s.io/decision"], "allow");
+    assert_eq!((&created["user"]["username"], &created["sourceIPs"]), (&json!("admin"), &json!(["127.0.0.1"])));
+    assert_eq!(created["requestObject"]["data"], json!({"k": "v"}));
+    assert_eq!(created["responseObject"]["metadata"]["managedFields"], Value::Null);
+    assert_eq!(created["annotations"]["authorization.k8s.io/decision"], "allow");
     assert_eq!(secret["objectRef"]["name"], "s");
     assert!(!events.iter().any(|event| event.to_string().contains("hunter2")));
     assert_eq!(missing["responseStatus"]["reason"], "NotFound");
-    assert_eq!(refused["annotations"]["authorization.k8s.io/decision"], "forbid");
+    assert_eq!(rejected["annotations"]["authorization.k8s.io/decision"], "forbid");
     assert_eq!(unknown["user"]["username"], "");
 }
 
 #[tokio::test]
 async fn impersonation_watches_and_reasons() {
     let directory = tempfile::tempdir().unwrap();
-    let running = audited(directory.path()).await;
-    let admin = running.admin("root").await;
+    let env = start_with_audit(directory.path()).await;
+    let admin = env.admin("root").await;
     let binding = json!({
         "metadata": {"name": "viewers"},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"},
@@ -109,7 +109,7 @@ async fn impersonation_watches_and_reasons() {
     let watched = send(&admin, "GET", "/api/v1/pods?watch=true&timeoutSeconds=1", Value::Null).await;
     assert_eq!(watched.status, 200);
 
-    let events = events(running, directory.path()).await;
+    let events = events(env, directory.path()).await;
     let [_, listed, started, ended] = &events[..] else { panic!("{events:?}") };
     assert_eq!(
         (&listed["user"]["username"], &listed["impersonatedUser"]["username"]),
@@ -122,7 +122,7 @@ async fn impersonation_watches_and_reasons() {
 }
 
 #[tokio::test]
-async fn a_server_that_could_not_write_does_not_start() {
+async fn missing_policy_file_fails_startup() {
     let directory = tempfile::tempdir().unwrap();
     let options = audit::Options::new(directory.path().join("none"), directory.path().join("log"));
     let store = std::sync::Arc::new(store::Memory::default());
@@ -132,37 +132,37 @@ async fn a_server_that_could_not_write_does_not_start() {
 }
 
 #[tokio::test]
-async fn events_tell_what_admission_found() {
+async fn events_include_admission_annotations() {
     let directory = tempfile::tempdir().unwrap();
-    let running = audited(directory.path()).await;
-    let admin = running.admin("root").await;
+    let env = start_with_audit(directory.path()).await;
+    let admin = env.admin("root").await;
     let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]});
     let spec = json!({
         "matchConstraints": {"resourceRules": [rule]},
         "validations": [{"expression": "true"}, {"expression": "has(object.metadata.labels)", "message": "no labels"}],
         "auditAnnotations": [{"key": "size", "valueExpression": "string(object.data.size())"}],
     });
-    enforce(&admin, "labels", spec, &["Audit"]).await;
+    create_policy(&admin, "labels", spec, &["Audit"]).await;
     let patch = json!([{"op": "add", "path": "/data/l", "value": "w"}]);
     let patch = STANDARD.encode(patch.to_string());
-    let hook = Hook::start(
+    let hook = MockWebhook::start(
         move |_| json!({"allowed": true, "patchType": "JSONPatch", "patch": patch, "auditAnnotations": {"why": "so"}}),
     )
     .await;
-    let gone = json!({"url": "https://127.0.0.1:1/"});
-    for (role, name, client) in [("mutating", "m", hook.client()), ("validating", "v", gone)] {
+    let unreachable_webhook = json!({"url": "https://127.0.0.1:1/"});
+    for (role, name, client) in [("mutating", "m", hook.client()), ("validating", "v", unreachable_webhook)] {
         let webhook = json!({
             "name": format!("{name}.example.com"), "clientConfig": client, "sideEffects": "None",
             "admissionReviewVersions": ["v1"], "rules": [rule], "failurePolicy": "Ignore",
         });
         let path = format!("/apis/admissionregistration.k8s.io/v1/{role}webhookconfigurations");
-        let made = post(&admin, &path, json!({"metadata": {"name": name}, "webhooks": [webhook]})).await;
-        assert_eq!(made.status, 201, "{}", made.text());
+        let created = post(&admin, &path, json!({"metadata": {"name": name}, "webhooks": [webhook]})).await;
+        assert_eq!(created.status, 201, "{}", created.text());
     }
     let map = json!({"metadata": {"name": "x"}, "data": {"k": "v"}});
     assert_eq!(post(&admin, MAPS, map).await.status, 201);
 
-    let events = events(running, directory.path()).await;
+    let events = events(env, directory.path()).await;
     let mut annotations = events.last().unwrap()["annotations"].clone();
     annotations.as_object_mut().unwrap().retain(|key, _| !key.starts_with("authorization") && !key.starts_with("kcp"));
     let failure = r#"[{"message":"no labels","policy":"labels","binding":"labels","expressionIndex":1,"validationActions":["Audit"]}]"#;

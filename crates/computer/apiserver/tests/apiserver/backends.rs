@@ -1,5 +1,5 @@
-//! What runs in a cluster, called through the server.
+//! Requests that the API server forwards to workloads: aggregated APIs and proxies.
 
 mod aggregation;
+mod fixture;
 mod proxies;
-mod stage;

@@ -1,6 +1,6 @@
 //! Clusters whose webhooks never respond do not delay other clusters.
 
-use crate::support::{PATIENCE, Running, builder, post, start_with};
+use crate::support::{TIMEOUT, TestServer, builder, post, start_with};
 use apiserver::Options;
 use controller_runtime::HttpTransport;
 use serde_json::json;
@@ -11,21 +11,21 @@ use tokio::task::JoinSet;
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
 /// Creates a cluster and an administrator outside `system:masters`, to whom the escalation check applies.
-async fn tenant(running: &Running, cluster: &str) -> HttpTransport {
-    running.create_cluster(cluster).await;
+async fn tenant(env: &TestServer, cluster: &str) -> HttpTransport {
+    env.create_cluster(cluster).await;
     let binding = json!({
         "metadata": {"name": "owner"},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
         "subjects": [{"kind": "User", "name": "owner"}],
     });
-    let created = post(&running.admin(cluster).await, &format!("{RBAC}/clusterrolebindings"), binding).await;
+    let created = post(&env.admin(cluster).await, &format!("{RBAC}/clusterrolebindings"), binding).await;
     assert_eq!(created.status, 201, "{}", created.text());
-    running.user(cluster, "owner", &[]).await
+    env.user(cluster, "owner", &[]).await
 }
 
 /// Blocks a create in more clusters than there are seats, then creates the same object in another cluster.
 async fn create_while_others_are_blocked(prefix: &str, resource: &str) {
-    let running = start_with(builder(Options { max_requests_in_flight: 2, ..Options::default() }).await).await;
+    let env = start_with(builder(Options { max_requests_in_flight: 2, ..Options::default() }).await).await;
     let webhook = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let configuration = json!({"metadata": {"name": "silent"}, "webhooks": [{
         "name": "silent.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"], "timeoutSeconds": 30,
@@ -38,13 +38,13 @@ async fn create_while_others_are_blocked(prefix: &str, resource: &str) {
     };
     let (mut blocked, mut connections) = (JoinSet::new(), Vec::new());
     for number in 0..4 {
-        let client = tenant(&running, &format!("blocked-{number}")).await;
+        let client = tenant(&env, &format!("blocked-{number}")).await;
         let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
         assert_eq!(post(&client, path, configuration.clone()).await.status, 201);
         blocked.spawn(create(client));
-        connections.push(tokio::time::timeout(PATIENCE, webhook.accept()).await.unwrap().unwrap());
+        connections.push(tokio::time::timeout(TIMEOUT, webhook.accept()).await.unwrap().unwrap());
     }
-    assert_eq!(create(tenant(&running, "healthy").await).await, 201);
+    assert_eq!(create(tenant(&env, "healthy").await).await, 201);
     assert!(blocked.try_join_next().is_none(), "a request waited for another cluster's webhook to time out");
     drop(connections);
     assert_eq!(blocked.join_all().await, [500; 4]);

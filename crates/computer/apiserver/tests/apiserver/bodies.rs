@@ -9,10 +9,10 @@ const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const YAML: (&str, &str) = ("content-type", "application/yaml");
 
 #[tokio::test]
-async fn protobuf_is_answered_in_protobuf() {
-    let running = start().await;
-    let admin = running.admin("root").await;
-    // The envelope, and in it a ConfigMap named `m` with `k: v` and an empty generateName.
+async fn protobuf_requests_and_responses() {
+    let env = start().await;
+    let admin = env.admin("root").await;
+    // A protobuf envelope that contains a ConfigMap named `m` with `k: v` and an empty generateName.
     let map = b"k8s\0\x0a\x0f\x0a\x02v1\x12\x09ConfigMap\x12\x0f\x0a\x05\x0a\x01m\x12\x00\x12\x06\x0a\x01k\x12\x01v";
     let headers = [
         ("content-type", "application/vnd.kubernetes.protobuf"),
@@ -26,11 +26,11 @@ async fn protobuf_is_answered_in_protobuf() {
     assert_eq!(created.headers["content-type"], protobuf::MEDIA_TYPE);
     let broken = send_with(&admin, "POST", path, &headers, Bytes::from_static(&map[..20])).await;
     assert_eq!(broken.status, 400, "{}", broken.text());
-    // Errors too, whoever tells them; but not to whom only wants metadata in protobuf.
+    // Errors from every layer use the requested encoding, unless protobuf was requested only for metadata.
     let partial = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadata;v=v1;g=meta.k8s.io";
     for (client, accept, media_type, code) in [
         (&admin, protobuf::MEDIA_TYPE, protobuf::MEDIA_TYPE, 404),
-        (&running.with_token("rubbish"), protobuf::MEDIA_TYPE, protobuf::MEDIA_TYPE, 401),
+        (&env.with_token("invalid"), protobuf::MEDIA_TYPE, protobuf::MEDIA_TYPE, 401),
         (&admin, partial, "application/json", 404),
         (&admin, "application/yaml", "application/yaml", 404),
     ] {
@@ -45,58 +45,58 @@ async fn protobuf_is_answered_in_protobuf() {
 }
 
 #[tokio::test]
-async fn yaml_is_taken_wherever_json_is() {
-    let running = start().await;
-    let admin = running.admin("root").await;
+async fn yaml_is_accepted_wherever_json_is() {
+    let env = start().await;
+    let admin = env.admin("root").await;
     let map = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: x\ndata:\n  k: v\n";
     let created = send_with(&admin, "POST", MAPS, &[YAML], map.into()).await;
     assert_eq!((created.status, &created.json()["data"]), (201, &json!({"k": "v"})));
     let review = "spec:\n  resourceAttributes: {verb: get, resource: pods, namespace: default}\n";
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-    let answer = send_with(&admin, "POST", path, &[YAML], review.into()).await;
-    assert_eq!((answer.status, &answer.json()["status"]["allowed"]), (201, &json!(true)));
+    let response = send_with(&admin, "POST", path, &[YAML], review.into()).await;
+    assert_eq!((response.status, &response.json()["status"]["allowed"]), (201, &json!(true)));
     let path = "/api/v1/namespaces/default/serviceaccounts/default/token";
-    let answer = send_with(&admin, "POST", path, &[YAML], "spec: {expirationSeconds: 600.0}\n".into()).await;
-    assert_eq!(answer.status, 201, "{}", answer.text());
-    assert!(answer.json()["status"]["token"].is_string());
+    let response = send_with(&admin, "POST", path, &[YAML], "spec: {expirationSeconds: 600.0}\n".into()).await;
+    assert_eq!(response.status, 201, "{}", response.text());
+    assert!(response.json()["status"]["token"].is_string());
 }
 
 #[tokio::test]
-async fn who_asks_for_a_kind_that_goes_is_warned() {
-    let running = start().await;
-    let admin = running.admin("root").await;
+async fn deprecated_kind_returns_a_warning() {
+    let env = start().await;
+    let admin = env.admin("root").await;
     let slices = "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice";
     for (resource, warning) in [("endpoints", Some(slices)), ("services", None)] {
         let path = format!("/api/v1/namespaces/default/{resource}");
-        let answer = send_with(&admin, "GET", &path, &[], Bytes::new()).await;
-        let told = answer.headers.get("warning").map(|value| value.to_str().unwrap().to_owned());
-        assert_eq!((answer.status, told), (200, warning.map(|warning| format!("299 - \"{warning}\""))));
+        let response = send_with(&admin, "GET", &path, &[], Bytes::new()).await;
+        let actual = response.headers.get("warning").map(|value| value.to_str().unwrap().to_owned());
+        assert_eq!((response.status, actual), (200, warning.map(|warning| format!("299 - \"{warning}\""))));
     }
 }
 
 #[tokio::test]
-async fn what_is_wrong_with_yaml_is_told() {
-    let running = start().await;
-    let admin = running.admin("root").await;
+async fn invalid_yaml_is_reported() {
+    let env = start().await;
+    let admin = env.admin("root").await;
     let deep = format!("metadata: {}", "[".repeat(100_000));
     for broken in ["a: [", "a: *x", "a: b: c", deep.as_str()] {
-        let answer = send_with(&admin, "POST", MAPS, &[YAML], broken.to_owned().into()).await;
-        assert_eq!((answer.status, answer.json()["reason"].as_str()), (400, Some("BadRequest")));
-        let said = answer.json()["message"].as_str().unwrap().to_owned();
-        assert!(said.starts_with("error converting YAML to JSON: yaml: line "), "{said}");
+        let response = send_with(&admin, "POST", MAPS, &[YAML], broken.to_owned().into()).await;
+        assert_eq!((response.status, response.json()["reason"].as_str()), (400, Some("BadRequest")));
+        let message = response.json()["message"].as_str().unwrap().to_owned();
+        assert!(message.starts_with("error converting YAML to JSON: yaml: line "), "{message}");
     }
-    let twice = "metadata:\n  name: w\ndata:\n  k: v\n  k: w\n";
-    let strict = send_with(&admin, "POST", &format!("{MAPS}?fieldValidation=Strict"), &[YAML], twice.into()).await;
+    let duplicate = "metadata:\n  name: w\ndata:\n  k: v\n  k: w\n";
+    let strict = send_with(&admin, "POST", &format!("{MAPS}?fieldValidation=Strict"), &[YAML], duplicate.into()).await;
     assert_eq!(strict.status, 400);
     assert!(strict.text().contains("duplicate field \\\"data.k\\\""), "{}", strict.text());
-    let warned = send_with(&admin, "POST", MAPS, &[YAML], twice.into()).await;
+    let warned = send_with(&admin, "POST", MAPS, &[YAML], duplicate.into()).await;
     assert_eq!(warned.status, 201);
     assert!(warned.headers["warning"].to_str().unwrap().contains("duplicate field"));
-    // The same of a configuration that is applied.
-    let twice = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: z}\ndata:\n  k: v\n  k: w\n";
+    // Server-side apply also detects duplicate fields.
+    let duplicate = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: z}\ndata:\n  k: v\n  k: w\n";
     let path = format!("{MAPS}/z?fieldManager=m&fieldValidation=Strict");
     let apply = [("content-type", "application/apply-patch+yaml")];
-    let strict = send_with(&admin, "PATCH", &path, &apply, twice.into()).await;
+    let strict = send_with(&admin, "PATCH", &path, &apply, duplicate.into()).await;
     assert_eq!(strict.status, 400);
     assert!(strict.text().contains("duplicate field \\\"data.k\\\""), "{}", strict.text());
 }

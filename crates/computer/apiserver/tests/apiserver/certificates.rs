@@ -1,4 +1,4 @@
-//! Certificates that are asked for, approved and signed through the API.
+//! CertificateSigningRequests: creation, approval and signing.
 
 use crate::support::{get, post, send, start};
 use base64::Engine as _;
@@ -8,54 +8,54 @@ use serde_json::{Value, json};
 
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
-/// Made by openssl for `/O=dev/O=ops/O=qa/CN=jane`: key and request.
+/// A key and a CSR for `/O=dev/O=ops/O=qa/CN=jane`, generated with OpenSSL.
 const RSA: [&str; 2] = [include_str!("data/rsa.key"), include_str!("data/rsa.csr")];
 const EC: [&str; 2] = [include_str!("data/ec.key"), include_str!("data/ec.csr")];
 
 fn request(name: &str, signer: &str, pem: &str) -> Value {
     let spec = json!({
         "request": STANDARD.encode(pem), "signerName": signer, "usages": ["client auth"], "expirationSeconds": 3600,
-        "username": "somebody else", "groups": ["system:masters"],
+        "username": "spoofed", "groups": ["system:masters"],
     });
     json!({"metadata": {"name": name}, "spec": spec})
 }
 
-/// Decides about a request as `kubectl certificate` does: it sends back what it read, with a condition.
-async fn decide(client: &impl Transport, name: &str, type_: &str) -> crate::support::Answer {
+/// Approves or denies a CSR as `kubectl certificate` does, by updating it with a condition.
+async fn set_approval(client: &impl Transport, name: &str, type_: &str) -> crate::support::TestResponse {
     let mut request = get(client, &format!("{REQUESTS}/{name}")).await.json();
-    let condition = json!({"type": type_, "status": "True", "reason": "Kubectl", "message": "so be it"});
+    let condition = json!({"type": type_, "status": "True", "reason": "Kubectl", "message": "set by a test"});
     request["status"]["conditions"] = json!([condition]);
     send(client, "PUT", &format!("{REQUESTS}/{name}/approval"), request).await
 }
 
 #[tokio::test]
-async fn an_approved_request_is_a_credential_at_once() {
-    let running = start().await;
-    running.create_cluster("a").await;
-    let admin = running.admin("a").await;
+async fn approved_csr_is_signed_immediately() {
+    let env = start().await;
+    env.create_cluster("a").await;
+    let admin = env.admin("a").await;
     for (name, [key, pem]) in [("rsa", RSA), ("ec", EC)] {
         let created = post(&admin, REQUESTS, request(name, CLIENT, pem)).await;
         assert_eq!(created.status, 201, "{}", created.text());
-        assert_eq!(created.json()["spec"]["username"], "admin", "who asks is the server's to say");
-        let approved = decide(&admin, name, "Approved").await;
+        assert_eq!(created.json()["spec"]["username"], "admin", "the server sets the requesting user");
+        let approved = set_approval(&admin, name, "Approved").await;
         assert_eq!(approved.status, 200, "{}", approved.text());
         let status = &approved.json()["status"];
         let certificate = STANDARD.decode(status["certificate"].as_str().unwrap()).unwrap();
         let credential = ClientCredential { certificate: String::from_utf8(certificate).unwrap(), key: key.into() };
-        let jane = running.with_certificate(&credential);
+        let jane = env.with_certificate(&credential);
         let review = post(&jane, "/apis/authentication.k8s.io/v1/selfsubjectreviews", json!({})).await;
         assert_eq!(review.status, 201, "{}", review.text());
         let user = &review.json()["status"]["userInfo"];
         assert_eq!(user["username"], "jane");
         assert_eq!(user["groups"], json!(["dev", "ops", "qa", "system:authenticated"]));
-        assert_eq!(get(&jane, "/clusters/root/api/v1/pods").await.status, 401, "it is of its cluster only");
+        assert_eq!(get(&jane, "/clusters/root/api/v1/pods").await.status, 401, "valid only in its own cluster");
     }
 }
 
 #[tokio::test]
-async fn who_may_approve_whose_requests() {
-    let running = start().await;
-    let admin = running.admin("root").await;
+async fn approval_and_signing_require_signer_permissions() {
+    let env = start().await;
+    let admin = env.admin("root").await;
     let rbac = "/apis/rbac.authorization.k8s.io/v1";
     let rule = |verbs: &[&str], resource: &str, names: &[&str]| json!({"apiGroups": ["certificates.k8s.io"], "verbs": verbs, "resources": [resource], "resourceNames": names});
     let roles = [
@@ -76,7 +76,7 @@ async fn who_may_approve_whose_requests() {
         });
         assert_eq!(post(&admin, &format!("{rbac}/clusterrolebindings"), binding).await.status, 201);
     }
-    // (signer, user, what the answer says, and how many certificates there are after)
+    // (signer, user, `Ok(whether a certificate is issued)` or `Err(signer named in the error)`)
     let table = [
         (CLIENT, "ann", Err(CLIENT)),
         (CLIENT, "ben", Ok(true)),
@@ -88,24 +88,24 @@ async fn who_may_approve_whose_requests() {
     for (number, (signer, user, expected)) in table.into_iter().enumerate() {
         let name = format!("r{number}");
         assert_eq!(post(&admin, REQUESTS, request(&name, signer, EC[1])).await.status, 201);
-        let client = running.user("root", user, &[]).await;
-        let answer = decide(&client, &name, "Approved").await;
+        let client = env.user("root", user, &[]).await;
+        let response = set_approval(&client, &name, "Approved").await;
         match expected {
             Ok(signed) => {
-                assert_eq!(answer.status, 200, "{user} {signer}: {}", answer.text());
-                assert_eq!(answer.json()["status"]["certificate"].is_string(), signed, "{user} {signer}");
+                assert_eq!(response.status, 200, "{user} {signer}: {}", response.text());
+                assert_eq!(response.json()["status"]["certificate"].is_string(), signed, "{user} {signer}");
             }
             Err(signer) => {
-                let why = format!("user not permitted to approve requests with signerName {signer:?}");
-                assert_eq!(answer.status, 403, "{user} {signer}: {}", answer.text());
-                assert!(answer.json()["message"].as_str().unwrap().ends_with(&why), "{}", answer.text());
+                let error_text = format!("user not permitted to approve requests with signerName {signer:?}");
+                assert_eq!(response.status, 403, "{user} {signer}: {}", response.text());
+                assert!(response.json()["message"].as_str().unwrap().ends_with(&error_text), "{}", response.text());
             }
         }
     }
-    // The signer of the last one answers; nobody else does, and it is not for who answers to decide.
-    let certificate = json!({"status": {"certificate": STANDARD.encode(running.authority())}});
+    // Only the signer may set the certificate, and the status subresource cannot approve or deny.
+    let certificate = json!({"status": {"certificate": STANDARD.encode(env.ca_pem())}});
     let path = format!("{REQUESTS}/r5/status");
-    let (ben, dan) = (running.user("root", "ben", &[]).await, running.user("root", "dan", &[]).await);
+    let (ben, dan) = (env.user("root", "ben", &[]).await, env.user("root", "dan", &[]).await);
     assert_eq!(send(&ben, "PATCH", &path, certificate.clone()).await.status, 403);
     assert_eq!(send(&ben, "PATCH", &path, json!({"metadata": {"labels": {"a": "b"}}})).await.status, 200);
     assert_eq!(send(&dan, "PATCH", &path, certificate).await.status, 200);
@@ -114,32 +114,32 @@ async fn who_may_approve_whose_requests() {
 }
 
 #[tokio::test]
-async fn requests_that_nobody_gets() {
-    let running = start().await;
-    let admin = running.admin("root").await;
+async fn invalid_and_denied_csrs_get_no_certificate() {
+    let env = start().await;
+    let admin = env.admin("root").await;
     let mut der = x509_parser::pem::parse_x509_pem(EC[1].as_bytes()).unwrap().1.contents;
     *der.last_mut().unwrap() ^= 1;
     let forged =
         format!("-----BEGIN CERTIFICATE REQUEST-----\n{}\n-----END CERTIFICATE REQUEST-----\n", STANDARD.encode(der));
-    let refused = post(&admin, REQUESTS, request("x", CLIENT, &forged)).await;
-    assert_eq!(refused.status, 422, "{}", refused.text());
+    let rejected = post(&admin, REQUESTS, request("x", CLIENT, &forged)).await;
+    assert_eq!(rejected.status, 422, "{}", rejected.text());
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name.push(rcgen::DnType::OrganizationName, "system:masters");
     let masters = params.serialize_request(&rcgen::KeyPair::generate().unwrap()).unwrap().pem().unwrap();
-    let refused = post(&admin, REQUESTS, request("x", CLIENT, &masters)).await;
-    assert_eq!(refused.status, 403, "{}", refused.text());
-    let why = "use of kubernetes.io/kube-apiserver-client signer with system:masters group is not allowed";
-    assert!(refused.json()["message"].as_str().unwrap().ends_with(why), "{}", refused.text());
-    // A client of nobody: its signer says so.
+    let rejected = post(&admin, REQUESTS, request("x", CLIENT, &masters)).await;
+    assert_eq!(rejected.status, 403, "{}", rejected.text());
+    let error_text = "use of kubernetes.io/kube-apiserver-client signer with system:masters group is not allowed";
+    assert!(rejected.json()["message"].as_str().unwrap().ends_with(error_text), "{}", rejected.text());
+    // The kubelet signer fails a CSR whose subject is not a node.
     let created = post(&admin, REQUESTS, request("node", "kubernetes.io/kube-apiserver-client-kubelet", EC[1])).await;
     assert_eq!(created.status, 201, "{}", created.text());
-    let failed = decide(&admin, "node", "Approved").await.json();
+    let failed = set_approval(&admin, "node", "Approved").await.json();
     assert!(failed["status"]["certificate"].is_null());
     let condition = &failed["status"]["conditions"][1];
     assert_eq!((&condition["type"], &condition["reason"]), (&json!("Failed"), &json!("SignerValidationFailure")));
     assert_eq!(condition["message"], "subject organization is not system:nodes");
-    // What was decided stays, and the denied get nothing.
+    // A denied CSR gets no certificate and cannot be approved later.
     assert_eq!(post(&admin, REQUESTS, request("denied", CLIENT, EC[1])).await.status, 201);
-    assert!(decide(&admin, "denied", "Denied").await.json()["status"]["certificate"].is_null());
-    assert_eq!(decide(&admin, "denied", "Approved").await.status, 422);
+    assert!(set_approval(&admin, "denied", "Denied").await.json()["status"]["certificate"].is_null());
+    assert_eq!(set_approval(&admin, "denied", "Approved").await.status, 422);
 }

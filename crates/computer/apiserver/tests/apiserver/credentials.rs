@@ -1,6 +1,6 @@
-//! Who a credential makes somebody, and where.
+//! Authentication with client certificates and tokens, and their scope of one cluster.
 
-use crate::support::{PATIENCE, enforce, get, post, send, start};
+use crate::support::{TIMEOUT, create_policy, get, post, send, start};
 use apimachinery::auth::GROUP_MASTERS;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -11,52 +11,52 @@ const PODS: &str = "/api/v1/pods";
 
 async fn token(admin: &impl controller_runtime::Transport, cluster: &str, spec: Value) -> String {
     let path = format!("/clusters/{cluster}/api/v1/namespaces/default/serviceaccounts/default/token");
-    let answer = post(admin, &path, json!({"spec": spec})).await;
-    assert_eq!(answer.status, 201, "{}", answer.text());
-    answer.json()["status"]["token"].as_str().unwrap().to_owned()
+    let response = post(admin, &path, json!({"spec": spec})).await;
+    assert_eq!(response.status, 201, "{}", response.text());
+    response.json()["status"]["token"].as_str().unwrap().to_owned()
 }
 
 #[tokio::test]
 async fn a_certificate_is_valid_in_its_cluster_only() {
-    let running = start().await;
-    running.create_cluster("a").await;
-    running.create_cluster("b").await;
-    let admin = running.admin("a").await;
+    let env = start().await;
+    env.create_cluster("a").await;
+    env.create_cluster("b").await;
+    let admin = env.admin("a").await;
     assert_eq!(get(&admin, &format!("/clusters/a{PODS}")).await.status, 200);
     assert_eq!(get(&admin, PODS).await.status, 200, "without prefix it is the credential's cluster");
-    for elsewhere in ["b", "root", "none"] {
-        assert_eq!(get(&admin, &format!("/clusters/{elsewhere}{PODS}")).await.status, 401, "{elsewhere}");
+    for other_cluster in ["b", "root", "none"] {
+        assert_eq!(get(&admin, &format!("/clusters/{other_cluster}{PODS}")).await.status, 401, "{other_cluster}");
     }
     assert_eq!(get(&admin, &format!("/clusters/*{PODS}")).await.status, 403);
     post(&admin, "/api/v1/namespaces", json!({"metadata": {"name": "only-in-a"}})).await;
     assert_eq!(get(&admin, "/api/v1/namespaces/only-in-a").await.status, 200);
-    assert_eq!(get(&running.admin("b").await, "/api/v1/namespaces/only-in-a").await.status, 404);
+    assert_eq!(get(&env.admin("b").await, "/api/v1/namespaces/only-in-a").await.status, 404);
 }
 
 #[tokio::test]
-async fn another_servers_certificate_is_refused() {
-    let (running, other) = (start().await, start().await);
+async fn another_servers_certificate_is_rejected() {
+    let (env, other) = (start().await, start().await);
     let foreign = other.credential("root", "admin", &[GROUP_MASTERS]).await;
-    let client = running.with_certificate(&foreign);
-    let answer = get(&client, PODS).await;
-    assert_eq!((answer.status, answer.json()["reason"].as_str()), (401, Some("Unauthorized")));
+    let client = env.with_certificate(&foreign);
+    let response = get(&client, PODS).await;
+    assert_eq!((response.status, response.json()["reason"].as_str()), (401, Some("Unauthorized")));
 }
 
 #[tokio::test]
-async fn nobody_is_a_controller_by_certificate() {
-    let running = start().await;
-    let client = running.user("root", "eve", &[apiserver::GROUP_CONTROLLERS, GROUP_MASTERS]).await;
+async fn certificate_cannot_grant_controller_access() {
+    let env = start().await;
+    let client = env.user("root", "eve", &[apiserver::GROUP_CONTROLLERS, GROUP_MASTERS]).await;
     assert_eq!(get(&client, &format!("/clusters/*{PODS}")).await.status, 403);
-    let local = running.local(&[apiserver::GROUP_CONTROLLERS, GROUP_MASTERS]);
+    let local = env.local(&[apiserver::GROUP_CONTROLLERS, GROUP_MASTERS]);
     assert_eq!(get(&local, &format!("/clusters/*{PODS}")).await.status, 200);
-    let plain = running.local(&[GROUP_MASTERS]);
+    let plain = env.local(&[GROUP_MASTERS]);
     assert_eq!(get(&plain, &format!("/clusters/*{PODS}")).await.status, 403);
 }
 
 #[tokio::test]
 async fn anonymous() {
-    let running = start().await;
-    let anonymous = running.anonymous();
+    let env = start().await;
+    let anonymous = env.anonymous();
     for open in ["/healthz", "/livez", "/readyz?verbose", "/version"] {
         assert_eq!(get(&anonymous, open).await.status, 200, "{open}");
     }
@@ -71,22 +71,22 @@ async fn anonymous() {
         "/metrics",
         "/apis/apps/v1/deployments",
     ] {
-        let answer = get(&anonymous, closed).await;
-        assert_eq!((answer.status, answer.json()["kind"].as_str()), (403, Some("Status")), "{closed}");
-        assert!(answer.json()["message"].as_str().unwrap().contains("system:anonymous"), "{}", answer.text());
+        let response = get(&anonymous, closed).await;
+        assert_eq!((response.status, response.json()["kind"].as_str()), (403, Some("Status")), "{closed}");
+        assert!(response.json()["message"].as_str().unwrap().contains("system:anonymous"), "{}", response.text());
     }
     assert_eq!(get(&anonymous, &format!("/clusters/*{PODS}")).await.status, 401);
-    assert_eq!(get(&running.with_token("rubbish"), "/version").await.status, 401);
+    assert_eq!(get(&env.with_token("invalid"), "/version").await.status, 401);
 }
 
-/// As is done to have others verify the tokens of a cluster's ServiceAccounts.
+/// Anonymous access lets external systems verify a cluster's ServiceAccount tokens.
 #[tokio::test]
-async fn strangers_may_do_what_is_granted_to_them() {
+async fn rbac_can_grant_anonymous_access() {
     const KEYS: &str = "/openid/v1/jwks";
-    let running = start().await;
-    running.create_cluster("a").await;
-    running.create_cluster("b").await;
-    let (anonymous, admin) = (running.anonymous(), running.admin("a").await);
+    let env = start().await;
+    env.create_cluster("a").await;
+    env.create_cluster("b").await;
+    let (anonymous, admin) = (env.anonymous(), env.admin("a").await);
     assert_eq!(get(&anonymous, &format!("/clusters/a{KEYS}")).await.status, 403);
     let binding = json!({
         "metadata": {"name": "issuer-for-everybody"},
@@ -104,44 +104,44 @@ async fn strangers_may_do_what_is_granted_to_them() {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(PATIENCE, granted).await.unwrap();
+        tokio::time::timeout(TIMEOUT, granted).await.unwrap();
         assert_eq!(get(&anonymous, &format!("/clusters/b{path}")).await.status, 403);
     }
     assert_eq!(get(&anonymous, &format!("/clusters/a{PODS}")).await.status, 403);
 
-    // To read Pods is not to enter them.
+    // Read access does not allow exec.
     let rules = json!([{"apiGroups": [""], "resources": ["pods", "pods/exec"], "verbs": ["get", "list"]}]);
-    let role = json!({"metadata": {"name": "look"}, "rules": rules});
+    let role = json!({"metadata": {"name": "reader"}, "rules": rules});
     assert_eq!(post(&admin, "/clusters/a/apis/rbac.authorization.k8s.io/v1/clusterroles", role).await.status, 201);
-    let look = json!({
-        "metadata": {"name": "look"},
-        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "look"},
+    let reader_binding = json!({
+        "metadata": {"name": "reader"},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "reader"},
         "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": "system:anonymous"}],
     });
-    assert_eq!(post(&admin, bindings, look).await.status, 201);
+    assert_eq!(post(&admin, bindings, reader_binding).await.status, 201);
     let seen = async {
         while get(&anonymous, &format!("/clusters/a{PODS}")).await.status != 200 {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, seen).await.unwrap();
+    tokio::time::timeout(TIMEOUT, seen).await.unwrap();
     let exec = "/clusters/a/api/v1/namespaces/default/pods/x/exec?command=sh";
     assert_eq!(get(&anonymous, exec).await.status, 403);
 }
 
 #[tokio::test]
 async fn service_account_tokens() {
-    let running = start().await;
-    running.create_cluster("a").await;
-    running.create_cluster("b").await;
-    let admin = running.admin("a").await;
+    let env = start().await;
+    env.create_cluster("a").await;
+    env.create_cluster("b").await;
+    let admin = env.admin("a").await;
     let bearer = token(&admin, "a", json!({"expirationSeconds": 600})).await;
-    let client = running.with_token(&bearer);
+    let client = env.with_token(&bearer);
     let review = post(&client, "/apis/authentication.k8s.io/v1/selfsubjectreviews", json!({})).await.json();
     assert_eq!(review["status"]["userInfo"]["username"], "system:serviceaccount:default:default");
     assert_eq!(get(&client, "/api/v1/namespaces/default/pods").await.status, 403, "it has no rights of its own");
-    for elsewhere in ["b", "root"] {
-        assert_eq!(get(&client, &format!("/clusters/{elsewhere}/version")).await.status, 401);
+    for other_cluster in ["b", "root"] {
+        assert_eq!(get(&client, &format!("/clusters/{other_cluster}/version")).await.status, 401);
     }
     let path = "/clusters/a/api/v1/namespaces/default/serviceaccounts/default/token";
     for wrong in [
@@ -153,59 +153,60 @@ async fn service_account_tokens() {
         assert_eq!(post(&admin, path, wrong.clone()).await.status, 400, "{wrong}");
     }
     let other = token(&admin, "a", json!({"audiences": ["vault"]})).await;
-    assert_eq!(get(&running.with_token(&other), "/version").await.status, 401, "for another audience");
+    assert_eq!(get(&env.with_token(&other), "/version").await.status, 401, "for another audience");
     let reviews = "/apis/authentication.k8s.io/v1/tokenreviews";
     let review = post(&admin, reviews, json!({"spec": {"token": other, "audiences": ["vault", "x"]}})).await.json();
     assert_eq!((&review["status"]["authenticated"], &review["status"]["audiences"]), (&json!(true), &json!(["vault"])));
-    let review = post(&running.admin("b").await, reviews, json!({"spec": {"token": bearer}})).await.json();
+    let review = post(&env.admin("b").await, reviews, json!({"spec": {"token": bearer}})).await.json();
     assert_eq!(review["status"]["authenticated"], json!(false), "of another cluster");
     let short = json!({"spec": {"expirationSeconds": 5}});
-    let refused = post(&admin, "/api/v1/namespaces/default/serviceaccounts/default/token", short).await;
-    assert_eq!(refused.status, 422, "{}", refused.text());
+    let rejected = post(&admin, "/api/v1/namespaces/default/serviceaccounts/default/token", short).await;
+    assert_eq!(rejected.status, 422, "{}", rejected.text());
 }
 
 #[tokio::test]
-async fn tokens_end_with_what_they_are_bound_to() {
-    let running = start().await;
-    let admin = running.admin("root").await;
+async fn token_is_invalid_after_its_bound_object_is_deleted() {
+    let env = start().await;
+    let admin = env.admin("root").await;
     let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
     let pod = post(&admin, "/api/v1/namespaces/default/pods", pod).await;
     assert_eq!(pod.status, 201, "{}", pod.text());
     let uid = pod.json()["metadata"]["uid"].clone();
     let reference = json!({"kind": "Pod", "apiVersion": "v1", "name": "p", "uid": uid});
-    let bound = running.with_token(&token(&admin, "root", json!({"boundObjectRef": reference})).await);
-    let free = running.with_token(&token(&admin, "root", json!({})).await);
-    assert_eq!((get(&bound, "/version").await.status, get(&free, "/version").await.status), (200, 200));
-    let gone = send(&admin, "DELETE", "/api/v1/namespaces/default/pods/p?gracePeriodSeconds=0", Value::Null).await;
-    assert_eq!(gone.status, 200, "{}", gone.text());
-    assert_eq!((get(&bound, "/version").await.status, get(&free, "/version").await.status), (401, 200));
-    let gone = send(&admin, "DELETE", "/api/v1/namespaces/default/serviceaccounts/default", Value::Null).await;
-    assert_eq!(gone.status, 200, "{}", gone.text());
-    assert_eq!(get(&free, "/version").await.status, 401);
+    let bound = env.with_token(&token(&admin, "root", json!({"boundObjectRef": reference})).await);
+    let unbound = env.with_token(&token(&admin, "root", json!({})).await);
+    assert_eq!((get(&bound, "/version").await.status, get(&unbound, "/version").await.status), (200, 200));
+    let deleted = send(&admin, "DELETE", "/api/v1/namespaces/default/pods/p?gracePeriodSeconds=0", Value::Null).await;
+    assert_eq!(deleted.status, 200, "{}", deleted.text());
+    assert_eq!((get(&bound, "/version").await.status, get(&unbound, "/version").await.status), (401, 200));
+    let deleted = send(&admin, "DELETE", "/api/v1/namespaces/default/serviceaccounts/default", Value::Null).await;
+    assert_eq!(deleted.status, 200, "{}", deleted.text());
+    assert_eq!(get(&unbound, "/version").await.status, 401);
 }
 
 #[tokio::test]
-async fn a_purged_clusters_credentials_are_refused() {
-    let running = start().await;
-    running.create_cluster("a").await;
-    let admin = running.admin("a").await;
-    let bearer = running.with_token(&token(&admin, "a", json!({})).await);
+async fn a_purged_clusters_credentials_are_rejected() {
+    let env = start().await;
+    env.create_cluster("a").await;
+    let admin = env.admin("a").await;
+    let bearer = env.with_token(&token(&admin, "a", json!({})).await);
     assert_eq!((get(&admin, PODS).await.status, get(&bearer, "/version").await.status), (200, 200));
-    let administration = running.server.administration();
+    let administration = env.server.administration();
     administration.purge("a").await.unwrap();
     assert_eq!((get(&admin, PODS).await.status, get(&bearer, "/version").await.status), (401, 401));
-    assert_eq!(get(&running.anonymous(), "/clusters/a/version").await.status, 404);
-    assert!(administration.ready("a").await.is_err());
+    assert_eq!(get(&env.anonymous(), "/clusters/a/version").await.status, 404);
+    let error = administration.ready("a").await.unwrap_err();
+    assert!(matches!(error, controller_runtime::LogicalClusterError::NotFound(_)), "{error}");
     administration.purge("a").await.unwrap();
     administration.purge("never-was").await.unwrap();
-    assert_eq!(get(&running.admin("root").await, PODS).await.status, 200);
+    assert_eq!(get(&env.admin("root").await, PODS).await.status, 200);
 }
 
-/// A token is made and not kept, which policies may refuse all the same.
+/// Admission policies apply to TokenRequests although they are not stored.
 #[tokio::test]
 async fn tokens_are_subject_to_admission() {
-    let running = start().await;
-    let admin = running.admin("root").await;
+    let env = start().await;
+    let admin = env.admin("root").await;
     let resources = ["serviceaccounts/token"];
     let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": resources});
     let spec = json!({
@@ -214,24 +215,24 @@ async fn tokens_are_subject_to_admission() {
             "expression": "object.spec.expirationSeconds <= 3600 || request.name != 'default'", "message": "too long",
         }],
     });
-    enforce(&admin, "short", spec, &["Deny"]).await;
+    create_policy(&admin, "short", spec, &["Deny"]).await;
     token(&admin, "root", json!({})).await;
     let path = "/api/v1/namespaces/default/serviceaccounts/default/token";
-    let refused = post(&admin, path, json!({"spec": {"expirationSeconds": 7200}})).await;
-    let why = "serviceaccounts \"default\" is forbidden: ValidatingAdmissionPolicy 'short' with binding 'short' denied \
+    let rejected = post(&admin, path, json!({"spec": {"expirationSeconds": 7200}})).await;
+    let error_text = "serviceaccounts \"default\" is forbidden: ValidatingAdmissionPolicy 'short' with binding 'short' denied \
                request: too long";
-    assert_eq!((refused.status, refused.json()["message"].as_str()), (422, Some(why)));
+    assert_eq!((rejected.status, rejected.json()["message"].as_str()), (422, Some(error_text)));
 }
 
 #[tokio::test]
-async fn a_secret_of_an_account_holds_a_token_for_as_long_as_both_are_there() {
-    let running = start().await;
-    running.create_cluster("a").await;
-    let admin = running.admin("a").await;
+async fn secret_token_is_valid_while_secret_and_service_account_exist() {
+    let env = start().await;
+    env.create_cluster("a").await;
+    let admin = env.admin("a").await;
     let secrets = "/api/v1/namespaces/default/secrets";
     let account = json!({"metadata": {"name": "ci"}});
     assert_eq!(post(&admin, "/api/v1/namespaces/default/serviceaccounts", account).await.status, 201);
-    let wanted = |name: &str| {
+    let token_secret = |name: &str| {
         json!({"metadata": {"name": name, "annotations": {"kubernetes.io/service-account.name": "ci"}},
             "type": "kubernetes.io/service-account-token"})
     };
@@ -239,27 +240,27 @@ async fn a_secret_of_an_account_holds_a_token_for_as_long_as_both_are_there() {
         let bytes = STANDARD.decode(secret["data"][key].as_str().unwrap()).unwrap();
         String::from_utf8(bytes).unwrap()
     };
-    let made = post(&admin, secrets, wanted("one")).await;
-    assert_eq!(made.status, 201, "{}", made.text());
-    let (one, two) = (made.json(), post(&admin, secrets, wanted("two")).await.json());
-    assert_eq!((text(&one, "ca.crt"), text(&one, "namespace")), (running.authority(), "default".to_owned()));
+    let created = post(&admin, secrets, token_secret("one")).await;
+    assert_eq!(created.status, 201, "{}", created.text());
+    let (one, two) = (created.json(), post(&admin, secrets, token_secret("two")).await.json());
+    assert_eq!((text(&one, "ca.crt"), text(&one, "namespace")), (env.ca_pem(), "default".to_owned()));
     assert!(one["metadata"]["annotations"]["kubernetes.io/service-account.uid"].is_string());
-    let (first, second) = (running.with_token(&text(&one, "token")), running.with_token(&text(&two, "token")));
+    let (first, second) = (env.with_token(&text(&one, "token")), env.with_token(&text(&two, "token")));
     let review = post(&first, "/apis/authentication.k8s.io/v1/selfsubjectreviews", json!({})).await.json();
     assert_eq!(review["status"]["userInfo"]["username"], "system:serviceaccount:default:ci");
 
-    // Whoever takes a token out of its Secret gets another, and the old one is worth nothing.
+    // Removing the token from its Secret issues a new one and invalidates the old one.
     let path = format!("{secrets}/one");
     let renewed = send(&admin, "PATCH", &path, json!({"data": {"token": null}})).await.json();
-    let renewed = running.with_token(&text(&renewed, "token"));
+    let renewed = env.with_token(&text(&renewed, "token"));
     assert_eq!((get(&first, "/version").await.status, get(&renewed, "/version").await.status), (401, 200));
     assert_eq!(send(&admin, "DELETE", &path, Value::Null).await.status, 200);
     assert_eq!((get(&renewed, "/version").await.status, get(&second, "/version").await.status), (401, 200));
-    let gone = send(&admin, "DELETE", "/api/v1/namespaces/default/serviceaccounts/ci", Value::Null).await;
-    assert_eq!((gone.status, get(&second, "/version").await.status), (200, 401));
+    let deleted = send(&admin, "DELETE", "/api/v1/namespaces/default/serviceaccounts/ci", Value::Null).await;
+    assert_eq!((deleted.status, get(&second, "/version").await.status), (200, 401));
 
-    // Without an account there is nothing to fill; a controller deletes it.
-    assert!(post(&admin, secrets, wanted("three")).await.json()["data"].is_null());
+    // Without the ServiceAccount, no token is filled in. A controller deletes such Secrets.
+    assert!(post(&admin, secrets, token_secret("three")).await.json()["data"].is_null());
     let nameless = json!({"metadata": {"name": "four"}, "type": "kubernetes.io/service-account-token"});
     assert_eq!(post(&admin, secrets, nameless).await.status, 422);
 }

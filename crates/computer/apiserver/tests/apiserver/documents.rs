@@ -8,8 +8,8 @@ const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGrou
 
 #[tokio::test]
 async fn discovery() {
-    let running = start().await;
-    let admin = running.admin("root").await;
+    let env = start().await;
+    let admin = env.admin("root").await;
     let core = get(&admin, "/api/v1").await.json();
     let find = |name: &str| core["resources"].as_array().unwrap().iter().find(|r| r["name"] == name).cloned();
     let pods = find("pods").unwrap();
@@ -40,17 +40,17 @@ async fn discovery() {
         assert_eq!(get(&admin, &format!("/apis/{version}")).await.json()["groupVersion"], version);
     }
     for missing in ["/apis/none", "/apis/apps/v9", "/api/v2", "/nothing", "/apis/apps/v9/deployments"] {
-        let answer = get(&admin, missing).await;
-        assert_eq!((answer.status, answer.json()["reason"].as_str()), (404, Some("NotFound")), "{missing}");
+        let response = get(&admin, missing).await;
+        assert_eq!((response.status, response.json()["reason"].as_str()), (404, Some("NotFound")), "{missing}");
     }
 }
 
 #[tokio::test]
 async fn openapi() {
-    let running = start().await;
-    let admin = running.admin("root").await;
-    let two = get(&admin, "/openapi/v2").await.json();
-    assert_eq!(two["swagger"], "2.0");
+    let env = start().await;
+    let admin = env.admin("root").await;
+    let v2 = get(&admin, "/openapi/v2").await.json();
+    assert_eq!(v2["swagger"], "2.0");
     let index = get(&admin, "/clusters/root/openapi/v3").await.json();
     let url = index["paths"]["apis/apps/v1"]["serverRelativeURL"].as_str().unwrap();
     assert!(url.starts_with("/clusters/root/openapi/v3/apis/apps/v1?hash="), "{url}");
@@ -67,19 +67,19 @@ async fn openapi() {
 }
 
 #[tokio::test]
-async fn what_version_2_cannot_say_is_left_out() {
-    let running = start().await;
-    let admin = running.admin("root").await;
+async fn openapi_v2_omits_unsupported_keywords() {
+    let env = start().await;
+    let admin = env.admin("root").await;
     let schema = json!({"type": "object", "properties": {"spec": {"type": "object",
         "properties": {"not": {"type": "string"}}, "not": {"required": ["not"]}}}});
     let versions = json!([{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}]);
-    let definition = json!({"metadata": {"name": "nots.example.com"}, "spec": {"group": "example.com",
+    let crd = json!({"metadata": {"name": "nots.example.com"}, "spec": {"group": "example.com",
         "scope": "Namespaced", "names": {"plural": "nots", "kind": "Not"}, "versions": versions}});
     let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    let created = send_with(&admin, "POST", path, &[], definition.to_string().into()).await;
+    let created = send_with(&admin, "POST", path, &[], crd.to_string().into()).await;
     assert_eq!(created.status, 201, "{}", created.text());
-    let two = get(&admin, "/openapi/v2").await.json();
-    let spec = &two["definitions"]["com.example.v1.Not"]["properties"]["spec"];
+    let v2 = get(&admin, "/openapi/v2").await.json();
+    let spec = &v2["definitions"]["com.example.v1.Not"]["properties"]["spec"];
     assert_eq!((&spec["properties"]["not"]["type"], spec.get("not")), (&"string".into(), None));
     let protobuf = [("accept", "application/com.github.proto-openapi.spec.v2@v1.0+protobuf")];
     assert_eq!(send_with(&admin, "GET", "/openapi/v2", &protobuf, Bytes::new()).await.status, 200);
@@ -87,13 +87,13 @@ async fn what_version_2_cannot_say_is_left_out() {
 
 #[tokio::test]
 async fn version_and_health() {
-    let running = start().await;
-    let anonymous = running.anonymous();
+    let env = start().await;
+    let anonymous = env.anonymous();
     let version: Value = get(&anonymous, "/version").await.json();
     assert_eq!((&version["major"], &version["minor"]), (&"1".into(), &"36".into()));
     for path in ["/healthz", "/livez", "/readyz", "/livez/ping"] {
-        let answer = get(&anonymous, path).await;
-        assert_eq!((answer.status, answer.text().as_str()), (200, "ok"), "{path}");
+        let response = get(&anonymous, path).await;
+        assert_eq!((response.status, response.text().as_str()), (200, "ok"), "{path}");
     }
     let verbose = get(&anonymous, "/readyz?verbose").await.text();
     assert!(verbose.contains("[+]store ok\n") && verbose.ends_with("readyz check passed\n"), "{verbose}");
@@ -101,18 +101,18 @@ async fn version_and_health() {
 }
 
 #[tokio::test]
-async fn metrics_are_of_the_process_and_so_only_in_root() {
-    let running = start().await;
-    running.create_cluster("a").await;
-    let answer = get(&running.admin("root").await, "/metrics").await;
-    assert_eq!(answer.status, 200);
-    assert!(answer.headers["content-type"].to_str().unwrap().starts_with("text/plain; version=0.0.4"));
+async fn process_metrics_are_served_only_in_root() {
+    let env = start().await;
+    env.create_cluster("a").await;
+    let response = get(&env.admin("root").await, "/metrics").await;
+    assert_eq!(response.status, 200);
+    assert!(response.headers["content-type"].to_str().unwrap().starts_with("text/plain; version=0.0.4"));
     for name in ["process_resident_memory_bytes", "process_open_fds", "process_threads", "tokio_alive_tasks"] {
-        let text = answer.text();
+        let text = response.text();
         let line = text.lines().find(|line| line.starts_with(&format!("{name} ")));
-        let figure: u64 = line.and_then(|line| line.rsplit(' ').next()?.parse().ok()).expect(name);
-        assert!(figure > 0, "{name}");
+        let value: u64 = line.and_then(|line| line.rsplit(' ').next()?.parse().ok()).expect(name);
+        assert!(value > 0, "{name}");
     }
-    assert_eq!(get(&running.admin("a").await, "/clusters/a/metrics").await.status, 404);
-    assert_eq!(get(&running.user("root", "bob", &[]).await, "/metrics").await.status, 403);
+    assert_eq!(get(&env.admin("a").await, "/clusters/a/metrics").await.status, 404);
+    assert_eq!(get(&env.user("root", "bob", &[]).await, "/metrics").await.status, 403);
 }

@@ -1,6 +1,6 @@
-//! Users with tokens that the server did not make: bootstrap tokens, and those of an OpenID Connect issuer.
+//! Bootstrap tokens, OpenID Connect tokens, and ServiceAccount issuer discovery.
 
-use crate::support::{Running, builder, get, post, start, start_with};
+use crate::support::{TestServer, builder, get, post, start, start_with};
 use apiserver::Options;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -21,16 +21,16 @@ use tokio::net::TcpListener;
 const REVIEWS: &str = "/apis/authentication.k8s.io/v1/tokenreviews";
 const SELF: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 
-async fn review(running: &Running, cluster: &str, token: &str) -> Value {
-    let answer = post(&running.admin(cluster).await, REVIEWS, json!({"spec": {"token": token}})).await;
-    assert_eq!(answer.status, 201, "{}", answer.text());
-    answer.json()["status"].clone()
+async fn review(env: &TestServer, cluster: &str, token: &str) -> Value {
+    let reply = post(&env.admin(cluster).await, REVIEWS, json!({"spec": {"token": token}})).await;
+    assert_eq!(reply.status, 201, "{}", reply.text());
+    reply.json()["status"].clone()
 }
 
 #[tokio::test]
 async fn bootstrap_tokens() {
-    let running = start().await;
-    running.create_cluster("a").await;
+    let env = start().await;
+    env.create_cluster("a").await;
     let secret = json!({
         "metadata": {"name": "bootstrap-token-07401b"},
         "type": "bootstrap.kubernetes.io/token",
@@ -41,28 +41,28 @@ async fn bootstrap_tokens() {
             "auth-extra-groups": "system:bootstrappers:workers",
         },
     });
-    let made = post(&running.admin("a").await, "/api/v1/namespaces/kube-system/secrets", secret).await;
-    assert_eq!(made.status, 201, "{}", made.text());
+    let created = post(&env.admin("a").await, "/api/v1/namespaces/kube-system/secrets", secret).await;
+    assert_eq!(created.status, 201, "{}", created.text());
     let token = "07401b.f395accd246ae52d";
-    let client = running.with_token(token);
-    let known = post(&client, &format!("/clusters/a{SELF}"), json!({})).await.json();
-    assert_eq!(known["status"]["userInfo"]["username"], "system:bootstrap:07401b");
-    for elsewhere in ["", "/clusters/root", "/clusters/none"] {
-        assert_eq!(get(&client, &format!("{elsewhere}/version")).await.status, 401, "{elsewhere}");
+    let client = env.with_token(token);
+    let self_review = post(&client, &format!("/clusters/a{SELF}"), json!({})).await.json();
+    assert_eq!(self_review["status"]["userInfo"]["username"], "system:bootstrap:07401b");
+    for prefix in ["", "/clusters/root", "/clusters/none"] {
+        assert_eq!(get(&client, &format!("{prefix}/version")).await.status, 401, "{prefix}");
     }
-    let status = review(&running, "a", token).await;
+    let status = review(&env, "a", token).await;
     let groups = json!(["system:bootstrappers", "system:bootstrappers:workers", "system:authenticated"]);
     assert_eq!((&status["authenticated"], &status["user"]["groups"]), (&json!(true), &groups));
-    assert_eq!(review(&running, "root", token).await["authenticated"], json!(false));
-    assert_eq!(review(&running, "a", "07401b.0000000000000000").await["authenticated"], json!(false));
+    assert_eq!(review(&env, "root", token).await["authenticated"], json!(false));
+    assert_eq!(review(&env, "a", "07401b.0000000000000000").await["authenticated"], json!(false));
 }
 
-/// An issuer that publishes its key, and counts how often it is asked.
+/// A mock OIDC issuer that publishes its key and counts requests.
 struct Issuer {
     url: String,
     certificate: String,
     key: EcdsaKeyPair,
-    asked: Arc<AtomicUsize>,
+    request_count: Arc<AtomicUsize>,
 }
 
 impl Issuer {
@@ -70,13 +70,13 @@ impl Issuer {
         let random = SystemRandom::new();
         let pkcs8 = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8.as_ref(), &random).unwrap();
-        let own = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
-        let private = PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
+        let certified = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
+        let private = PrivateKeyDer::try_from(certified.signing_key.serialize_der()).unwrap();
         let tls = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()
-            .with_single_cert(vec![own.cert.der().clone()], private)
+            .with_single_cert(vec![certified.cert.der().clone()], private)
             .unwrap();
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
@@ -84,12 +84,12 @@ impl Issuer {
         let (x, y) = (URL_SAFE_NO_PAD.encode(&point[1..33]), URL_SAFE_NO_PAD.encode(&point[33..]));
         let set = json!({"keys": [{"kty": "EC", "crv": "P-256", "kid": "one", "use": "sig", "x": x, "y": y}]});
         let discovery = json!({"issuer": url, "jwks_uri": format!("{url}/keys")});
-        let asked = Arc::new(AtomicUsize::new(0));
-        let (acceptor, count) = (tokio_rustls::TlsAcceptor::from(Arc::new(tls)), Arc::clone(&asked));
+        let request_count = Arc::new(AtomicUsize::new(0));
+        let (acceptor, count) = (tokio_rustls::TlsAcceptor::from(Arc::new(tls)), Arc::clone(&request_count));
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let Ok(stream) = acceptor.accept(stream).await else { continue };
-                let answer = |request: http::Request<hyper::body::Incoming>| {
+                let reply = |request: http::Request<hyper::body::Incoming>| {
                     let document = match request.uri().path() {
                         "/keys" => &set,
                         "/.well-known/openid-configuration" => &discovery,
@@ -99,12 +99,12 @@ impl Issuer {
                     let response = http::Response::new(Full::new(Bytes::from(document.to_string())));
                     async move { Ok::<_, std::convert::Infallible>(response) }
                 };
-                let service = hyper::service::service_fn(answer);
+                let service = hyper::service::service_fn(reply);
                 let _ =
                     hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
             }
         });
-        Self { url, certificate: own.cert.pem(), key, asked }
+        Self { url, certificate: certified.cert.pem(), key, request_count }
     }
 
     fn token(&self, changes: Value) -> String {
@@ -119,7 +119,7 @@ impl Issuer {
 }
 
 #[tokio::test]
-async fn users_of_an_issuer_are_valid_where_the_configuration_says() {
+async fn oidc_tokens_are_valid_only_in_configured_clusters() {
     let issuer = Issuer::start().await;
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("authentication.yaml");
@@ -136,21 +136,21 @@ async fn users_of_an_issuer_are_valid_where_the_configuration_says() {
         }],
     });
     std::fs::write(&path, configuration.to_string()).unwrap();
-    let running = start_with(builder(Options { authentication_config: Some(path), ..Options::default() }).await).await;
-    running.create_cluster("a").await;
+    let env = start_with(builder(Options { authentication_config: Some(path), ..Options::default() }).await).await;
+    env.create_cluster("a").await;
     let token = issuer.token(json!({}));
-    let client = running.with_token(&token);
-    let known = post(&client, &format!("/clusters/a{SELF}"), json!({})).await.json();
-    let user = &known["status"]["userInfo"];
+    let client = env.with_token(&token);
+    let self_review = post(&client, &format!("/clusters/a{SELF}"), json!({})).await.json();
+    let user = &self_review["status"]["userInfo"];
     assert_eq!((&user["username"], &user["groups"]), (&json!("id:ann"), &json!(["dev", "system:authenticated"])));
     assert_eq!(get(&client, "/clusters/a/api/v1/pods").await.status, 403);
     assert_eq!(get(&client, "/clusters/root/version").await.status, 401);
-    assert_eq!(review(&running, "a", &token).await["user"]["username"], "id:ann");
-    assert_eq!(review(&running, "root", &token).await["authenticated"], json!(false));
+    assert_eq!(review(&env, "a", &token).await["user"]["username"], "id:ann");
+    assert_eq!(review(&env, "root", &token).await["authenticated"], json!(false));
 
     let other = Issuer::start().await;
     let forged = other.token(json!({"iss": issuer.url}));
-    let refused = [
+    let rejected = [
         issuer.token(json!({"exp": 1})),
         issuer.token(json!({"aud": ["you"]})),
         issuer.token(json!({"nbf": 3_900_000_000_u64})),
@@ -158,14 +158,14 @@ async fn users_of_an_issuer_are_valid_where_the_configuration_says() {
         forged,
         format!("{token}x"),
     ];
-    for token in refused {
-        assert_eq!(get(&running.with_token(&token), "/clusters/a/version").await.status, 401, "{token}");
+    for token in rejected {
+        assert_eq!(get(&env.with_token(&token), "/clusters/a/version").await.status, 401, "{token}");
     }
-    assert_eq!(issuer.asked.load(Ordering::Relaxed), 2, "the keys are fetched once");
+    assert_eq!(issuer.request_count.load(Ordering::Relaxed), 2, "the keys are fetched once");
 }
 
 #[tokio::test]
-async fn a_wrong_configuration_is_refused() {
+async fn a_wrong_configuration_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("authentication.yaml");
     std::fs::write(&path, "apiVersion: v1\nkind: AuthenticationConfiguration\njwt: []\n").unwrap();
@@ -176,18 +176,18 @@ async fn a_wrong_configuration_is_refused() {
 }
 
 #[tokio::test]
-async fn others_can_check_the_tokens_of_a_cluster() {
-    let running = start().await;
-    running.create_cluster("a").await;
-    running.create_cluster("b").await;
-    let admin = running.admin("a").await;
+async fn service_account_tokens_verify_against_the_published_jwks() {
+    let env = start().await;
+    env.create_cluster("a").await;
+    env.create_cluster("b").await;
+    let admin = env.admin("a").await;
     let path = "/api/v1/namespaces/default/serviceaccounts/default/token";
     let token = post(&admin, path, json!({})).await.json()["status"]["token"].as_str().unwrap().to_owned();
     let parts: Vec<&str> = token.split('.').collect();
     let part = |at: usize| -> Value { serde_json::from_slice(&URL_SAFE_NO_PAD.decode(parts[at]).unwrap()).unwrap() };
 
-    // Any ServiceAccount may look, nobody else.
-    let account = running.with_token(&token);
+    // ServiceAccounts may read the discovery documents, but ordinary users may not.
+    let account = env.with_token(&token);
     let configuration = get(&account, "/.well-known/openid-configuration").await;
     assert_eq!(
         (configuration.status, &configuration.headers["content-type"]),
@@ -195,8 +195,8 @@ async fn others_can_check_the_tokens_of_a_cluster() {
     );
     let configuration = configuration.json();
     assert_eq!(configuration["issuer"], part(1)["iss"]);
-    assert_eq!(configuration["jwks_uri"], format!("https://{}/openid/v1/jwks", running.address));
-    assert_eq!(get(&running.user("a", "bob", &[]).await, "/openid/v1/jwks").await.status, 403);
+    assert_eq!(configuration["jwks_uri"], format!("https://{}/openid/v1/jwks", env.address));
+    assert_eq!(get(&env.user("a", "bob", &[]).await, "/openid/v1/jwks").await.status, 403);
 
     let keys = get(&account, "/clusters/a/openid/v1/jwks").await;
     assert_eq!(keys.headers["content-type"], "application/jwk-set+json");
@@ -209,7 +209,7 @@ async fn others_can_check_the_tokens_of_a_cluster() {
         .verify(signed.as_bytes(), &URL_SAFE_NO_PAD.decode(parts[2]).unwrap())
         .unwrap();
 
-    let other = get(&running.admin("b").await, "/clusters/b/.well-known/openid-configuration").await.json();
+    let other = get(&env.admin("b").await, "/clusters/b/.well-known/openid-configuration").await.json();
     assert_ne!(other["issuer"], configuration["issuer"]);
     assert!(other["jwks_uri"].as_str().unwrap().ends_with("/clusters/b/openid/v1/jwks"));
 }

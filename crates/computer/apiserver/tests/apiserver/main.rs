@@ -1,6 +1,6 @@
-//! The whole server: over TLS and in process, one module per concern.
+//! Integration tests of the complete API server, over TLS and in process.
 
-#![allow(clippy::unwrap_used, reason = "a test stops where something is missing")]
+#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
 
 mod audit;
 mod backends;

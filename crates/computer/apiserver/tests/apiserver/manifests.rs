@@ -18,12 +18,12 @@ async fn every_recorded_manifest_gets_the_recorded_status() {
         eprintln!("skipped: {ORACLE} is absent");
         return;
     };
-    let running = start().await;
-    running.create_cluster("a").await;
+    let env = start().await;
+    env.create_cluster("a").await;
     let lifetime = std::time::Duration::from_secs(3600);
     let groups = [GROUP_MASTERS.to_owned()];
-    let credential = running.server.administration().issue_credential("a", "admin", &groups, lifetime).await.unwrap();
-    let client = running.with_certificate(&credential);
+    let credential = env.server.administration().issue_credential("a", "admin", &groups, lifetime).await.unwrap();
+    let client = env.with_certificate(&credential);
     let (mut discovery, mut mismatches, mut count) = (HashMap::new(), Vec::new(), 0);
     for line in BufReader::new(GzDecoder::new(file)).lines() {
         count += 1;
@@ -57,8 +57,8 @@ async fn every_recorded_manifest_gets_the_recorded_status() {
 
 #[tokio::test]
 async fn the_name_of_a_disruption_budget_is_any_path_segment() {
-    let running = start().await;
-    let client = running.admin("root").await;
+    let env = start().await;
+    let client = env.admin("root").await;
     for (name, status) in [("minTwo", 201), ("db:primary", 201), ("a%b", 422)] {
         let budget = json!({"metadata": {"name": name}, "spec": {"minAvailable": 2}});
         let response = post(&client, "/apis/policy/v1/namespaces/default/poddisruptionbudgets", budget).await;
@@ -68,8 +68,8 @@ async fn the_name_of_a_disruption_budget_is_any_path_segment() {
 
 #[tokio::test]
 async fn rules_on_map_keys_are_accepted_and_limited_at_run_time() {
-    let running = start().await;
-    let client = running.admin("root").await;
+    let env = start().await;
+    let client = env.admin("root").await;
     let rule = format!("self.all(key, key.matches('^({}x+)$'))", "north|south|".repeat(10));
     let zones = json!({
         "type": "object", "maxProperties": 4, "additionalProperties": {"type": "integer"},

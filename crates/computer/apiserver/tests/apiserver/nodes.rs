@@ -1,71 +1,71 @@
-//! Nodes: joining, renewing, and what they may do.
+//! Node join, certificate renewal and node authorization.
 
-use crate::support::{Answer, Running, get, post, send, start};
+use crate::support::{TestResponse, TestServer, get, post, send, start};
 use controller_runtime::{ClientCredential, LogicalClusters as _, Transport};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// A key with a certificate request for it, both PEM.
+/// Generates a key and a CSR, both in PEM.
 fn request() -> (String, String) {
     let key = rcgen::KeyPair::generate().unwrap();
     let request = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
     (key.serialize_pem(), request)
 }
 
-async fn join(client: &impl Transport, cluster: &str, node: &str, request: &str) -> Answer {
+async fn join(client: &impl Transport, cluster: &str, node: &str, request: &str) -> TestResponse {
     post(client, &node_api::join_path(cluster, node), json!({"certificateRequest": request})).await
 }
 
-async fn join_token(running: &Running, cluster: &str, node: &str) -> String {
-    running.server.administration().issue_join_token(cluster, node, Duration::from_secs(600)).await.unwrap()
+async fn join_token(env: &TestServer, cluster: &str, node: &str) -> String {
+    env.server.administration().issue_join_token(cluster, node, Duration::from_secs(600)).await.unwrap()
 }
 
-async fn joined(running: &Running, cluster: &str, node: &str) -> impl Transport + use<> {
+async fn join_node(env: &TestServer, cluster: &str, node: &str) -> impl Transport + use<> {
     let (key, request) = request();
-    let token = running.with_token(&join_token(running, cluster, node).await);
-    let answer = join(&token, cluster, node, &request).await;
-    assert_eq!(answer.status, 201, "{}", answer.text());
-    let certificate = answer.json()["certificate"].as_str().unwrap().to_owned();
-    running.with_certificate(&ClientCredential { certificate, key })
+    let token = env.with_token(&join_token(env, cluster, node).await);
+    let response = join(&token, cluster, node, &request).await;
+    assert_eq!(response.status, 201, "{}", response.text());
+    let certificate = response.json()["certificate"].as_str().unwrap().to_owned();
+    env.with_certificate(&ClientCredential { certificate, key })
 }
 
 #[tokio::test]
-async fn a_join_token_is_good_for_one_node_once() {
-    let running = start().await;
-    running.create_cluster("a").await;
-    running.create_cluster("b").await;
+async fn join_token_is_single_use_and_bound_to_one_node() {
+    let env = start().await;
+    env.create_cluster("a").await;
+    env.create_cluster("b").await;
     let (_, request) = request();
-    let token = running.with_token(&join_token(&running, "a", "n1").await);
+    let token = env.with_token(&join_token(&env, "a", "n1").await);
     assert_eq!(join(&token, "a", "n2", &request).await.status, 401, "another node");
     assert_eq!(join(&token, "b", "n1", &request).await.status, 401, "another cluster");
     assert_eq!(get(&token, "/clusters/a/version").await.status, 401, "no other use");
-    assert_eq!(join(&token, "a", "n1", "rubbish").await.status, 400, "which does not use it up");
+    assert_eq!(join(&token, "a", "n1", "invalid").await.status, 400, "an invalid CSR keeps the token valid");
     assert_eq!(join(&token, "a", "n1", &request).await.status, 201);
     assert_eq!(join(&token, "a", "n1", &request).await.status, 401, "used");
-    assert_eq!(join(&running.anonymous(), "a", "n1", &request).await.status, 401);
-    assert_eq!(join(&running.admin("a").await, "a", "n1", &request).await.status, 401, "not even an administrator");
+    assert_eq!(join(&env.anonymous(), "a", "n1", &request).await.status, 401);
+    assert_eq!(join(&env.admin("a").await, "a", "n1", &request).await.status, 401, "not even an administrator");
 }
 
 #[tokio::test]
 async fn a_node_renews_its_own_certificate() {
-    let running = start().await;
-    running.create_cluster("a").await;
-    let node = joined(&running, "a", "n1").await;
+    let env = start().await;
+    env.create_cluster("a").await;
+    let node = join_node(&env, "a", "n1").await;
     let (key, request) = request();
     assert_eq!(join(&node, "a", "n2", &request).await.status, 401);
     let renewed = join(&node, "a", "n1", &request).await;
     assert_eq!(renewed.status, 201, "{}", renewed.text());
     let certificate = renewed.json()["certificate"].as_str().unwrap().to_owned();
-    let node = running.with_certificate(&ClientCredential { certificate, key });
-    let who = post(&node, "/apis/authentication.k8s.io/v1/selfsubjectreviews", json!({})).await.json();
-    assert_eq!(who["status"]["userInfo"]["username"], "system:node:n1");
+    let node = env.with_certificate(&ClientCredential { certificate, key });
+    let review = post(&node, "/apis/authentication.k8s.io/v1/selfsubjectreviews", json!({})).await.json();
+    assert_eq!(review["status"]["userInfo"]["username"], "system:node:n1");
 }
 
 #[tokio::test]
-async fn a_node_writes_only_what_is_its_own() {
-    let running = start().await;
-    let admin = running.admin("root").await;
-    let node = joined(&running, "root", "n1").await;
+async fn node_accesses_only_its_own_objects() {
+    let env = start().await;
+    let admin = env.admin("root").await;
+    let node = join_node(&env, "root", "n1").await;
     let body = |name: &str| json!({"metadata": {"name": name}});
     assert_eq!(post(&node, "/api/v1/nodes", body("n2")).await.status, 403);
     let created = post(&node, "/api/v1/nodes", body("n1")).await;
@@ -84,7 +84,9 @@ async fn a_node_writes_only_what_is_its_own() {
     let status = json!({"status": {"phase": "Running"}});
     for (name, allowed) in [("mine", true), ("other", false)] {
         let path = format!("/api/v1/namespaces/default/pods/{name}");
-        let expect = |answer: &Answer| assert_eq!(answer.status, if allowed { 200 } else { 403 }, "{}", answer.text());
+        let expect = |response: &TestResponse| {
+            assert_eq!(response.status, if allowed { 200 } else { 403 }, "{}", response.text())
+        };
         expect(&get(&node, &path).await);
         expect(&send(&node, "PATCH", &format!("{path}/status"), status.clone()).await);
     }
@@ -93,7 +95,7 @@ async fn a_node_writes_only_what_is_its_own() {
     assert_eq!((own.status, own.json()["items"].as_array().map(Vec::len)), (200, Some(1)));
     assert_eq!(get(&node, "/api/v1/services").await.status, 200);
 
-    // Of Secrets and ConfigMaps it reads those that its Pods refer to, by name.
+    // A node may read only the Secrets and ConfigMaps that its Pods reference, and only by name.
     let core = "/api/v1/namespaces/default";
     for (pod, secret, bound) in [("reader", "ours", "n1"), ("stranger", "theirs", "n2")] {
         let variable = json!({"secretRef": {"name": secret}});
@@ -114,14 +116,14 @@ async fn a_node_writes_only_what_is_its_own() {
         ("serviceaccounts/default", 200),
         ("serviceaccounts", 403),
     ] {
-        let answer = get(&node, &format!("{core}/{path}")).await;
-        assert_eq!(answer.status, status, "{path}: {}", answer.text());
+        let response = get(&node, &format!("{core}/{path}")).await;
+        assert_eq!(response.status, status, "{path}: {}", response.text());
     }
     assert_eq!(get(&node, "/api/v1/namespaces/kube-system/configmaps/kube-root-ca.crt").await.status, 403);
     assert_eq!(get(&node, "/apis/apps/v1/deployments").await.status, 403);
-    let free = json!({"spec": {}});
-    let refused = post(&node, "/api/v1/namespaces/default/serviceaccounts/default/token", free).await;
-    assert_eq!(refused.status, 403, "a token that is not bound to one of its Pods");
+    let unbound = json!({"spec": {}});
+    let rejected = post(&node, "/api/v1/namespaces/default/serviceaccounts/default/token", unbound).await;
+    assert_eq!(rejected.status, 403, "a token that is not bound to one of its Pods");
     let uid = get(&admin, "/api/v1/namespaces/default/pods/mine").await.json()["metadata"]["uid"].clone();
     let bound = json!({"spec": {"boundObjectRef": {"kind": "Pod", "apiVersion": "v1", "name": "mine", "uid": uid}}});
     let granted = post(&node, "/api/v1/namespaces/default/serviceaccounts/default/token", bound).await;
@@ -129,27 +131,27 @@ async fn a_node_writes_only_what_is_its_own() {
 }
 
 #[tokio::test]
-async fn a_node_reads_the_claims_of_its_pods_and_what_they_are_bound_to() {
-    let running = start().await;
-    let admin = running.admin("root").await;
-    let node = joined(&running, "root", "n1").await;
+async fn node_reads_only_the_claims_and_volumes_of_its_pods() {
+    let env = start().await;
+    let admin = env.admin("root").await;
+    let node = join_node(&env, "root", "n1").await;
     let core = "/api/v1/namespaces/default";
     for (claim, bound) in [("ours", "n1"), ("theirs", "n2")] {
         let volume = format!("volume-{claim}");
         let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]);
-        let wanted = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}},
+        let claim_spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}},
             "volumeName": volume});
         let containers = json!([{"name": "c", "image": "i"}]);
         let pod = json!({"nodeName": bound, "volumes": volumes, "containers": containers});
-        let on = json!({"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/x"},
+        let volume_spec = json!({"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/x"},
             "claimRef": {"namespace": "default", "name": claim}});
         for (path, name, spec) in [
-            (format!("{core}/persistentvolumeclaims"), claim, wanted),
-            ("/api/v1/persistentvolumes".to_owned(), volume.as_str(), on),
+            (format!("{core}/persistentvolumeclaims"), claim, claim_spec),
+            ("/api/v1/persistentvolumes".to_owned(), volume.as_str(), volume_spec),
             (format!("{core}/pods"), claim, pod),
         ] {
-            let answer = post(&admin, &path, json!({"metadata": {"name": name}, "spec": spec})).await;
-            assert_eq!(answer.status, 201, "{path}: {}", answer.text());
+            let response = post(&admin, &path, json!({"metadata": {"name": name}, "spec": spec})).await;
+            assert_eq!(response.status, 201, "{path}: {}", response.text());
         }
     }
     for (path, status) in [
@@ -161,7 +163,7 @@ async fn a_node_reads_the_claims_of_its_pods_and_what_they_are_bound_to() {
         ("persistentvolumes/none", 403),
         ("persistentvolumes", 403),
     ] {
-        let answer = get(&node, &format!("/api/v1/{path}")).await;
-        assert_eq!(answer.status, status, "{path}: {}", answer.text());
+        let response = get(&node, &format!("/api/v1/{path}")).await;
+        assert_eq!(response.status, status, "{path}: {}", response.text());
     }
 }

@@ -1,6 +1,6 @@
-//! RBAC through the API: who may do what, from when, until when.
+//! RBAC authorization, access reviews, escalation prevention and impersonation.
 
-use crate::support::{PATIENCE, get, post, send, send_with, start};
+use crate::support::{TIMEOUT, get, post, send, send_with, start};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
@@ -19,16 +19,16 @@ fn binding(name: &str, kind: &str, role: &str, user: &str) -> Value {
 }
 
 #[tokio::test]
-async fn bindings_grant_and_their_end_takes_away() {
-    let running = start().await;
-    running.create_cluster("a").await;
-    let admin = running.admin("a").await;
-    let ann = running.user("a", "ann", &[]).await;
+async fn role_binding_grants_access_until_deleted() {
+    let env = start().await;
+    env.create_cluster("a").await;
+    let admin = env.admin("a").await;
+    let ann = env.user("a", "ann", &[]).await;
     let pods = "/api/v1/namespaces/default/pods";
-    let refused = get(&ann, pods).await;
-    assert_eq!(refused.status, 403);
+    let rejected = get(&ann, pods).await;
+    assert_eq!(rejected.status, 403);
     assert_eq!(
-        refused.json()["message"],
+        rejected.json()["message"],
         r#"pods is forbidden: User "ann" cannot list resource "pods" in API group "" in the namespace "default""#
     );
     let created =
@@ -36,7 +36,7 @@ async fn bindings_grant_and_their_end_takes_away() {
             .await;
     assert_eq!(created.status, 201, "{}", created.text());
     let until = async |status: u16| {
-        tokio::time::timeout(PATIENCE, async {
+        tokio::time::timeout(TIMEOUT, async {
             while get(&ann, pods).await.status != status {
                 tokio::task::yield_now().await;
             }
@@ -55,9 +55,9 @@ async fn bindings_grant_and_their_end_takes_away() {
 
 #[tokio::test]
 async fn reviews() {
-    let running = start().await;
-    let admin = running.admin("root").await;
-    let ann = running.user("root", "ann", &["team"]).await;
+    let env = start().await;
+    let admin = env.admin("root").await;
+    let ann = env.user("root", "ann", &["team"]).await;
     post(&admin, &format!("{RBAC}/namespaces/default/rolebindings"), binding("b", "ClusterRole", "edit", "ann")).await;
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
     let table = [
@@ -69,19 +69,19 @@ async fn reviews() {
         ),
         (json!({"verb": "get", "resource": "nodes"}), false),
     ];
-    for (asked, allowed) in table {
-        let answer = post(&ann, path, json!({"spec": {"resourceAttributes": asked}})).await;
-        assert_eq!(answer.status, 201, "{}", answer.text());
-        assert_eq!(answer.json()["status"]["allowed"], allowed, "{asked}");
-        let spec = json!({"resourceAttributes": asked, "user": "ann"});
-        let answer = post(&admin, "/apis/authorization.k8s.io/v1/subjectaccessreviews", json!({"spec": spec})).await;
-        assert_eq!(answer.json()["status"]["allowed"], allowed, "{asked}");
+    for (attributes, allowed) in table {
+        let response = post(&ann, path, json!({"spec": {"resourceAttributes": attributes}})).await;
+        assert_eq!(response.status, 201, "{}", response.text());
+        assert_eq!(response.json()["status"]["allowed"], allowed, "{attributes}");
+        let spec = json!({"resourceAttributes": attributes, "user": "ann"});
+        let response = post(&admin, "/apis/authorization.k8s.io/v1/subjectaccessreviews", json!({"spec": spec})).await;
+        assert_eq!(response.json()["status"]["allowed"], allowed, "{attributes}");
     }
     let selector = json!({"rawSelector": "a=b", "requirements": [{"key": "a", "operator": "Exists"}]});
-    let asked = json!({"verb": "list", "resource": "pods", "labelSelector": selector});
-    let answer = post(&ann, path, json!({"spec": {"resourceAttributes": asked}})).await;
+    let attributes = json!({"verb": "list", "resource": "pods", "labelSelector": selector});
+    let response = post(&ann, path, json!({"spec": {"resourceAttributes": attributes}})).await;
     assert_eq!(
-        (answer.status, answer.json()["message"].as_str()),
+        (response.status, response.json()["message"].as_str()),
         (
             422,
             Some(
@@ -104,24 +104,24 @@ async fn reviews() {
         rules.flat_map(|r| r["resources"].as_array().unwrap()).any(|r| r == resource)
     };
     assert!(covers("pods") && covers("selfsubjectaccessreviews") && !covers("nodes"));
-    let who = post(&ann, "/apis/authentication.k8s.io/v1/selfsubjectreviews", json!({})).await.json();
-    let user = &who["status"]["userInfo"];
+    let review = post(&ann, "/apis/authentication.k8s.io/v1/selfsubjectreviews", json!({})).await.json();
+    let user = &review["status"]["userInfo"];
     assert_eq!((&user["username"], &user["groups"]), (&json!("ann"), &json!(["team", "system:authenticated"])));
     let credential = user["extra"]["authentication.kubernetes.io/credential-id"][0].as_str().unwrap();
     assert!(credential.starts_with("X509SHA256="), "{credential}");
 }
 
 #[tokio::test]
-async fn nobody_grants_what_they_do_not_have() {
-    let running = start().await;
-    let admin = running.admin("root").await;
-    let ann = running.user("root", "ann", &[]).await;
+async fn privilege_escalation_is_prevented() {
+    let env = start().await;
+    let admin = env.admin("root").await;
+    let ann = env.user("root", "ann", &[]).await;
     post(&admin, &format!("{RBAC}/namespaces/default/rolebindings"), binding("b", "ClusterRole", "admin", "ann")).await;
     let (roles, bindings) =
         (format!("{RBAC}/namespaces/default/roles"), format!("{RBAC}/namespaces/default/rolebindings"));
-    let refused = post(&ann, &roles, role("all", &["*"], &["*"])).await;
-    assert_eq!(refused.status, 403);
-    assert!(refused.text().contains("attempting to grant RBAC permissions not currently held"), "{}", refused.text());
+    let rejected = post(&ann, &roles, role("all", &["*"], &["*"])).await;
+    assert_eq!(rejected.status, 403);
+    assert!(rejected.text().contains("attempting to grant RBAC permissions not currently held"), "{}", rejected.text());
     assert_eq!(get(&admin, &format!("{roles}/all")).await.status, 404, "nothing was written");
     let created = post(&ann, &roles, role("pods", &["get"], &["pods"])).await;
     assert_eq!(created.status, 201, "{}", created.text());
@@ -133,52 +133,61 @@ async fn nobody_grants_what_they_do_not_have() {
     assert_eq!(post(&ann, &bindings, binding("c", "Role", "pods", "bob")).await.status, 201);
     assert_eq!(post(&admin, &roles, role("all", &["*"], &["*"])).await.status, 201);
 
-    let everywhere = format!("{RBAC}/clusterroles");
+    let cluster_roles = format!("{RBAC}/clusterroles");
     let editor = json!({"metadata": {"name": "editor"}, "rules": [
         {"apiGroups": ["rbac.authorization.k8s.io"], "verbs": ["get", "patch"], "resources": ["clusterroles"]}]});
-    assert_eq!(post(&admin, &everywhere, editor).await.status, 201);
+    assert_eq!(post(&admin, &cluster_roles, editor).await.status, 201);
     let bound =
         post(&admin, &format!("{RBAC}/clusterrolebindings"), binding("e", "ClusterRole", "editor", "ann")).await;
     assert_eq!(bound.status, 201, "{}", bound.text());
-    let gathered = json!({"metadata": {"labels": {"rbac.authorization.k8s.io/aggregate-to-view": "true"}}});
-    let path = format!("{everywhere}/cluster-admin");
-    assert_eq!(send(&ann, "PATCH", &path, gathered).await.status, 403, "a label gives its rules to whoever may view");
+    let aggregated = json!({"metadata": {"labels": {"rbac.authorization.k8s.io/aggregate-to-view": "true"}}});
+    let path = format!("{cluster_roles}/cluster-admin");
+    assert_eq!(
+        send(&ann, "PATCH", &path, aggregated).await.status,
+        403,
+        "an aggregation label would escalate the view role"
+    );
     for role in ["view", "edit", "admin"] {
         let status = post(&ann, &bindings, binding(role, "ClusterRole", role, "bob")).await.status;
-        assert_eq!(status, 201, "who has all of {role} may grant it");
+        assert_eq!(status, 201, "a user with all permissions of {role} may bind it");
     }
 }
 
 #[tokio::test]
-async fn acting_as_somebody_else() {
-    let running = start().await;
-    let admin = running.admin("root").await;
-    let ann = running.user("root", "ann", &[]).await;
+async fn impersonation() {
+    let env = start().await;
+    let admin = env.admin("root").await;
+    let ann = env.user("root", "ann", &[]).await;
     let account = "system:serviceaccount:default:default";
     let reviews = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
     let body = || Bytes::from_static(b"{}");
-    let who = send_with(&admin, "POST", reviews, &[("impersonate-user", account)], body()).await;
-    assert_eq!(who.json()["status"]["userInfo"]["username"], account, "{}", who.text());
+    let review = send_with(&admin, "POST", reviews, &[("impersonate-user", account)], body()).await;
+    assert_eq!(review.json()["status"]["userInfo"]["username"], account, "{}", review.text());
     let extra = [("impersonate-user", "bob"), ("impersonate-extra-example.com%2fscopes", "view")];
-    let who = send_with(&admin, "POST", reviews, &extra, body()).await;
-    assert_eq!(who.json()["status"]["userInfo"]["extra"], json!({"example.com/scopes": ["view"]}), "{}", who.text());
+    let review = send_with(&admin, "POST", reviews, &extra, body()).await;
+    assert_eq!(
+        review.json()["status"]["userInfo"]["extra"],
+        json!({"example.com/scopes": ["view"]}),
+        "{}",
+        review.text()
+    );
     let pods = "/api/v1/namespaces/default/pods";
-    let refused = send_with(&admin, "GET", pods, &[("impersonate-user", account)], Bytes::new()).await;
-    assert_eq!(refused.status, 403, "it has only the rights of whom it acts as");
+    let rejected = send_with(&admin, "GET", pods, &[("impersonate-user", account)], Bytes::new()).await;
+    assert_eq!(rejected.status, 403, "only the impersonated user's permissions apply");
     for headers in [
         &[("impersonate-user", account)][..],
         &[("impersonate-user", "admin"), ("impersonate-group", "system:masters")],
     ] {
-        let refused = send_with(&ann, "GET", "/version", headers, Bytes::new()).await;
-        assert_eq!(refused.status, 403, "{}", refused.text());
-        let anonymous = send_with(&running.anonymous(), "GET", "/version", headers, Bytes::new()).await;
+        let rejected = send_with(&ann, "GET", "/version", headers, Bytes::new()).await;
+        assert_eq!(rejected.status, 403, "{}", rejected.text());
+        let anonymous = send_with(&env.anonymous(), "GET", "/version", headers, Bytes::new()).await;
         assert_eq!(anonymous.status, 403, "{}", anonymous.text());
     }
-    let nobody = send_with(&admin, "GET", "/version", &[("impersonate-group", "g")], Bytes::new()).await;
-    assert_eq!(nobody.status, 400);
+    let without_user = send_with(&admin, "GET", "/version", &[("impersonate-group", "g")], Bytes::new()).await;
+    assert_eq!(without_user.status, 400);
     post(&admin, &format!("{RBAC}/namespaces/default/rolebindings"), binding("b", "ClusterRole", "edit", "ann")).await;
     let allowed = async || send_with(&ann, "POST", reviews, &[("impersonate-user", account)], body()).await.status;
-    tokio::time::timeout(PATIENCE, async {
+    tokio::time::timeout(TIMEOUT, async {
         while allowed().await != 201 {
             tokio::task::yield_now().await;
         }
@@ -188,11 +197,11 @@ async fn acting_as_somebody_else() {
 }
 
 #[tokio::test]
-async fn applying_what_is_absent_takes_the_right_to_create() {
-    let running = start().await;
-    running.create_cluster("a").await;
-    let admin = running.admin("a").await;
-    let ann = running.user("a", "ann", &[]).await;
+async fn create_by_apply_requires_the_create_verb() {
+    let env = start().await;
+    env.create_cluster("a").await;
+    let admin = env.admin("a").await;
+    let ann = env.user("a", "ann", &[]).await;
     post(&admin, &format!("{RBAC}/clusterroles"), role("patcher", &["patch", "get"], &["configmaps"])).await;
     post(&admin, &format!("{RBAC}/clusterrolebindings"), binding("b", "ClusterRole", "patcher", "ann")).await;
     let apply = async |name: &str| {
@@ -203,7 +212,7 @@ async fn applying_what_is_absent_takes_the_right_to_create() {
     };
     let path = "/api/v1/namespaces/default/configmaps";
     post(&admin, path, json!({"metadata": {"name": "there"}})).await;
-    tokio::time::timeout(PATIENCE, async {
+    tokio::time::timeout(TIMEOUT, async {
         while get(&ann, &format!("{path}/there")).await.status != 200 {
             tokio::task::yield_now().await;
         }
@@ -212,10 +221,10 @@ async fn applying_what_is_absent_takes_the_right_to_create() {
     .unwrap();
     let applied = apply("there").await;
     assert_eq!((applied.status, &applied.json()["data"]["k"]), (200, &json!("v")), "{}", applied.text());
-    let refused = apply("absent").await;
-    assert_eq!(refused.status, 403);
+    let rejected = apply("absent").await;
+    assert_eq!(rejected.status, 403);
     assert_eq!(
-        refused.json()["message"],
+        rejected.json()["message"],
         "configmaps \"absent\" is forbidden: User \"ann\" cannot create resource \"configmaps\" in API group \"\" in \
          the namespace \"default\""
     );
@@ -223,17 +232,17 @@ async fn applying_what_is_absent_takes_the_right_to_create() {
 }
 
 #[tokio::test]
-async fn updating_what_is_absent_takes_the_right_to_create() {
-    let running = start().await;
-    running.create_cluster("a").await;
-    let admin = running.admin("a").await;
-    let ann = running.user("a", "ann", &[]).await;
+async fn create_by_update_requires_the_create_verb() {
+    let env = start().await;
+    env.create_cluster("a").await;
+    let admin = env.admin("a").await;
+    let ann = env.user("a", "ann", &[]).await;
     let path = "/api/v1/namespaces/default/limitranges";
     let object = |name: &str| json!({"metadata": {"name": name}, "spec": {"limits": []}});
     post(&admin, path, object("there")).await;
     post(&admin, &format!("{RBAC}/clusterroles"), role("updater", &["update", "get"], &["limitranges"])).await;
     post(&admin, &format!("{RBAC}/clusterrolebindings"), binding("b", "ClusterRole", "updater", "ann")).await;
-    tokio::time::timeout(PATIENCE, async {
+    tokio::time::timeout(TIMEOUT, async {
         while get(&ann, &format!("{path}/there")).await.status != 200 {
             tokio::task::yield_now().await;
         }
@@ -245,10 +254,10 @@ async fn updating_what_is_absent_takes_the_right_to_create() {
         send_with(&ann, "PUT", &format!("{path}/{name}"), &[("content-type", "application/json")], body).await
     };
     assert_eq!(update("there").await.status, 200);
-    let refused = update("absent").await;
-    assert_eq!(refused.status, 403);
+    let rejected = update("absent").await;
+    assert_eq!(rejected.status, 403);
     assert_eq!(
-        refused.json()["message"],
+        rejected.json()["message"],
         "limitranges \"absent\" is forbidden: User \"ann\" cannot create resource \"limitranges\" in API group \"\" in \
          the namespace \"default\""
     );

@@ -1,4 +1,4 @@
-//! Every route that the server has, and who may use it.
+//! Enumerates all routes and checks that each requires authorization.
 
 use crate::support::{get, send, start};
 use controller_runtime::Transport;
@@ -7,18 +7,18 @@ use std::collections::BTreeSet;
 
 const METHODS: [&str; 6] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"];
 
-/// What anybody may read.
+/// Returns whether anonymous users may read `path`.
 fn is_public(path: &str) -> bool {
     matches!(path, "/healthz" | "/livez" | "/readyz" | "/version")
 }
 
-/// What every user of a cluster may read: which kinds there are.
+/// Returns whether `path` is a discovery document, which any authenticated user may read.
 fn is_discovery(path: &str) -> bool {
     let parts: Vec<&str> = path.split('/').skip(1).collect();
     matches!(parts[..], ["api"] | ["api", _] | ["apis"] | ["apis", _] | ["apis", _, _] | ["openapi", ..])
 }
 
-/// Every path that discovery and the index name: collections, objects, and what is below them.
+/// Returns every path in discovery and the root index: collections, objects and subresources.
 async fn paths(admin: &impl Transport) -> BTreeSet<String> {
     let index = get(admin, "/").await.json();
     let mut paths: BTreeSet<String> =
@@ -31,7 +31,7 @@ async fn paths(admin: &impl Transport) -> BTreeSet<String> {
             let name = resource["name"].as_str().unwrap();
             let scope = if resource["namespaced"] == true { "/namespaces/default" } else { "" };
             match name.split_once('/') {
-                Some((parent, below)) => drop(paths.insert(format!("{version}{scope}/{parent}/x/{below}"))),
+                Some((parent, subresource)) => drop(paths.insert(format!("{version}{scope}/{parent}/x/{subresource}"))),
                 None => {
                     paths.insert(format!("{version}/{name}"));
                     paths.insert(format!("{version}{scope}/{name}"));
@@ -44,8 +44,8 @@ async fn paths(admin: &impl Transport) -> BTreeSet<String> {
     paths
 }
 
-/// The requests that a client is neither refused nor unknown for.
-async fn open_to(client: &impl Transport, cluster: &str, paths: &BTreeSet<String>) -> Vec<String> {
+/// Returns the requests for which `client` gets neither 401 nor 403.
+async fn allowed_requests(client: &impl Transport, cluster: &str, paths: &BTreeSet<String>) -> Vec<String> {
     let mut open = Vec::new();
     for path in paths {
         for method in METHODS {
@@ -60,36 +60,36 @@ async fn open_to(client: &impl Transport, cluster: &str, paths: &BTreeSet<String
 }
 
 #[tokio::test]
-async fn nothing_but_health_answers_without_permission() {
-    let running = start().await;
-    running.create_cluster("a").await;
+async fn only_health_and_version_are_public() {
+    let env = start().await;
+    env.create_cluster("a").await;
     for (cluster, other) in [("root", "a"), ("a", "root")] {
-        let mut paths = paths(&running.admin(cluster).await).await;
+        let mut paths = paths(&env.admin(cluster).await).await;
         paths.retain(|path| !is_public(path));
         assert!(paths.len() > 250, "discovery names {} paths only", paths.len());
-        assert_eq!(open_to(&running.anonymous(), cluster, &paths).await, [""; 0], "to everybody in {cluster}");
-        let stranger = running.admin(other).await;
-        assert_eq!(open_to(&stranger, cluster, &paths).await, [""; 0], "to administrators of another than {cluster}");
-        // Who has a credential and no rights may ask about itself, as in every cluster.
-        let mut open = open_to(&running.user(cluster, "eve", &[]).await, cluster, &paths).await;
+        assert_eq!(allowed_requests(&env.anonymous(), cluster, &paths).await, [""; 0], "anonymous in {cluster}");
+        let foreign_admin = env.admin(other).await;
+        assert_eq!(allowed_requests(&foreign_admin, cluster, &paths).await, [""; 0], "foreign admin in {cluster}");
+        // As in Kubernetes, a user without permissions may still create self-reviews.
+        let mut open = allowed_requests(&env.user(cluster, "eve", &[]).await, cluster, &paths).await;
         assert!(open.iter().any(|request| request.ends_with("/selfsubjectaccessreviews")), "{open:?}");
         let reads = |request: &String| {
             ["GET ", "HEAD "].iter().find_map(|method| request.strip_prefix(method).map(str::to_owned))
         };
         open.retain(|request| !reads(request).is_some_and(|path| is_discovery(&path)));
         open.retain(|request| !(request.starts_with("POST ") && request.contains("/selfsubject")));
-        assert_eq!(open, [""; 0], "to every user of {cluster}");
+        assert_eq!(open, [""; 0], "unprivileged user in {cluster}");
     }
 }
 
 #[tokio::test]
 async fn nodes_need_their_own_credentials() {
-    let running = start().await;
-    let admin = running.admin("root").await;
-    for client in [&running.anonymous(), &admin] {
+    let env = start().await;
+    let admin = env.admin("root").await;
+    for client in [&env.anonymous(), &admin] {
         for (method, path) in [("POST", "join"), ("GET", "tunnel"), ("POST", "tunnel")] {
-            let answer = send(client, method, &format!("/clusters/root/nodes/n/{path}"), json!({})).await;
-            assert!(matches!(answer.status, 401 | 403 | 404), "{method} {path}: {}", answer.status);
+            let response = send(client, method, &format!("/clusters/root/nodes/n/{path}"), json!({})).await;
+            assert!(matches!(response.status, 401 | 403 | 404), "{method} {path}: {}", response.status);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Streams are subject to admission before they are opened.
 
-use crate::hook::Hook;
+use crate::hook::MockWebhook;
 use crate::support::{builder, get, post, start_with};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
@@ -13,38 +13,38 @@ use http::{Request, Response};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Runs nothing, and says that it did.
-struct Ran;
+/// An exec handler that succeeds without running anything.
+struct FakeExec;
 
 #[async_trait]
-impl ConnectHandler for Ran {
+impl ConnectHandler for FakeExec {
     async fn connect(&self, _: &RequestContext, _: Value, request: Request<Body>) -> Result<Response<Body>, ApiError> {
         Ok(Response::new(request.into_body()))
     }
 }
 
 #[tokio::test]
-async fn a_command_can_be_refused() {
+async fn webhook_can_deny_exec() {
     let pods = GroupResource { group: String::new(), resource: "pods".into() };
-    let running = start_with(builder(Options::default()).await.connect(pods, "exec", Arc::new(Ran))).await;
-    let admin = running.admin("root").await;
+    let env = start_with(builder(Options::default()).await.connect(pods, "exec", Arc::new(FakeExec))).await;
+    let admin = env.admin("root").await;
     let spec = json!({"containers": [{"name": "c", "image": "busybox"}]});
     let pods = "/api/v1/namespaces/default/pods";
-    let made = post(&admin, pods, json!({"metadata": {"name": "x"}, "spec": spec})).await;
-    assert_eq!(made.status, 201, "{}", made.text());
-    let hook = Hook::start(|request| json!({"allowed": request["object"]["command"][0] != "sh"})).await;
+    let created = post(&admin, pods, json!({"metadata": {"name": "x"}, "spec": spec})).await;
+    assert_eq!(created.status, 201, "{}", created.text());
+    let hook = MockWebhook::start(|request| json!({"allowed": request["object"]["command"][0] != "sh"})).await;
     let rule = json!({"operations": ["CONNECT"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods/exec"]});
     let webhook = json!({
         "name": "no.shell.example.com", "clientConfig": hook.client(), "sideEffects": "None",
         "admissionReviewVersions": ["v1"], "rules": [rule],
     });
     let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
-    let made = post(&admin, path, json!({"metadata": {"name": "v"}, "webhooks": [webhook]})).await;
-    assert_eq!(made.status, 201, "{}", made.text());
+    let created = post(&admin, path, json!({"metadata": {"name": "v"}, "webhooks": [webhook]})).await;
+    assert_eq!(created.status, 201, "{}", created.text());
 
     let ls = get(&admin, &format!("{pods}/x/exec?command=ls&command=-l&stdout=true&container=c")).await;
     assert_eq!(ls.status, 200, "{}", ls.text());
-    let request = hook.asked().remove(0);
+    let request = hook.take_requests().remove(0);
     let options = json!({
         "kind": "PodExecOptions", "apiVersion": "v1", "stdout": true, "container": "c", "command": ["ls", "-l"],
     });

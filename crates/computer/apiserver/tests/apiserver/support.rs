@@ -1,4 +1,4 @@
-//! A server of its own for each test, and clients for it.
+//! Starts a separate server for each test and creates clients for it.
 
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};
 use apimachinery::builtin::{self, base};
@@ -15,32 +15,32 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
-/// How long anything may take.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for requests and waits in tests.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running server.
-pub(crate) struct Running {
+pub(crate) struct TestServer {
     pub(crate) server: Server,
     pub(crate) address: SocketAddr,
     pub(crate) shutdown: Shutdown,
-    pub(crate) ended: JoinHandle<()>,
+    pub(crate) task: JoinHandle<()>,
 }
 
-impl Drop for Running {
+impl Drop for TestServer {
     fn drop(&mut self) {
         self.shutdown.trigger();
     }
 }
 
-/// An answer with its body read.
+/// A response with its body buffered.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct TestResponse {
     pub(crate) status: u16,
     pub(crate) headers: http::HeaderMap,
     pub(crate) bytes: Bytes,
 }
 
-impl Answer {
+impl TestResponse {
     pub(crate) fn json(&self) -> Value {
         serde_json::from_slice(&self.bytes).unwrap_or_default()
     }
@@ -50,14 +50,14 @@ impl Answer {
     }
 }
 
-/// A builder over a store in memory, with every built-in kind and the base layer.
+/// Returns a builder with an in-memory store, all built-in kinds and the base layer.
 pub(crate) async fn builder(options: Options) -> ServerBuilder {
-    // Where the webhooks of tests are.
+    // Test webhooks listen on loopback.
     let webhook_networks = vec!["127.0.0.0/8".parse().unwrap()];
     builder_with(options, registry::Options { webhook_networks, ..registry::Options::default() }).await
 }
 
-/// The same with options of the registry.
+/// Like `builder`, with custom registry options.
 pub(crate) async fn builder_with(options: Options, registry: registry::Options) -> ServerBuilder {
     let base = |root_ca_pem: &str| {
         base::objects(&base::BaseParams {
@@ -72,42 +72,42 @@ pub(crate) async fn builder_with(options: Options, registry: registry::Options) 
     ServerBuilder::open(store, builtin::definitions(), base, options, registry).await.unwrap()
 }
 
-/// A server with options, listening.
-pub(crate) async fn start_with(builder: ServerBuilder) -> Running {
+/// Builds a server and starts it on an ephemeral port.
+pub(crate) async fn start_with(builder: ServerBuilder) -> TestServer {
     let server = builder.build();
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     let shutdown = Shutdown::new();
-    let ended = tokio::spawn({
+    let task = tokio::spawn({
         let (server, shutdown) = (server.clone(), shutdown.clone());
         async move { server.serve(listener, shutdown).await.unwrap() }
     });
-    Running { server, address, shutdown, ended }
+    TestServer { server, address, shutdown, task }
 }
 
-/// A server with the default options, listening.
-pub(crate) async fn start() -> Running {
+/// Starts a server with the default options.
+pub(crate) async fn start() -> TestServer {
     start_with(builder(Options::default()).await).await
 }
 
-impl Running {
-    pub(crate) fn authority(&self) -> String {
+impl TestServer {
+    pub(crate) fn ca_pem(&self) -> String {
         self.server.administration().certificate_authority()
     }
 
-    /// A second logical cluster.
+    /// Creates a logical cluster.
     pub(crate) async fn create_cluster(&self, name: &str) {
-        let authority = pki::new_client_authority(name).unwrap();
-        self.server.registry().create_logical_cluster(name, LogicalClusterKind::Cluster, authority).await.unwrap();
+        let ca = pki::new_client_authority(name).unwrap();
+        self.server.registry().create_logical_cluster(name, LogicalClusterKind::Cluster, ca).await.unwrap();
     }
 
     pub(crate) async fn credential(&self, cluster: &str, user: &str, groups: &[&str]) -> ClientCredential {
         let groups: Vec<String> = groups.iter().map(|g| (*g).to_owned()).collect();
-        self.server.administration().issue_credential(cluster, user, &groups, PATIENCE).await.unwrap()
+        self.server.administration().issue_credential(cluster, user, &groups, TIMEOUT).await.unwrap()
     }
 
     fn options(&self) -> HttpOptions {
-        HttpOptions::new(format!("https://{}", self.address), self.authority())
+        HttpOptions::new(format!("https://{}", self.address), self.ca_pem())
     }
 
     pub(crate) fn anonymous(&self) -> HttpTransport {
@@ -128,33 +128,33 @@ impl Running {
         self.with_certificate(&self.credential(cluster, user, groups).await)
     }
 
-    /// A client of an administrator of a cluster.
+    /// Returns a client for a cluster's administrator.
     pub(crate) async fn admin(&self, cluster: &str) -> HttpTransport {
         self.user(cluster, "admin", &[GROUP_MASTERS]).await
     }
 
-    /// A client in process.
+    /// Returns an in-process client.
     pub(crate) fn local(&self, groups: &[&str]) -> impl Transport {
         let groups = groups.iter().map(|g| (*g).to_owned()).collect();
         self.server.local(UserInfo { name: "local".into(), groups, ..UserInfo::default() })
     }
 }
 
-/// Sends a request and reads the answer.
-pub(crate) async fn send(client: &impl Transport, method: &str, path: &str, body: Value) -> Answer {
+/// Sends a request and reads the response.
+pub(crate) async fn send(client: &impl Transport, method: &str, path: &str, body: Value) -> TestResponse {
     let body = if body.is_null() { Bytes::new() } else { Bytes::from(body.to_string()) };
     let kind = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
     send_with(client, method, path, &[("content-type", kind)], body).await
 }
 
-/// Sends a request with headers and reads the answer.
+/// Sends a request with headers and reads the response.
 pub(crate) async fn send_with(
     client: &impl Transport,
     method: &str,
     path: &str,
     headers: &[(&str, &str)],
     body: Bytes,
-) -> Answer {
+) -> TestResponse {
     let mut request = http::Request::builder().method(method).uri(path);
     for (name, value) in headers {
         request = request.header(*name, *value);
@@ -163,25 +163,25 @@ pub(crate) async fn send_with(
         let response = client.send(request.body(body).unwrap()).await.unwrap();
         let (parts, body) = response.into_parts();
         let bytes = body.collect().await.unwrap().to_bytes();
-        Answer { status: parts.status.as_u16(), headers: parts.headers, bytes }
+        TestResponse { status: parts.status.as_u16(), headers: parts.headers, bytes }
     };
-    tokio::time::timeout(PATIENCE, work).await.unwrap()
+    tokio::time::timeout(TIMEOUT, work).await.unwrap()
 }
 
-pub(crate) async fn get(client: &impl Transport, path: &str) -> Answer {
+pub(crate) async fn get(client: &impl Transport, path: &str) -> TestResponse {
     send(client, "GET", path, Value::Null).await
 }
 
-pub(crate) async fn post(client: &impl Transport, path: &str, body: Value) -> Answer {
+pub(crate) async fn post(client: &impl Transport, path: &str, body: Value) -> TestResponse {
     send(client, "POST", path, body).await
 }
 
 /// Creates a ValidatingAdmissionPolicy and its binding with these actions.
-pub(crate) async fn enforce(client: &impl Transport, name: &str, spec: Value, actions: &[&str]) {
+pub(crate) async fn create_policy(client: &impl Transport, name: &str, spec: Value, actions: &[&str]) {
     let binding = json!({"policyName": name, "validationActions": actions});
     for (kind, spec) in [("policies", spec), ("policybindings", binding)] {
         let path = format!("/apis/admissionregistration.k8s.io/v1/validatingadmission{kind}");
-        let made = post(client, &path, json!({"metadata": {"name": name}, "spec": spec})).await;
-        assert_eq!(made.status, 201, "{}", made.text());
+        let created = post(client, &path, json!({"metadata": {"name": name}, "spec": spec})).await;
+        assert_eq!(created.status, 201, "{}", created.text());
     }
 }

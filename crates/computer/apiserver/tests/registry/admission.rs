@@ -1,4 +1,4 @@
-//! What a cluster's other objects and its namespaces' labels make of a write, and what asking them costs.
+//! Built-in admission plugins, and the number of store reads that they need.
 
 use crate::support::*;
 use serde_json::{Value, json};
@@ -6,19 +6,19 @@ use serde_json::{Value, json};
 const NAMESPACES: &str = "/api/v1/namespaces";
 const LIMITS: &str = "/api/v1/namespaces/default/limitranges";
 
-/// Store reads of one request.
+/// Returns the number of store reads for one request.
 async fn reads(h: &Harness, line: &str, body: Value) -> usize {
     let before = h.disk.reads();
-    let answer = h.call("a", line, body).await;
-    assert!(answer.code < 300, "{}", answer.body);
+    let response = h.call("a", line, body).await;
+    assert!(response.code < 300, "{}", response.body);
     h.disk.reads() - before
 }
 
 #[tokio::test]
-async fn reads_are_few_where_nothing_is_used() {
+async fn store_reads_per_request_are_bounded() {
     let h = Harness::new().await;
-    // The cluster, the namespace, whether there are webhooks or policies, PriorityClasses, LimitRanges, the
-    // ServiceAccount, the name, and whether there are quotas.
+    // One read each for the cluster, the namespace, the admission configuration, PriorityClasses, LimitRanges, the
+    // ServiceAccount, the object's key and quotas.
     assert_eq!(reads(&h, &format!("create {PODS}"), pod("x")).await, 8);
     assert_eq!(reads(&h, &format!("create {MAPS}"), config_map("x")).await, 5);
     let status = json!({"metadata": {"name": "x"}, "status": {"phase": "Running"}});
@@ -29,7 +29,7 @@ async fn reads_are_few_where_nothing_is_used() {
 }
 
 #[tokio::test]
-async fn limit_ranges_complete_and_refuse() {
+async fn limit_ranges_set_defaults_and_enforce_limits() {
     let h = Harness::new().await;
     let limits = json!([
         {"type": "Container", "default": {"cpu": "500m"}, "defaultRequest": {"cpu": "100m"}, "max": {"cpu": "1"}},
@@ -40,34 +40,37 @@ async fn limit_ranges_complete_and_refuse() {
     let created = h.call("a", &format!("create {PODS}"), pod("x")).await.expect(201);
     let resources = &created["spec"]["containers"][0]["resources"];
     assert_eq!(*resources, json!({"limits": {"cpu": "500m"}, "requests": {"cpu": "100m"}}));
-    assert_eq!(created["status"]["qosClass"], "Burstable", "it follows from what was completed");
+    assert_eq!(created["status"]["qosClass"], "Burstable", "the QoS class reflects the defaults");
     let mut large = pod("y");
     large["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": "2"}});
-    let why = h.call("a", &format!("create {PODS}"), large).await.refused(403, "Forbidden");
-    assert_eq!(why, "pods \"y\" is forbidden: maximum cpu usage per Container is 1, but limit is 2");
+    let error_text = h.call("a", &format!("create {PODS}"), large).await.expect_error(403, "Forbidden");
+    assert_eq!(error_text, "pods \"y\" is forbidden: maximum cpu usage per Container is 1, but limit is 2");
     let claim = json!({
         "metadata": {"name": "c"},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}},
     });
     let claims = "/api/v1/namespaces/default/persistentvolumeclaims";
-    let why = h.call("a", &format!("create {claims}"), claim).await.refused(403, "Forbidden");
-    assert!(why.ends_with("maximum storage usage per PersistentVolumeClaim is 1Gi, but request is 2Gi"), "{why}");
-    // Elsewhere there are none.
+    let error_text = h.call("a", &format!("create {claims}"), claim).await.expect_error(403, "Forbidden");
+    assert!(
+        error_text.ends_with("maximum storage usage per PersistentVolumeClaim is 1Gi, but request is 2Gi"),
+        "{error_text}"
+    );
+    // Other namespaces are unaffected.
     h.call("a", "create /api/v1/namespaces/kube-system/pods", pod("x")).await.expect(201);
 }
 
 #[tokio::test]
-async fn namespaces_demand_what_their_labels_say() {
+async fn pod_security_follows_namespace_labels() {
     let h = Harness::new().await;
-    let space = |labels: Value| json!({"metadata": {"name": "n", "labels": labels}});
+    let namespace = |labels: Value| json!({"metadata": {"name": "n", "labels": labels}});
     let (enforce, warn) = ("pod-security.kubernetes.io/enforce", "pod-security.kubernetes.io/warn");
-    let wrong = h.call("a", &format!("create {NAMESPACES}"), space(json!({enforce: "high"}))).await;
+    let wrong = h.call("a", &format!("create {NAMESPACES}"), namespace(json!({enforce: "high"}))).await;
     assert_eq!(
-        wrong.refused(422, "Invalid"),
+        wrong.expect_error(422, "Invalid"),
         "Namespace \"n\" is invalid: metadata.labels[pod-security.kubernetes.io/enforce]: Invalid value: \"high\": \
          must be one of privileged, baseline, restricted"
     );
-    h.call("a", &format!("create {NAMESPACES}"), space(json!({}))).await.expect(201);
+    h.call("a", &format!("create {NAMESPACES}"), namespace(json!({}))).await.expect(201);
     let pods = format!("{NAMESPACES}/n/pods");
     let privileged = |name: &str| {
         let mut pod = pod(name);
@@ -81,9 +84,9 @@ async fn namespaces_demand_what_their_labels_say() {
     assert_eq!(tightened.warnings, [existing, "299 - \"old: host namespaces\""]);
     assert!(h.patch("a", &format!("{NAMESPACES}/n"), "merge", labels).await.warnings.is_empty());
 
-    let refused = h.call("a", &format!("create {pods}"), privileged("x")).await.refused(403, "Forbidden");
+    let rejected = h.call("a", &format!("create {pods}"), privileged("x")).await.expect_error(403, "Forbidden");
     assert_eq!(
-        refused,
+        rejected,
         "pods \"x\" is forbidden: violates PodSecurity \"baseline:latest\": host namespaces (hostPID=true)"
     );
     let warned = h.call("a", &format!("create {pods}"), pod("x")).await;
@@ -98,15 +101,15 @@ async fn namespaces_demand_what_their_labels_say() {
     let warned = h.call("a", &format!("create {deployments}"), workload.clone()).await;
     assert_eq!((warned.code, warned.warnings.len()), (201, 1), "{}", warned.body);
     assert_eq!(h.call("a", &format!("update {deployments}/d"), workload).await.warnings.len(), 1);
-    // What is no change of what is looked at, is not looked at.
+    // Pod Security skips updates that change no relevant field.
     let label = json!({"metadata": {"labels": {"a": "b"}}});
     assert!(h.patch("a", &format!("{pods}/old"), "merge", label).await.warnings.is_empty());
     let image = json!({"spec": {"containers": [{"name": "c", "image": "other"}]}});
-    h.patch("a", &format!("{pods}/old"), "strategic", image).await.refused(403, "Forbidden");
+    h.patch("a", &format!("{pods}/old"), "strategic", image).await.expect_error(403, "Forbidden");
 }
 
 #[tokio::test]
-async fn classes_of_pods_nodes_and_ingresses() {
+async fn runtime_priority_and_ingress_classes_and_node_taints() {
     let h = Harness::new().await;
     let runtime = json!({"metadata": {"name": "vm"}, "handler": "vm", "overhead": {"podFixed": {"memory": "64Mi"}}});
     h.call("a", "create /apis/node.k8s.io/v1/runtimeclasses", runtime).await.expect(201);
@@ -114,8 +117,11 @@ async fn classes_of_pods_nodes_and_ingresses() {
     let priorities = "/apis/scheduling.k8s.io/v1/priorityclasses";
     h.call("a", &format!("create {priorities}"), priority).await.expect(201);
     let second = json!({"metadata": {"name": "second"}, "value": 8, "globalDefault": true});
-    let why = h.call("a", &format!("create {priorities}"), second).await.refused(403, "Forbidden");
-    assert!(why.ends_with("PriorityClass usual is already marked as default. Only one default can exist"), "{why}");
+    let error_text = h.call("a", &format!("create {priorities}"), second).await.expect_error(403, "Forbidden");
+    assert!(
+        error_text.ends_with("PriorityClass usual is already marked as default. Only one default can exist"),
+        "{error_text}"
+    );
     let label = json!({"metadata": {"labels": {"a": "b"}}});
     h.patch("a", &format!("{priorities}/usual"), "merge", label).await.expect(200);
     let mut sandboxed = pod("x");
@@ -124,8 +130,8 @@ async fn classes_of_pods_nodes_and_ingresses() {
     assert_eq!(created["spec"]["overhead"], json!({"memory": "64Mi"}));
     assert_eq!((&created["spec"]["priorityClassName"], &created["spec"]["priority"]), (&json!("usual"), &json!(7)));
     sandboxed["spec"]["runtimeClassName"] = "none".into();
-    let why = h.call("a", &format!("create {PODS}"), sandboxed).await.refused(403, "Forbidden");
-    assert_eq!(why, "pods \"x\" is forbidden: pod rejected: RuntimeClass \"none\" not found");
+    let error_text = h.call("a", &format!("create {PODS}"), sandboxed).await.expect_error(403, "Forbidden");
+    assert_eq!(error_text, "pods \"x\" is forbidden: pod rejected: RuntimeClass \"none\" not found");
 
     let node = h.call("a", "create /api/v1/nodes", json!({"metadata": {"name": "n"}})).await.expect(201);
     assert_eq!(node["spec"]["taints"], json!([{"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"}]));

@@ -3,7 +3,7 @@
 use crate::support::*;
 use serde_json::{Value, json};
 
-async fn apply(h: &Harness, path: &str, query: &str, body: Value) -> Answer {
+async fn apply(h: &Harness, path: &str, query: &str, body: Value) -> TestResponse {
     let body = serde_yaml_ng::to_string(&body).unwrap();
     h.send("a", &format!("patch {path}?{query}"), &[("content-type", "application/apply-patch+yaml")], body).await
 }
@@ -16,25 +16,25 @@ fn path() -> String {
     format!("{MAPS}/m")
 }
 
-/// `manager operation subresource` and `fieldsV1`, in order.
+/// Returns each `managedFields` entry as `"manager operation subresource"` and its `fieldsV1`.
 fn managers(object: &Value) -> Vec<(String, Value)> {
     let entries = object["metadata"]["managedFields"].as_array().cloned().unwrap_or_default();
     let text = |entry: &Value, field: &str| entry[field].as_str().unwrap_or_default().to_owned();
     let describe = |entry: &Value| {
         assert_eq!(entry["fieldsType"], "FieldsV1");
         assert!(entry["time"].is_string());
-        let what = [text(entry, "manager"), text(entry, "operation"), text(entry, "subresource")].join(" ");
-        (what.trim_end().to_owned(), entry["fieldsV1"].clone())
+        let label = [text(entry, "manager"), text(entry, "operation"), text(entry, "subresource")].join(" ");
+        (label.trim_end().to_owned(), entry["fieldsV1"].clone())
     };
     entries.iter().map(describe).collect()
 }
 
-fn owns(who: &str, fields: Value) -> (String, Value) {
-    (who.to_owned(), fields)
+fn owns(manager: &str, fields: Value) -> (String, Value) {
+    (manager.to_owned(), fields)
 }
 
 #[tokio::test]
-async fn what_is_absent_is_created_and_what_is_present_is_merged() {
+async fn apply_creates_then_merges() {
     let h = Harness::new().await;
     let created = apply(&h, &path(), "fieldManager=one", map(json!({"a": "1"}))).await.expect(201);
     assert_eq!(managers(&created), [owns("one Apply", json!({"f:data": {"f:a": {}}}))]);
@@ -49,16 +49,16 @@ async fn what_is_absent_is_created_and_what_is_present_is_merged() {
     let read = h.call("a", &format!("get {}", path()), Value::Null).await.expect(200);
     assert_eq!(read, both);
 
-    // Again the same is no change; without a field, the field goes; the other's stays.
+    // Reapplying is a no-op. Omitting a field removes it, but leaves the other manager's field.
     let before = h.disk_revision();
     let again = apply(&h, &path(), "fieldManager=two", map(json!({"b": "2"}))).await.expect(200);
     assert_eq!((again, h.disk_revision()), (both, before));
-    let less = apply(&h, &path(), "fieldManager=one", map(json!({}))).await.expect(200);
-    assert_eq!(less["data"], json!({"b": "2"}));
+    let reduced = apply(&h, &path(), "fieldManager=one", map(json!({}))).await.expect(200);
+    assert_eq!(reduced["data"], json!({"b": "2"}));
 }
 
 #[tokio::test]
-async fn the_last_label_may_go() {
+async fn last_label_can_be_removed() {
     let h = Harness::new().await;
     let labelled = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m", "labels": {"a": "b"}}});
     apply(&h, &path(), "fieldManager=one", labelled).await.expect(201);
@@ -70,18 +70,18 @@ async fn the_last_label_may_go() {
 #[tokio::test]
 async fn a_dry_run_applies_nothing() {
     let h = Harness::new().await;
-    let shown = apply(&h, &path(), "fieldManager=one&dryRun=All", map(json!({"a": "1"}))).await.expect(201);
-    assert_eq!(shown["data"], json!({"a": "1"}));
-    h.call("a", &format!("get {}", path()), Value::Null).await.refused(404, "NotFound");
+    let result = apply(&h, &path(), "fieldManager=one&dryRun=All", map(json!({"a": "1"}))).await.expect(201);
+    assert_eq!(result["data"], json!({"a": "1"}));
+    h.call("a", &format!("get {}", path()), Value::Null).await.expect_error(404, "NotFound");
 }
 
 #[tokio::test]
-async fn conflicts_name_who_and_what_and_force_takes() {
+async fn conflict_names_the_manager_and_force_takes_ownership() {
     let h = Harness::new().await;
     apply(&h, &path(), "fieldManager=one", map(json!({"a": "1"}))).await.expect(201);
-    let answer = apply(&h, &path(), "fieldManager=two", map(json!({"a": "2"}))).await;
-    let causes = answer.body["details"]["causes"].clone();
-    assert_eq!(answer.refused(409, "Conflict"), "Apply failed with 1 conflict: conflict with \"one\": .data.a");
+    let response = apply(&h, &path(), "fieldManager=two", map(json!({"a": "2"}))).await;
+    let causes = response.body["details"]["causes"].clone();
+    assert_eq!(response.expect_error(409, "Conflict"), "Apply failed with 1 conflict: conflict with \"one\": .data.a");
     assert_eq!(
         causes,
         json!([{"reason": "FieldManagerConflict", "message": "conflict with \"one\"", "field": ".data.a"}])
@@ -91,14 +91,14 @@ async fn conflicts_name_who_and_what_and_force_takes() {
 }
 
 #[tokio::test]
-async fn other_writes_are_managed_by_their_program() {
+async fn updates_record_their_field_manager() {
     let h = Harness::new().await;
     let headers = [("content-type", "application/json"), ("user-agent", "kubectl/v1.36.0 (linux/amd64)")];
     let created = h.send("a", &format!("create {DEPLOYMENTS}"), &headers, deployment("web").to_string()).await;
     let created = created.expect(201);
-    let [(who, fields)] = &managers(&created)[..] else { panic!("{created}") };
-    assert_eq!(who, "kubectl Update");
-    // With defaults, without the status and what names the object; as upstream writes it, to the dot.
+    let [(manager, fields)] = &managers(&created)[..] else { panic!("{created}") };
+    assert_eq!(manager, "kubectl Update");
+    // Matches upstream exactly: includes defaults, and excludes the status and identifying metadata.
     let container = json!({
         ".": {}, "f:image": {}, "f:imagePullPolicy": {}, "f:name": {}, "f:resources": {},
         "f:terminationMessagePath": {}, "f:terminationMessagePolicy": {},
@@ -113,7 +113,7 @@ async fn other_writes_are_managed_by_their_program() {
         "f:strategy": {"f:rollingUpdate": rolling, "f:type": {}},
         "f:template": {"f:metadata": {"f:labels": {".": {}, "f:app": {}}}, "f:spec": pod},
     }});
-    assert_eq!((who.as_str(), fields), ("kubectl Update", &expected));
+    assert_eq!((manager.as_str(), fields), ("kubectl Update", &expected));
 
     let scaled = h
         .patch("a", &format!("{DEPLOYMENTS}/web/scale?fieldManager=scaler"), "merge", json!({"spec": {"replicas": 7}}))
@@ -126,10 +126,10 @@ async fn other_writes_are_managed_by_their_program() {
     let managers = managers(&changed);
     assert!(managers.contains(&owns("scaler Update scale", json!({"f:spec": {"f:replicas": {}}}))), "{managers:?}");
     assert!(managers.contains(&owns("loop Update status", json!({"f:status": {"f:replicas": {}}}))), "{managers:?}");
-    let (_, fields) = managers.iter().find(|(who, _)| who == "kubectl Update").unwrap();
-    assert!(fields["f:spec"].get("f:replicas").is_none(), "it was taken: {fields}");
+    let (_, fields) = managers.iter().find(|(manager, _)| manager == "kubectl Update").unwrap();
+    assert!(fields["f:spec"].get("f:replicas").is_none(), "ownership moved to the scaler: {fields}");
 
-    // An update without any is not one that forgets them; only one that says so is.
+    // Omitting `managedFields` in an update preserves them. Only `[{}]` resets them.
     let mut same = changed.clone();
     same["metadata"].as_object_mut().unwrap().remove("managedFields");
     let kept = h.call("a", &format!("update {DEPLOYMENTS}/web"), same).await.expect(200);
@@ -140,7 +140,7 @@ async fn other_writes_are_managed_by_their_program() {
 }
 
 #[tokio::test]
-async fn who_writes_the_strings_of_a_secret_manages_its_data() {
+async fn secret_string_data_is_tracked_as_data() {
     let h = Harness::new().await;
     let secrets = "/api/v1/namespaces/default/secrets";
     let secret = |value: &str| json!({"metadata": {"name": "s"}, "stringData": {"k": value}});
@@ -152,7 +152,7 @@ async fn who_writes_the_strings_of_a_secret_manages_its_data() {
 }
 
 #[tokio::test]
-async fn a_status_is_applied_apart() {
+async fn status_subresource_can_be_applied() {
     let h = Harness::new().await;
     h.call("a", &format!("create {DEPLOYMENTS}"), deployment("web")).await.expect(201);
     let status = json!({
@@ -165,7 +165,7 @@ async fn a_status_is_applied_apart() {
     let fields = json!({"f:status": {"f:conditions": {key: {".": {}, "f:status": {}, "f:type": {}}}}});
     assert!(managers(&applied).contains(&owns("me Apply status", fields)), "{:?}", managers(&applied));
     let absent = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "none"}});
-    apply(&h, &format!("{DEPLOYMENTS}/none/status"), "fieldManager=me", absent).await.refused(404, "NotFound");
+    apply(&h, &format!("{DEPLOYMENTS}/none/status"), "fieldManager=me", absent).await.expect_error(404, "NotFound");
 }
 
 #[tokio::test]
@@ -174,8 +174,9 @@ async fn a_container_without_a_name_is_invalid() {
     let mut nameless = deployment("web");
     (nameless["apiVersion"], nameless["kind"]) = ("apps/v1".into(), "Deployment".into());
     nameless["spec"]["template"]["spec"]["containers"] = json!([{"image": "i"}]);
-    let why = apply(&h, &format!("{DEPLOYMENTS}/web"), "fieldManager=me", nameless).await.refused(422, "Invalid");
-    assert!(why.contains("spec.template.spec.containers[0].name: Required value"), "{why}");
+    let error_text =
+        apply(&h, &format!("{DEPLOYMENTS}/web"), "fieldManager=me", nameless).await.expect_error(422, "Invalid");
+    assert!(error_text.contains("spec.template.spec.containers[0].name: Required value"), "{error_text}");
 }
 
 #[tokio::test]
@@ -192,7 +193,7 @@ async fn an_exported_manifest_is_applied_without_its_status() {
 }
 
 #[tokio::test]
-async fn who_forgot_its_managers_has_none_until_it_is_applied() {
+async fn reset_managed_fields_stay_empty_until_the_next_apply() {
     let h = Harness::new().await;
     apply(&h, &path(), "fieldManager=one", map(json!({"a": "1"}))).await.expect(201);
     let reset = json!({"metadata": {"managedFields": [{}]}});
@@ -200,33 +201,33 @@ async fn who_forgot_its_managers_has_none_until_it_is_applied() {
     let changed = h.patch("a", &path(), "merge", json!({"data": {"a": "2"}})).await.expect(200);
     assert_eq!(managers(&changed), []);
     let conflict = apply(&h, &path(), "fieldManager=one", map(json!({"a": "3"}))).await;
-    let why = conflict.refused(409, "Conflict");
-    assert!(why.contains("conflict with \"before-first-apply\" using v1: .data.a"), "{why}");
+    let error_text = conflict.expect_error(409, "Conflict");
+    assert!(error_text.contains("conflict with \"before-first-apply\" using v1: .data.a"), "{error_text}");
 }
 
 #[tokio::test]
-async fn configurations_that_are_none_are_refused() {
+async fn invalid_apply_requests_are_rejected() {
     let h = Harness::new().await;
-    let fine = || map(json!({"a": "1"}));
-    let mut managed = fine();
+    let valid = || map(json!({"a": "1"}));
+    let mut managed = valid();
     managed["metadata"]["managedFields"] = json!([]);
-    let mut unknown = fine();
+    let mut unknown = valid();
     unknown["nonsense"] = 1.into();
-    let mut other = fine();
+    let mut other = valid();
     other["apiVersion"] = "v2".into();
-    let mut uid = fine();
+    let mut uid = valid();
     uid["metadata"]["uid"] = "x".into();
     let long = "x".repeat(129);
     let table = [
         (
             "",
-            fine(),
+            valid(),
             422,
             "PatchOptions.meta.k8s.io \"\" is invalid: fieldManager: Required value: is required for apply patch",
         ),
         (
             &*format!("fieldManager={long}"),
-            fine(),
+            valid(),
             422,
             "PatchOptions.meta.k8s.io \"\" is invalid: fieldManager: Too long: may not be more than 128 bytes",
         ),
@@ -251,13 +252,15 @@ async fn configurations_that_are_none_are_refused() {
         ),
     ];
     for (query, body, code, message) in table {
-        let answer = apply(&h, &path(), query, body).await;
-        assert_eq!((answer.code, answer.body["message"].as_str()), (code, Some(message)), "{query}");
+        let response = apply(&h, &path(), query, body).await;
+        assert_eq!((response.code, response.body["message"].as_str()), (code, Some(message)), "{query}");
     }
-    h.call("a", &format!("create {MAPS}"), fine()).await.expect(201);
+    h.call("a", &format!("create {MAPS}"), valid()).await.expect(201);
     let forced = h.patch("a", &format!("{}?force=true", path()), "merge", json!({})).await;
-    assert!(forced.refused(422, "Invalid").ends_with("force: Forbidden: may not be specified for non-apply patch"));
-    let torn = h
+    assert!(
+        forced.expect_error(422, "Invalid").ends_with("force: Forbidden: may not be specified for non-apply patch")
+    );
+    let malformed = h
         .send(
             "a",
             &format!("patch {}?fieldManager=m", path()),
@@ -265,11 +268,11 @@ async fn configurations_that_are_none_are_refused() {
             "a: [",
         )
         .await;
-    assert!(torn.refused(400, "BadRequest").starts_with("error decoding YAML"));
+    assert!(malformed.expect_error(400, "BadRequest").starts_with("error decoding YAML"));
 }
 
 #[tokio::test]
-async fn the_number_of_replicas_is_applied_by_the_scale() {
+async fn scale_subresource_can_be_applied() {
     let h = Harness::new().await;
     h.call("a", &format!("create {DEPLOYMENTS}?fieldManager=creator"), deployment("web")).await.expect(201);
     let scale = |replicas: Value| {
@@ -277,10 +280,10 @@ async fn the_number_of_replicas_is_applied_by_the_scale() {
                "spec": {"replicas": replicas}})
     };
     let path = format!("{DEPLOYMENTS}/web/scale");
-    let refused = apply(&h, &path, "fieldManager=scaler", scale(json!(5))).await.refused(409, "Conflict");
+    let rejected = apply(&h, &path, "fieldManager=scaler", scale(json!(5))).await.expect_error(409, "Conflict");
     assert!(
-        refused.contains("conflict with \"creator\" using apps/v1") && refused.ends_with(": .spec.replicas"),
-        "{refused}"
+        rejected.contains("conflict with \"creator\" using apps/v1") && rejected.ends_with(": .spec.replicas"),
+        "{rejected}"
     );
     let scaled = apply(&h, &path, "fieldManager=scaler&force=true", scale(json!(5))).await.expect(200);
     assert_eq!((&scaled["kind"], &scaled["spec"]["replicas"]), (&json!("Scale"), &json!(5)));
@@ -290,12 +293,12 @@ async fn the_number_of_replicas_is_applied_by_the_scale() {
     let own = managed.iter().find(|entry| entry["manager"] == "scaler").unwrap();
     assert_eq!((&own["operation"], &own["subresource"]), (&json!("Apply"), &json!("scale")));
     assert_eq!(own["fieldsV1"], json!({"f:spec": {"f:replicas": {}}}));
-    apply(&h, &path, "fieldManager=scaler", scale(json!(-1))).await.refused(422, "Invalid");
-    apply(&h, &path, "fieldManager=scaler", scale(json!("x"))).await.refused(400, "BadRequest");
+    apply(&h, &path, "fieldManager=scaler", scale(json!(-1))).await.expect_error(422, "Invalid");
+    apply(&h, &path, "fieldManager=scaler", scale(json!("x"))).await.expect_error(400, "BadRequest");
 }
 
 #[tokio::test]
-async fn kubectl_goes_over_from_its_own_annotation() {
+async fn kubectl_migrates_from_client_side_apply() {
     let h = Harness::new().await;
     let mut first = map(json!({"a": "1", "b": "1"}));
     let last = "kubectl.kubernetes.io/last-applied-configuration";
@@ -304,22 +307,22 @@ async fn kubectl_goes_over_from_its_own_annotation() {
     let line = format!("create {MAPS}?fieldManager=kubectl-client-side-apply");
     h.send("a", &line, &headers, first.to_string()).await.expect(201);
     // Another applier does conflict; kubectl does not.
-    apply(&h, &path(), "fieldManager=other", map(json!({"a": "2"}))).await.refused(409, "Conflict");
+    apply(&h, &path(), "fieldManager=other", map(json!({"a": "2"}))).await.expect_error(409, "Conflict");
     let applied = apply(&h, &path(), "fieldManager=kubectl", map(json!({"a": "2", "b": "1"}))).await.expect(200);
     assert_eq!(applied["data"], json!({"a": "2", "b": "1"}));
     let kept = applied["metadata"]["annotations"][last].as_str().unwrap();
     assert_eq!(serde_json::from_str::<Value>(kept).unwrap(), map(json!({"a": "2", "b": "1"})));
-    // What somebody else changed since is a conflict, whether it was kubectl's or not.
+    // A field that another manager has changed since does conflict, even for kubectl.
     apply(&h, &path(), "fieldManager=other&force=true", map(json!({"b": "5"}))).await.expect(200);
-    let answer = apply(&h, &path(), "fieldManager=kubectl", map(json!({"a": "2", "b": "6"}))).await;
-    assert!(answer.refused(409, "Conflict").ends_with("conflict with \"other\": .data.b"));
+    let response = apply(&h, &path(), "fieldManager=kubectl", map(json!({"a": "2", "b": "6"}))).await;
+    assert!(response.expect_error(409, "Conflict").ends_with("conflict with \"other\": .data.b"));
     h.patch("a", &format!("{}?fieldManager=editor", path()), "merge", json!({"data": {"c": "3"}})).await.expect(200);
-    let answer = apply(&h, &path(), "fieldManager=kubectl", map(json!({"a": "2", "b": "5", "c": "4"}))).await;
-    assert!(answer.refused(409, "Conflict").contains("conflict with \"editor\" using v1"));
+    let response = apply(&h, &path(), "fieldManager=kubectl", map(json!({"a": "2", "b": "5", "c": "4"}))).await;
+    assert!(response.expect_error(409, "Conflict").contains("conflict with \"editor\" using v1"));
 }
 
 #[tokio::test]
-async fn what_is_in_no_namespace_loses_the_one_it_was_given() {
+async fn namespace_is_cleared_on_cluster_scoped_objects() {
     let h = Harness::new().await;
     let roles = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
     let role = |name: &str| {
@@ -335,9 +338,9 @@ async fn what_is_in_no_namespace_loses_the_one_it_was_given() {
     }
 }
 
-/// What says nothing is not kept, but is wanted all the same.
+/// A zero value is omitted from the stored object, but still counts as applied.
 #[tokio::test]
-async fn a_false_that_is_applied_overrules_a_true() {
+async fn applied_false_overrides_true() {
     let h = Harness::new().await;
     let deployment = |paused: bool| {
         json!({
@@ -352,7 +355,7 @@ async fn a_false_that_is_applied_overrules_a_true() {
     };
     let path = "/apis/apps/v1/namespaces/default/deployments/web";
     apply(&h, path, "fieldManager=people", deployment(true)).await.expect(201);
-    apply(&h, path, "fieldManager=robot", deployment(false)).await.refused(409, "Conflict");
+    apply(&h, path, "fieldManager=robot", deployment(false)).await.expect_error(409, "Conflict");
     let forced = apply(&h, path, "fieldManager=robot&force=true", deployment(false)).await.expect(200);
     assert_eq!(forced["spec"].get("paused"), None);
     let again = apply(&h, path, "fieldManager=robot", deployment(false)).await.expect(200);

@@ -1,4 +1,4 @@
-//! What is wrong is told, and harms nothing.
+//! Invalid requests return clear errors and leave the store unchanged.
 
 use crate::support::*;
 use serde_json::{Value, json};
@@ -28,21 +28,21 @@ async fn malformed_bodies() {
         ("application/x-www-form-urlencoded", "a=b", 415, "UnsupportedMediaType", "application/json"),
         ("application/vnd.kubernetes.protobuf", "k8s\0", 415, "UnsupportedMediaType", "application/json"),
     ] {
-        let answer = h.send("a", &format!("create {MAPS}"), &[("content-type", media_type)], body.to_owned()).await;
-        let said = answer.refused(code, reason);
-        assert!(said.contains(message), "{body:.40}: {said}");
+        let response = h.send("a", &format!("create {MAPS}"), &[("content-type", media_type)], body.to_owned()).await;
+        let actual = response.expect_error(code, reason);
+        assert!(actual.contains(message), "{body:.40}: {actual}");
     }
-    // A body that is no text at all.
+    // A body that is not UTF-8.
     let binary = h.send("a", &format!("create {MAPS}"), &[], vec![0xff_u8, 0xfe, 0x00]).await;
-    binary.refused(400, "BadRequest");
+    binary.expect_error(400, "BadRequest");
     assert_eq!(h.disk.revision(), before);
 }
 
 #[tokio::test]
-async fn wrong_kinds_and_places() {
+async fn wrong_kinds_and_paths() {
     let h = Harness::new().await;
-    let mut elsewhere = config_map("x");
-    elsewhere["metadata"]["namespace"] = "kube-system".into();
+    let mut wrong_namespace = config_map("x");
+    wrong_namespace["metadata"]["namespace"] = "kube-system".into();
     let mut with_version = config_map("x");
     with_version["metadata"]["resourceVersion"] = "5".into();
     for (line, body, code, reason, message) in [
@@ -62,7 +62,7 @@ async fn wrong_kinds_and_places() {
         ),
         (
             format!("create {MAPS}"),
-            elsewhere,
+            wrong_namespace,
             400,
             "BadRequest",
             "the namespace of the provided object does not match the namespace sent on the request",
@@ -87,8 +87,8 @@ async fn wrong_kinds_and_places() {
             "name must be provided",
         ),
     ] {
-        let said = h.call("a", &line, body).await.refused(code, reason);
-        assert!(said.contains(message), "{line}: {said}");
+        let actual = h.call("a", &line, body).await.expect_error(code, reason);
+        assert!(actual.contains(message), "{line}: {actual}");
     }
 }
 
@@ -100,38 +100,38 @@ async fn oversized_bodies() {
     big["data"]["k"] = "x".repeat(1000).into();
     for line in [format!("create {MAPS}"), format!("update {MAPS}/x")] {
         assert_eq!(
-            h.call("a", &line, big.clone()).await.refused(413, "RequestEntityTooLarge"),
+            h.call("a", &line, big.clone()).await.expect_error(413, "RequestEntityTooLarge"),
             "Request entity too large: limit is 1000"
         );
     }
-    h.patch("a", &format!("{MAPS}/kube-root-ca.crt"), "merge", big).await.refused(413, "RequestEntityTooLarge");
+    h.patch("a", &format!("{MAPS}/kube-root-ca.crt"), "merge", big).await.expect_error(413, "RequestEntityTooLarge");
 }
 
-/// Where the store draws the line, it says so in the client's terms.
+/// The store's size limit is reported as HTTP 413.
 #[tokio::test]
 async fn objects_over_the_limit_of_the_store() {
     let memory = store::memory::Options { max_entry_bytes: 2000, ..store::memory::Options::default() };
     let h = Harness::with(options(), memory).await;
     let mut big = config_map("x");
     big["data"]["k"] = "x".repeat(2000).into();
-    let said = h.call("a", &format!("create {MAPS}"), big).await.refused(413, "RequestEntityTooLarge");
-    assert_eq!(said, "Request entity too large: limit is 2000");
+    let actual = h.call("a", &format!("create {MAPS}"), big).await.expect_error(413, "RequestEntityTooLarge");
+    assert_eq!(actual, "Request entity too large: limit is 2000");
 }
 
 #[tokio::test]
-async fn a_workload_without_a_template_lacks_no_more_than_that() {
+async fn missing_template_reports_only_labels_and_containers() {
     let h = Harness::new().await;
     let mut bare = deployment("bare");
     bare["spec"].as_object_mut().unwrap().remove("template");
-    let answer = h.call("a", &format!("create {DEPLOYMENTS}"), bare).await;
-    let causes: Vec<&str> = answer.body["details"]["causes"]
+    let response = h.call("a", &format!("create {DEPLOYMENTS}"), bare).await;
+    let causes: Vec<&str> = response.body["details"]["causes"]
         .as_array()
         .unwrap()
         .iter()
         .map(|cause| cause["field"].as_str().unwrap())
         .collect();
     assert_eq!(causes, ["spec.template.metadata.labels", "spec.template.spec.containers"]);
-    answer.refused(422, "Invalid");
+    response.expect_error(422, "Invalid");
 }
 
 #[tokio::test]
@@ -187,13 +187,14 @@ async fn bad_ingresses_and_policies() {
             "may not be specified when `port` is not specified",
         ),
     ] {
-        let answer = h.call("a", &format!("create {networking}/namespaces/default/{resource}"), object).await;
-        let why = answer.refused(422, "Invalid");
-        assert!(why.contains(expected), "{why}");
+        let response = h.call("a", &format!("create {networking}/namespaces/default/{resource}"), object).await;
+        let error_text = response.expect_error(422, "Invalid");
+        assert!(error_text.contains(expected), "{error_text}");
     }
     let class = json!({"metadata": {"name": "c"}, "spec": {"controller": "nginx"}});
-    let why = h.call("a", &format!("create {networking}/ingressclasses"), class).await.refused(422, "Invalid");
-    assert!(why.contains("must be a domain-prefixed path"), "{why}");
+    let error_text =
+        h.call("a", &format!("create {networking}/ingressclasses"), class).await.expect_error(422, "Invalid");
+    assert!(error_text.contains("must be a domain-prefixed path"), "{error_text}");
     let egress = policy(json!({"podSelector": {}, "egress": [{"ports": [{"port": 53}]}]}));
     let created =
         h.call("a", &format!("create {networking}/namespaces/default/networkpolicies"), egress).await.expect(201);
@@ -220,21 +221,21 @@ async fn bad_patches() {
         ("application/strategic-merge-patch+json", "[]", 400, "BadRequest"),
     ] {
         let line = format!("patch {MAPS}/x");
-        let answer = h.send("a", &line, &[("content-type", media_type)], body).await;
+        let response = h.send("a", &line, &[("content-type", media_type)], body).await;
         assert_eq!(
-            (answer.code, answer.body["reason"].as_str()),
+            (response.code, response.body["reason"].as_str()),
             (code, Some(reason)),
             "{media_type} {body}: {}",
-            answer.body
+            response.body
         );
     }
     let custom = "/apis/socialweb.computer/v1alpha1/clusters";
     h.call("root", &format!("create {custom}"), json!({"metadata": {"name": "x"}, "spec": {}})).await.expect(201);
     let strategic = h.patch("root", &format!("{custom}/x"), "strategic", json!({})).await;
-    strategic.refused(415, "UnsupportedMediaType");
+    strategic.expect_error(415, "UnsupportedMediaType");
     let line = format!("patch {MAPS}/x?fieldValidation=Strict");
     let strict = h.send("a", &line, &[("content-type", "application/merge-patch+json")], "{\"nonsense\":1}").await;
-    strict.refused(422, "Invalid");
+    strict.expect_error(422, "Invalid");
     let read = h.call("a", &format!("get {MAPS}/x"), Value::Null).await.expect(200);
     assert_eq!(read["data"], json!({"k": "v"}));
     assert!(version(&read).parse::<u64>().unwrap() <= before.0);
@@ -247,12 +248,14 @@ async fn a_full_disk_loses_nothing() {
     let mut watch = h.watch("a", &format!("{MAPS}?fieldSelector=metadata.name=x")).await;
     assert_eq!(watch.line().await, "ADDED x");
     h.disk.set_full(true);
-    h.call("a", &format!("create {MAPS}"), config_map("y")).await.refused(507, "InsufficientStorage");
-    h.patch("a", &format!("{MAPS}/x"), "merge", json!({"data": {"k": "2"}})).await.refused(507, "InsufficientStorage");
-    h.call("a", &format!("delete {MAPS}/x"), Value::Null).await.refused(507, "InsufficientStorage");
+    h.call("a", &format!("create {MAPS}"), config_map("y")).await.expect_error(507, "InsufficientStorage");
+    h.patch("a", &format!("{MAPS}/x"), "merge", json!({"data": {"k": "2"}}))
+        .await
+        .expect_error(507, "InsufficientStorage");
+    h.call("a", &format!("delete {MAPS}/x"), Value::Null).await.expect_error(507, "InsufficientStorage");
     let cluster = json!({"metadata": {"name": "demo"}, "spec": {}});
     let cluster = h.call("root", "create /apis/socialweb.computer/v1alpha1/clusters", cluster).await;
-    cluster.refused(507, "InsufficientStorage");
+    cluster.expect_error(507, "InsufficientStorage");
     assert_eq!(h.call("a", &format!("get {MAPS}/x"), Value::Null).await.expect(200), created);
     h.disk.set_full(false);
     h.patch("a", &format!("{MAPS}/x"), "merge", json!({"data": {"k": "2"}})).await.expect(200);

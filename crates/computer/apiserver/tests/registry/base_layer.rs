@@ -1,4 +1,4 @@
-//! What every cluster has without storing it.
+//! The base layer: default objects that every cluster serves without storing them.
 
 use crate::support::*;
 use serde_json::{Value, json};
@@ -7,7 +7,7 @@ use store::Store as _;
 const NAMESPACES: &str = "/api/v1/namespaces";
 
 #[tokio::test]
-async fn it_is_read_and_costs_nothing() {
+async fn base_objects_are_served_without_writes() {
     let h = Harness::new().await;
     let before = h.disk.revision();
     let list = h.call("a", &format!("list {NAMESPACES}"), Value::Null).await.expect(200);
@@ -31,7 +31,7 @@ async fn it_is_read_and_costs_nothing() {
 async fn the_first_change_stores_an_override() {
     let h = Harness::new().await;
     let mut watch = h.watch("a", &format!("{MAPS}?resourceVersion={}", h.disk.revision())).await;
-    let mut every = h.watch("*", "/api/v1/configmaps").await;
+    let mut wildcard = h.watch("*", "/api/v1/configmaps").await;
     let path = format!("{MAPS}/kube-root-ca.crt");
     let base = h.call("a", &format!("get {path}"), Value::Null).await.expect(200);
     let changed = h.patch("a", &path, "merge", json!({"data": {"more": "x"}})).await.expect(200);
@@ -39,13 +39,13 @@ async fn the_first_change_stores_an_override() {
     assert_eq!(changed["metadata"]["creationTimestamp"], base["metadata"]["creationTimestamp"]);
     assert_ne!(version(&changed), version(&base));
     assert_eq!(watch.line().await, "MODIFIED kube-root-ca.crt");
-    assert_eq!(every.line().await, "ADDED kube-root-ca.crt");
+    assert_eq!(wildcard.line().await, "ADDED kube-root-ca.crt");
     let list = h.call("a", &format!("list {MAPS}"), Value::Null).await.expect(200);
     assert_eq!(list["items"], json!([changed]));
     let other = h.call("b", &format!("get {path}"), Value::Null).await.expect(200);
     assert!(other["data"].get("more").is_none());
-    // A stale write to a base object is refused as any other.
-    h.call("a", &format!("update {path}"), base).await.refused(409, "Conflict");
+    // A stale update conflicts, as it does for stored objects.
+    h.call("a", &format!("update {path}"), base).await.expect_error(409, "Conflict");
 }
 
 #[tokio::test]
@@ -55,25 +55,25 @@ async fn the_first_deletion_leaves_a_tombstone() {
     let path = format!("{classes}/system-node-critical");
     let class = || json!({"metadata": {"name": "system-node-critical"}, "value": 2_000_001_000});
     let mut watch = h.watch("a", &format!("{classes}?resourceVersion={}", h.disk.revision())).await;
-    h.call("a", &format!("create {classes}"), class()).await.refused(409, "AlreadyExists");
+    h.call("a", &format!("create {classes}"), class()).await.expect_error(409, "AlreadyExists");
     h.call("a", &format!("delete {path}"), Value::Null).await.expect(200);
-    h.call("a", &format!("get {path}"), Value::Null).await.refused(404, "NotFound");
-    h.call("a", &format!("delete {path}"), Value::Null).await.refused(404, "NotFound");
+    h.call("a", &format!("get {path}"), Value::Null).await.expect_error(404, "NotFound");
+    h.call("a", &format!("delete {path}"), Value::Null).await.expect_error(404, "NotFound");
     let list = h.call("a", &format!("list {classes}"), Value::Null).await.expect(200);
     assert_eq!(names(&list), ["system-cluster-critical"]);
     h.call("b", &format!("get {path}"), Value::Null).await.expect(200);
     h.call("a", &format!("create {classes}"), class()).await.expect(201);
     h.call("a", &format!("delete {path}"), Value::Null).await.expect(200);
-    h.call("a", &format!("get {path}"), Value::Null).await.refused(404, "NotFound");
+    h.call("a", &format!("get {path}"), Value::Null).await.expect_error(404, "NotFound");
     for line in ["DELETED system-node-critical", "ADDED system-node-critical", "DELETED system-node-critical"] {
         assert_eq!(watch.line().await, line);
     }
-    let every = h.call("*", &format!("list {classes}"), Value::Null).await.expect(200);
-    assert_eq!(names(&every), Vec::<String>::new());
+    let wildcard = h.call("*", &format!("list {classes}"), Value::Null).await.expect(200);
+    assert_eq!(names(&wildcard), Vec::<String>::new());
 }
 
 #[tokio::test]
-async fn what_pods_cannot_do_without_comes_back_as_a_new_object() {
+async fn essential_objects_are_recreated_after_deletion() {
     let h = Harness::new().await;
     for path in [
         "/api/v1/namespaces/default/configmaps/kube-root-ca.crt",
@@ -96,12 +96,12 @@ async fn what_pods_cannot_do_without_comes_back_as_a_new_object() {
 }
 
 #[tokio::test]
-async fn a_namespace_of_the_base_layer_can_go() {
+async fn base_namespace_can_be_deleted() {
     let h = Harness::new().await;
     let path = format!("{NAMESPACES}/kube-node-lease");
     let mut marked = h.call("a", &format!("delete {path}"), Value::Null).await.expect(200);
     assert_eq!(marked["status"]["phase"], "Terminating");
     marked["spec"]["finalizers"] = json!([]);
     h.call("a", &format!("update {path}/finalize"), marked).await.expect(200);
-    h.call("a", &format!("get {path}"), Value::Null).await.refused(404, "NotFound");
+    h.call("a", &format!("get {path}"), Value::Null).await.expect_error(404, "NotFound");
 }

@@ -1,4 +1,4 @@
-//! Logical clusters: creation with their object, and their end.
+//! Creating and purging logical clusters.
 
 use crate::support::*;
 use apiserver::pki;
@@ -14,7 +14,7 @@ async fn create(h: &Harness, name: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_cluster_object_brings_its_logical_cluster() {
+async fn cluster_object_creates_its_logical_cluster() {
     let h = Harness::new().await;
     let before = h.disk.revision().0;
     let created = create(&h, "demo").await;
@@ -27,7 +27,7 @@ async fn a_cluster_object_brings_its_logical_cluster() {
     assert_eq!((record.name.as_str(), record.kind), (logical.as_str(), LogicalClusterKind::Cluster));
     let namespaces = h.call(&logical, "list /api/v1/namespaces", Value::Null).await.expect(200);
     assert_eq!(namespaces["items"].as_array().unwrap().len(), 4);
-    // Nobody moves a cluster to another logical cluster.
+    // `status.logicalCluster` is immutable.
     let status = json!({"status": {"phase": "Ready", "logicalCluster": "other"}});
     let updated = h.patch("root", &format!("{CLUSTERS}/demo/status"), "merge", status).await.expect(200);
     assert_eq!(
@@ -40,11 +40,11 @@ async fn a_cluster_object_brings_its_logical_cluster() {
     assert_eq!(h.disk.revision(), before);
     let mut bad = cluster;
     bad["metadata"]["name"] = "a.b".into();
-    h.call("root", &format!("create {CLUSTERS}"), bad).await.refused(422, "Invalid");
+    h.call("root", &format!("create {CLUSTERS}"), bad).await.expect_error(422, "Invalid");
 }
 
 #[tokio::test]
-async fn purging_removes_all_and_refuses_for_ever() {
+async fn purge_removes_all_data_and_prevents_name_reuse() {
     let h = Harness::with(
         apiserver::registry::Options { purge_entries: 3, ..options() },
         store::memory::Options::default(),
@@ -67,8 +67,8 @@ async fn purging_removes_all_and_refuses_for_ever() {
         assert!(!h.registry.has_logical_cluster(&logical).await.unwrap());
     }
     assert_eq!(watch.line().await, "DELETED x0");
-    h.call(&logical, &format!("get {MAPS}/x1"), Value::Null).await.refused(404, "NotFound");
-    h.call(&logical, &format!("create {MAPS}"), config_map("y")).await.refused(404, "NotFound");
+    h.call(&logical, &format!("get {MAPS}/x1"), Value::Null).await.expect_error(404, "NotFound");
+    h.call(&logical, &format!("create {MAPS}"), config_map("y")).await.expect_error(404, "NotFound");
     let everything = h.disk.range(&KeyRange::prefix(""), RangeOptions::default()).await.unwrap();
     let left: Vec<String> = everything
         .entries
@@ -79,25 +79,22 @@ async fn purging_removes_all_and_refuses_for_ever() {
     assert_eq!(left, [format!("deny/{logical}")]);
     let kept = h.call(&other, &format!("list {MAPS}"), Value::Null).await.expect(200);
     assert_eq!(kept["items"].as_array().unwrap().len(), 11);
-    let authority = pki::new_client_authority(&logical).unwrap();
-    let again = h.registry.create_logical_cluster(&logical, LogicalClusterKind::Cluster, authority).await;
+    let ca = pki::new_client_authority(&logical).unwrap();
+    let again = h.registry.create_logical_cluster(&logical, LogicalClusterKind::Cluster, ca).await;
     assert_eq!(again.unwrap_err().code, 409);
-    // What never was is done, and leaves nothing.
+    // Purging a cluster that never existed succeeds.
     h.registry.purge_logical_cluster("never").await.unwrap();
 }
 
 #[tokio::test]
-async fn creating_a_logical_cluster_twice_finds_the_first() {
+async fn logical_cluster_creation_is_idempotent() {
     let h = Harness::new().await;
-    let authority = pki::new_client_authority("a").unwrap();
+    let ca = pki::new_client_authority("a").unwrap();
     let before = h.registry.logical_cluster("a").await.unwrap().unwrap();
-    let again = h.registry.create_logical_cluster("a", LogicalClusterKind::Workspace, authority).await.unwrap();
+    let again = h.registry.create_logical_cluster("a", LogicalClusterKind::Workspace, ca).await.unwrap();
     assert_eq!(again, before);
     let all = h.registry.logical_clusters().await.unwrap();
     assert_eq!(all.iter().map(|record| record.name.as_str()).collect::<Vec<_>>(), ["a", "b", "root"]);
-    let authority = pki::new_client_authority("x").unwrap();
-    assert_eq!(
-        h.registry.create_logical_cluster("x/y", LogicalClusterKind::Cluster, authority).await.unwrap_err().code,
-        400
-    );
+    let ca = pki::new_client_authority("x").unwrap();
+    assert_eq!(h.registry.create_logical_cluster("x/y", LogicalClusterKind::Cluster, ca).await.unwrap_err().code, 400);
 }

@@ -1,4 +1,4 @@
-//! Tables, metadata only, and YAML.
+//! Content negotiation: tables, partial object metadata, YAML and protobuf.
 
 use crate::support::*;
 use apimachinery::protobuf;
@@ -26,7 +26,7 @@ async fn tables() {
     h.call("a", &format!("delete {PODS}/x"), Value::Null).await.expect(200);
     let second = watch.next().await.unwrap();
     assert_eq!((second["type"].as_str(), &second["object"]["columnDefinitions"]), (Some("DELETED"), &Value::Null));
-    h.send("a", &format!("list {PODS}?includeObject=Some"), &accept, "").await.refused(400, "BadRequest");
+    h.send("a", &format!("list {PODS}?includeObject=Some"), &accept, "").await.expect_error(400, "BadRequest");
 }
 
 #[tokio::test]
@@ -59,38 +59,42 @@ async fn metadata_only() {
 }
 
 #[tokio::test]
-async fn answers_in_yaml() {
+async fn yaml_responses() {
     let h = Harness::new().await;
     let body = config_map("x").to_string();
     let headers = [("content-type", "application/json"), ("accept", "application/yaml")];
     let created = h.send("a", &format!("create {MAPS}"), &headers, body).await.expect(201);
     assert_eq!(created["data"], json!({"k": "v"}));
     let stream = h.send("a", &format!("watch {MAPS}"), &headers[1..], "").await;
-    stream.refused(406, "NotAcceptable");
+    stream.expect_error(406, "NotAcceptable");
 }
 
-/// As a Go client has it, which prefers protobuf for the kinds of Kubernetes.
+/// Uses the `Accept` header of a Go client, which prefers protobuf for built-in kinds.
 #[tokio::test]
-async fn answers_in_protobuf() {
+async fn protobuf_responses() {
     let h = Harness::new().await;
     let headers = [("content-type", "application/json"), ("accept", PROTOBUF)];
-    let made = h.send("a", &format!("create {DEPLOYMENTS}"), &headers, deployment("x").to_string()).await;
-    assert_eq!(made.media_type, protobuf::MEDIA_TYPE);
-    let made = made.expect(201);
+    let created = h.send("a", &format!("create {DEPLOYMENTS}"), &headers, deployment("x").to_string()).await;
+    assert_eq!(created.media_type, protobuf::MEDIA_TYPE);
+    let created = created.expect(201);
     let json = h.call("a", &format!("get {DEPLOYMENTS}/x"), Value::Null).await.expect(200);
-    assert_eq!((&made["spec"]["template"], &made["metadata"]), (&json["spec"]["template"], &json["metadata"]));
+    assert_eq!((&created["spec"]["template"], &created["metadata"]), (&json["spec"]["template"], &json["metadata"]));
     for (line, kind) in [
         (format!("get {DEPLOYMENTS}/x"), "Deployment"),
         (format!("get {DEPLOYMENTS}/x/scale"), "Scale"),
         (format!("list {DEPLOYMENTS}"), "DeploymentList"),
         (format!("delete {DEPLOYMENTS}/x"), "Status"),
     ] {
-        let answer = h.send("a", &line, &[("accept", PROTOBUF)], "").await;
-        assert_eq!((answer.media_type.as_str(), &answer.body["kind"]), (protobuf::MEDIA_TYPE, &json!(kind)), "{line}");
+        let response = h.send("a", &line, &[("accept", PROTOBUF)], "").await;
+        assert_eq!(
+            (response.media_type.as_str(), &response.body["kind"]),
+            (protobuf::MEDIA_TYPE, &json!(kind)),
+            "{line}"
+        );
     }
-    // Tables are JSON, and only that.
+    // Tables are not available as protobuf.
     let table = format!("{};as=Table;v=v1;g=meta.k8s.io", protobuf::MEDIA_TYPE);
-    h.send("a", &format!("list {PODS}"), &[("accept", &table)], "").await.refused(406, "NotAcceptable");
+    h.send("a", &format!("list {PODS}"), &[("accept", &table)], "").await.expect_error(406, "NotAcceptable");
     let either = [("accept", &*format!("{table},{TABLE}"))];
     assert_eq!(h.send("a", &format!("list {PODS}"), &either, "").await.expect(200)["kind"], "Table");
 }
@@ -104,7 +108,7 @@ async fn lists_in_protobuf() {
         h.call("a", &format!("create {MAPS}"), map).await.expect(201);
     }
     let accept = [("accept", PROTOBUF)];
-    // Long enough to be written apart from the requests.
+    // The list is large enough to be encoded on a blocking thread.
     let whole = h.send("a", &format!("list {MAPS}"), &accept, "").await.expect(200);
     let mut json = h.call("a", &format!("list {MAPS}"), Value::Null).await.expect(200);
     for item in json["items"].as_array_mut().unwrap() {
@@ -134,17 +138,19 @@ async fn watches_in_protobuf() {
     let partial = format!("{};as=PartialObjectMetadata;v=v1;g=meta.k8s.io", protobuf::MEDIA_TYPE);
     let mut partial = h.watch_as("a", PODS, &partial).await;
     assert_eq!(partial.line().await, "ADDED x");
-    let gone = h.call("a", &format!("delete {PODS}/x?gracePeriodSeconds=0"), Value::Null).await.expect(200);
-    assert_eq!((gone["kind"].as_str(), watch.line().await), (Some("Pod"), "DELETED x".into()));
+    let deleted = h.call("a", &format!("delete {PODS}/x?gracePeriodSeconds=0"), Value::Null).await.expect(200);
+    assert_eq!((deleted["kind"].as_str(), watch.line().await), (Some("Pod"), "DELETED x".into()));
     let event = partial.next().await.unwrap();
     assert_eq!((&event["type"], &event["object"]["kind"]), (&json!("DELETED"), &json!("PartialObjectMetadata")));
 }
 
 #[tokio::test]
-async fn what_cannot_be_answered_is_not_done() {
+async fn unacceptable_media_type_prevents_the_write() {
     let h = Harness::new().await;
     let headers = [("content-type", "application/json"), ("accept", "text/plain")];
-    let refused = h.send("a", &format!("create {MAPS}"), &headers, config_map("x").to_string()).await;
-    assert!(refused.refused(406, "NotAcceptable").ends_with("application/yaml, application/vnd.kubernetes.protobuf"));
-    h.call("a", &format!("get {MAPS}/x"), Value::Null).await.refused(404, "NotFound");
+    let rejected = h.send("a", &format!("create {MAPS}"), &headers, config_map("x").to_string()).await;
+    assert!(
+        rejected.expect_error(406, "NotAcceptable").ends_with("application/yaml, application/vnd.kubernetes.protobuf")
+    );
+    h.call("a", &format!("get {MAPS}/x"), Value::Null).await.expect_error(404, "NotFound");
 }

@@ -1,15 +1,15 @@
-//! Webhooks that make custom resources those of another version.
+//! Conversion webhooks for custom resources.
 
-use crate::hook::Hook;
+use crate::hook::MockWebhook;
 use crate::support::*;
 use serde_json::{Value, json};
 
-const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const SHIRTS: &str = "/apis/example.com/v1/namespaces/default/shirts";
 const NEW_SHIRTS: &str = "/apis/example.com/v2/namespaces/default/shirts";
 
-/// Shirts have a `size` in v1, which is kept, and a `width` in v2.
-fn definition(client: Value) -> Value {
+/// A CRD with a field `size` in v1, the storage version, and `width` in v2.
+fn crd(client: Value) -> Value {
     let version = |name: &str, field: &str| {
         let spec = json!({"type": "object", "properties": {field: {"type": "integer"}}});
         let schema = json!({"type": "object", "properties": {"spec": spec}});
@@ -44,21 +44,21 @@ fn shirt(name: &str, version: &str, spec: Value) -> Value {
 }
 
 #[tokio::test]
-async fn every_version_is_there_for_every_object() {
+async fn objects_are_served_in_every_version() {
     let h = Harness::new().await;
-    let hook = Hook::start(convert).await;
-    h.call("a", &format!("create {DEFINITIONS}"), definition(hook.client())).await.expect(201);
+    let hook = MockWebhook::start(convert).await;
+    h.call("a", &format!("create {CRDS}"), crd(hook.client())).await.expect(201);
     for (name, size) in [("x", 1), ("y", 2)] {
         h.call("a", &format!("create {SHIRTS}"), shirt(name, "v1", json!({"size": size}))).await.expect(201);
     }
-    assert!(hook.asked().is_empty(), "what is kept is not converted");
+    assert!(hook.take_requests().is_empty(), "the storage version needs no conversion");
     let new = h.call("a", &format!("create {NEW_SHIRTS}"), shirt("z", "v2", json!({"width": 3}))).await.expect(201);
     assert_eq!((&new["apiVersion"], &new["spec"]), (&json!("example.com/v2"), &json!({"width": 3})));
-    hook.asked();
+    hook.take_requests();
     let list = h.call("a", &format!("list {NEW_SHIRTS}"), Value::Null).await.expect(200);
     let widths: Vec<&Value> = list["items"].as_array().unwrap().iter().map(|item| &item["spec"]["width"]).collect();
     assert_eq!(widths, [1, 2, 3]);
-    assert_eq!(hook.asked().len(), 1, "a list is converted at once");
+    assert_eq!(hook.take_requests().len(), 1, "a list is converted in one call");
     let patched = h.patch("a", &format!("{NEW_SHIRTS}/x"), "merge", json!({"spec": {"width": 7}})).await.expect(200);
     assert_eq!(patched["spec"], json!({"width": 7}));
     let old = h.call("a", &format!("get {SHIRTS}/x"), Value::Null).await.expect(200);
@@ -66,10 +66,10 @@ async fn every_version_is_there_for_every_object() {
 }
 
 #[tokio::test]
-async fn a_failure_is_told() {
+async fn conversion_failure_is_reported() {
     let h = Harness::new().await;
-    let hook = Hook::start(|_| json!({"result": {"status": "Failure", "message": "too large"}})).await;
-    h.call("a", &format!("create {DEFINITIONS}"), definition(hook.client())).await.expect(201);
+    let hook = MockWebhook::start(|_| json!({"result": {"status": "Failure", "message": "too large"}})).await;
+    h.call("a", &format!("create {CRDS}"), crd(hook.client())).await.expect(201);
     h.call("a", &format!("create {SHIRTS}"), shirt("x", "v1", json!({"size": 1}))).await.expect(201);
     let failed = h.call("a", &format!("get {NEW_SHIRTS}/x"), Value::Null).await;
     let expected = "conversion webhook for example.com/v1, Kind=Shirt failed: too large";

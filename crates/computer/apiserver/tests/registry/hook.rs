@@ -1,4 +1,4 @@
-//! A webhook: a real HTTPS server that answers as a test says, and remembers what it was asked.
+//! A mock webhook: an HTTPS server that responds with a test's handler and records the requests.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -16,70 +16,70 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 
-type Answer = dyn Fn(&Value) -> Value + Send + Sync;
+type Handler = dyn Fn(&Value) -> Value + Send + Sync;
 
 /// A running webhook.
-pub(crate) struct Hook {
+pub(crate) struct MockWebhook {
     url: String,
     bundle: String,
     requests: Arc<Mutex<Vec<Value>>>,
     server: JoinHandle<()>,
 }
 
-impl Drop for Hook {
+impl Drop for MockWebhook {
     fn drop(&mut self) {
         self.server.abort();
     }
 }
 
-impl Hook {
-    /// Answers the `request` of a review with the `response` that `answer` makes of it.
-    pub(crate) async fn start(answer: impl Fn(&Value) -> Value + Send + Sync + 'static) -> Self {
-        let made = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
-        let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
+impl MockWebhook {
+    /// Starts a webhook. `handler` maps the `request` of a review to its `response`.
+    pub(crate) async fn start(handler: impl Fn(&Value) -> Value + Send + Sync + 'static) -> Self {
+        let certified = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
+        let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(certified.signing_key.serialize_der()));
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let tls = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()
-            .with_single_cert(vec![made.cert.der().clone()], key)
+            .with_single_cert(vec![certified.cert.der().clone()], key)
             .unwrap();
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let url = format!("https://{}/hook", listener.local_addr().unwrap());
         let requests = Arc::new(Mutex::new(Vec::new()));
-        let answer: Arc<Answer> = Arc::new(answer);
-        let server = tokio::spawn(serve(listener, TlsAcceptor::from(Arc::new(tls)), answer, Arc::clone(&requests)));
-        Self { url, bundle: STANDARD.encode(made.cert.pem()), requests, server }
+        let handler: Arc<Handler> = Arc::new(handler);
+        let server = tokio::spawn(serve(listener, TlsAcceptor::from(Arc::new(tls)), handler, Arc::clone(&requests)));
+        Self { url, bundle: STANDARD.encode(certified.cert.pem()), requests, server }
     }
 
-    /// A `clientConfig` for it.
+    /// Returns the webhook's `clientConfig`.
     pub(crate) fn client(&self) -> Value {
         json!({"url": self.url, "caBundle": self.bundle})
     }
 
-    /// What it was asked since the last time.
-    pub(crate) fn asked(&self) -> Vec<Value> {
+    /// Returns and clears the recorded requests.
+    pub(crate) fn take_requests(&self) -> Vec<Value> {
         std::mem::take(&mut self.requests.lock().unwrap())
     }
 }
 
-async fn serve(listener: TcpListener, tls: TlsAcceptor, answer: Arc<Answer>, requests: Arc<Mutex<Vec<Value>>>) {
+async fn serve(listener: TcpListener, tls: TlsAcceptor, handler: Arc<Handler>, requests: Arc<Mutex<Vec<Value>>>) {
     while let Ok((stream, _)) = listener.accept().await {
-        let (tls, answer, requests) = (tls.clone(), Arc::clone(&answer), Arc::clone(&requests));
+        let (tls, handler, requests) = (tls.clone(), Arc::clone(&handler), Arc::clone(&requests));
         tokio::spawn(async move {
-            // A client that does not trust the server goes away here.
+            // The handshake fails if the client does not trust the certificate.
             let Ok(stream) = tls.accept(stream).await else { return };
             let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
-                let (answer, requests) = (Arc::clone(&answer), Arc::clone(&requests));
+                let (handler, requests) = (Arc::clone(&handler), Arc::clone(&requests));
                 async move {
                     let body = request.into_body().collect().await.unwrap().to_bytes();
                     let review: Value = serde_json::from_slice(&body).unwrap();
-                    let mut response = answer(&review["request"]);
+                    let mut response = handler(&review["request"]);
                     response["uid"] = review["request"]["uid"].clone();
-                    let answer =
+                    let reply =
                         json!({"apiVersion": review["apiVersion"], "kind": review["kind"], "response": response});
                     requests.lock().unwrap().push(review["request"].clone());
-                    Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(answer.to_string()))))
+                    Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(reply.to_string()))))
                 }
             });
             let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;

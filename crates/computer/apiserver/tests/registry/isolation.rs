@@ -1,4 +1,4 @@
-//! Two clusters with the same names, and reads of every cluster.
+//! Isolation between clusters, and wildcard reads across all clusters.
 
 use crate::support::*;
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ async fn same_names_in_two_clusters() {
 }
 
 #[tokio::test]
-async fn every_cluster_at_once() {
+async fn wildcard_list_and_watch() {
     let h = Harness::new().await;
     let mut watch = h.watch("*", "/api/v1/configmaps").await;
     let mut annotated = labelled("y", "b");
@@ -36,7 +36,7 @@ async fn every_cluster_at_once() {
     h.call("a", &format!("create {MAPS}"), labelled("x", "a")).await.expect(201);
     h.call("b", &format!("create {MAPS}"), annotated).await.expect(201);
     let list = h.call("*", "list /api/v1/configmaps", Value::Null).await.expect(200);
-    // Stored objects only: those of the base layer are not.
+    // Wildcard lists contain only stored objects, not the base layer.
     assert_eq!(names(&list), ["x", "y"]);
     let annotations = |object: &Value| object["metadata"]["annotations"].clone();
     assert_eq!(annotations(&list["items"][0]), json!({"kcp.io/cluster": "a"}));
@@ -45,39 +45,39 @@ async fn every_cluster_at_once() {
         let event = watch.next().await.unwrap();
         assert_eq!(event["object"]["metadata"]["annotations"]["kcp.io/cluster"], expected);
     }
-    // Written back by a controller, the annotation is not stored.
-    let mut back = list["items"][0].clone();
-    back["data"]["k"] = "2".into();
-    let stored = h.call("a", &format!("update {MAPS}/x"), back).await.expect(200);
+    // The annotation is dropped when a controller writes the object back.
+    let mut update = list["items"][0].clone();
+    update["data"]["k"] = "2".into();
+    let stored = h.call("a", &format!("update {MAPS}/x"), update).await.expect(200);
     assert!(annotations(&stored).get("kcp.io/cluster").is_none(), "{stored}");
     let read = h.call("a", &format!("get {MAPS}/x"), Value::Null).await.expect(200);
     assert!(read["metadata"].get("annotations").is_none());
-    let part = h.call("*", "list /api/v1/configmaps?limit=1", Value::Null).await.expect(200);
-    let token = part["metadata"]["continue"].as_str().unwrap();
+    let page = h.call("*", "list /api/v1/configmaps?limit=1", Value::Null).await.expect(200);
+    let token = page["metadata"]["continue"].as_str().unwrap();
     let rest = h.call("*", &format!("list /api/v1/configmaps?limit=1&continue={token}"), Value::Null).await.expect(200);
     assert_eq!(names(&rest), ["y"]);
     let filtered = h.call("*", "list /api/v1/configmaps?labelSelector=app=b", Value::Null).await.expect(200);
     assert_eq!(names(&filtered), ["y"]);
     for line in [format!("create {MAPS}"), format!("get {MAPS}/x"), format!("delete {MAPS}/x")] {
-        h.call("*", &line, config_map("x")).await.refused(405, "MethodNotAllowed");
+        h.call("*", &line, config_map("x")).await.expect_error(405, "MethodNotAllowed");
     }
 }
 
 #[tokio::test]
-async fn products_kinds_are_for_workspaces() {
+async fn cluster_kind_is_served_only_in_workspaces() {
     let h = Harness::new().await;
     h.call("root", "list /apis/socialweb.computer/v1alpha1/clusters", Value::Null).await.expect(200);
-    h.call("a", "list /apis/socialweb.computer/v1alpha1/clusters", Value::Null).await.refused(404, "NotFound");
-    h.call("nowhere", &format!("list {MAPS}"), Value::Null).await.refused(404, "NotFound");
-    h.call("no/where", &format!("list {MAPS}"), Value::Null).await.refused(404, "NotFound");
+    h.call("a", "list /apis/socialweb.computer/v1alpha1/clusters", Value::Null).await.expect_error(404, "NotFound");
+    h.call("nowhere", &format!("list {MAPS}"), Value::Null).await.expect_error(404, "NotFound");
+    h.call("no/where", &format!("list {MAPS}"), Value::Null).await.expect_error(404, "NotFound");
 }
 
-/// Controllers trust what is stored in these places, whichever cluster it is in.
+/// Controllers trust objects of these resources in every cluster, so tenants must not be able to redefine them.
 #[tokio::test]
-async fn a_cluster_brings_no_kinds_in_the_place_of_the_servers_own() {
-    const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+async fn reserved_groups_and_resources_cannot_be_redefined() {
+    const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let h = Harness::new().await;
-    let definition = |plural: &str, group: &str| {
+    let crd = |plural: &str, group: &str| {
         json!({
             "metadata": {
                 "name": format!("{plural}.{group}"), "annotations": {"api-approved.kubernetes.io": "https://example.com"},
@@ -98,8 +98,8 @@ async fn a_cluster_brings_no_kinds_in_the_place_of_the_servers_own() {
             ("things", "apis.socialweb.computer"),
             ("ingresses", "networking.k8s.io"),
         ] {
-            let call = h.call(cluster, &format!("create {DEFINITIONS}"), definition(plural, group)).await;
-            call.refused(422, "Invalid");
+            let call = h.call(cluster, &format!("create {CRDS}"), crd(plural, group)).await;
+            call.expect_error(422, "Invalid");
         }
         let service = json!({
             "metadata": {"name": "v9.socialweb.computer"},
@@ -108,9 +108,11 @@ async fn a_cluster_brings_no_kinds_in_the_place_of_the_servers_own() {
                 "service": {"name": "s", "namespace": "default"}, "insecureSkipTLSVerify": true,
             },
         });
-        h.call(cluster, "create /apis/apiregistration.k8s.io/v1/apiservices", service).await.refused(422, "Invalid");
+        h.call(cluster, "create /apis/apiregistration.k8s.io/v1/apiservices", service)
+            .await
+            .expect_error(422, "Invalid");
     }
     for (plural, group) in [("things", "networking.k8s.io"), ("nodeclaims", "notsocialweb.computer")] {
-        h.call("a", &format!("create {DEFINITIONS}"), definition(plural, group)).await.expect(201);
+        h.call("a", &format!("create {CRDS}"), crd(plural, group)).await.expect(201);
     }
 }

@@ -1,4 +1,4 @@
-//! Lists: selectors, parts, and resource versions.
+//! Lists: selectors, pagination and resource versions.
 
 use crate::support::*;
 use serde_json::{Value, json};
@@ -30,11 +30,11 @@ async fn selectors() {
     let one = h.call("a", "list /api/v1/configmaps?fieldSelector=metadata.namespace=team", Value::Null).await;
     assert_eq!(names(&one.expect(200)), ["m1"]);
     let unknown = h.call("a", &format!("list {MAPS}?fieldSelector=data.k=v"), Value::Null).await;
-    assert_eq!(unknown.refused(400, "BadRequest"), "field label not supported: data.k");
-    h.call("a", &format!("list {MAPS}?labelSelector=a b"), Value::Null).await.refused(400, "BadRequest");
-    h.call("a", &format!("list {MAPS}?limit=x"), Value::Null).await.refused(400, "BadRequest");
+    assert_eq!(unknown.expect_error(400, "BadRequest"), "field label not supported: data.k");
+    h.call("a", &format!("list {MAPS}?labelSelector=a b"), Value::Null).await.expect_error(400, "BadRequest");
+    h.call("a", &format!("list {MAPS}?limit=x"), Value::Null).await.expect_error(400, "BadRequest");
     let initial = h.call("a", &format!("list {MAPS}?sendInitialEvents=true"), Value::Null).await;
-    assert!(initial.refused(422, "Invalid").ends_with("sendInitialEvents is forbidden for list"));
+    assert!(initial.expect_error(422, "Invalid").ends_with("sendInitialEvents is forbidden for list"));
 }
 
 #[tokio::test]
@@ -59,7 +59,7 @@ async fn selectable_fields() {
 }
 
 #[tokio::test]
-async fn selectable_fields_that_are_called_otherwise() {
+async fn field_selector_aliases() {
     let h = Harness::new().await;
     let jobs = "/apis/batch/v1/namespaces/default/jobs";
     for name in ["done", "new"] {
@@ -87,31 +87,31 @@ async fn selectable_fields_that_are_called_otherwise() {
     }
 }
 
-/// Follows the parts of a list.
-async fn parts(h: &Harness, cluster: &str, path: &str, limit: usize) -> (Vec<String>, Vec<String>) {
+/// Reads all pages of a list. Returns the object names and each page's resource version.
+async fn list_pages(h: &Harness, cluster: &str, path: &str, limit: usize) -> (Vec<String>, Vec<String>) {
     let (mut all, mut versions, mut token) = (Vec::new(), Vec::new(), String::new());
     loop {
         let list =
             h.call(cluster, &format!("list {path}?limit={limit}&continue={token}"), Value::Null).await.expect(200);
-        let part = names(&list);
-        assert!(part.len() <= limit);
-        all.extend(part);
+        let page = names(&list);
+        assert!(page.len() <= limit);
+        all.extend(page);
         versions.push(version(&list));
         match list["metadata"]["continue"].as_str() {
             Some(next) => token = next.to_owned(),
             None => return (all, versions),
         }
-        // What is written meanwhile belongs to no part.
+        // Objects created between pages must not appear.
         h.call(cluster, &format!("create {path}"), config_map(&format!("late{}", all.len()))).await.expect(201);
     }
 }
 
 #[tokio::test]
-async fn parts_are_of_one_revision() {
+async fn pages_share_one_revision() {
     for page_entries in [1, 2, 1000] {
         let options = apiserver::registry::Options { page_entries, ..options() };
         let h = Harness::with(options, store::memory::Options::default()).await;
-        // Among stored objects, around the one of the base layer.
+        // These names sort on both sides of the base layer's ConfigMap.
         for name in ["b", "c", "kube", "kube-root-ca.crt2", "z"] {
             h.call("a", &format!("create {MAPS}"), config_map(name)).await.expect(201);
         }
@@ -123,7 +123,7 @@ async fn parts_are_of_one_revision() {
                     h.call("b", &format!("create {MAPS}"), config_map(name)).await.expect(201);
                 }
             }
-            let (found, versions) = parts(&h, cluster, MAPS, limit).await;
+            let (found, versions) = list_pages(&h, cluster, MAPS, limit).await;
             assert_eq!(found, expected, "page {page_entries} limit {limit}");
             assert!(versions.iter().all(|version| *version == versions[0]), "{versions:?}");
             let wipe = format!("deletecollection {MAPS}?fieldSelector=metadata.name!=kube-root-ca.crt");
@@ -133,7 +133,7 @@ async fn parts_are_of_one_revision() {
 }
 
 #[tokio::test]
-async fn a_part_of_a_forgotten_revision_is_gone() {
+async fn continue_token_expires_after_compaction() {
     let h = Harness::new().await;
     for name in ["x", "y", "z"] {
         h.call("a", &format!("create {MAPS}"), config_map(name)).await.expect(201);
@@ -144,19 +144,19 @@ async fn a_part_of_a_forgotten_revision_is_gone() {
     h.disk.compact(h.disk.revision()).await.unwrap();
     let expired = h.call("a", &format!("list {MAPS}?limit=1&continue={token}"), Value::Null).await.expect(410);
     assert_eq!(expired["reason"], "Expired");
-    // The rest can still be had, as it is now.
+    // The error includes a token that continues at the current revision.
     let token = expired["metadata"]["continue"].as_str().unwrap();
     let rest = h.call("a", &format!("list {MAPS}?limit=2&continue={token}"), Value::Null).await.expect(200);
     assert_eq!(names(&rest), ["x", "y"]);
     let token = rest["metadata"]["continue"].as_str().unwrap();
     let rest = h.call("a", &format!("list {MAPS}?continue={token}"), Value::Null).await.expect(200);
     assert_eq!(names(&rest), ["z"]);
-    h.call("a", &format!("list {MAPS}?limit=1&continue=nonsense"), Value::Null).await.refused(400, "BadRequest");
+    h.call("a", &format!("list {MAPS}?limit=1&continue=nonsense"), Value::Null).await.expect_error(400, "BadRequest");
     let other = h.call("b", &format!("list {MAPS}?limit=1&continue={token}"), Value::Null).await;
-    other.refused(400, "BadRequest");
+    other.expect_error(400, "BadRequest");
     let old = version(&list);
     let exact = format!("list {MAPS}?resourceVersion={old}&resourceVersionMatch=Exact");
-    h.call("a", &exact, Value::Null).await.refused(410, "Expired");
+    h.call("a", &exact, Value::Null).await.expect_error(410, "Expired");
 }
 
 #[tokio::test]
@@ -182,14 +182,14 @@ async fn resource_versions() {
         ("resourceVersion=abc", 400, "BadRequest"),
         ("resourceVersion=99999999", 504, "Timeout"),
     ] {
-        h.call("a", &format!("list {MAPS}?{query}"), Value::Null).await.refused(code, reason);
+        h.call("a", &format!("list {MAPS}?{query}"), Value::Null).await.expect_error(code, reason);
     }
-    h.call("a", &format!("get {MAPS}/x?resourceVersion=99999999"), Value::Null).await.refused(504, "Timeout");
+    h.call("a", &format!("get {MAPS}/x?resourceVersion=99999999"), Value::Null).await.expect_error(504, "Timeout");
     h.call("a", &format!("get {MAPS}/x?resourceVersion={first}"), Value::Null).await.expect(200);
 }
 
 #[tokio::test]
-async fn parameters_that_are_no_numbers() {
+async fn non_numeric_parameters_are_rejected() {
     let h = Harness::new().await;
     let syntax = |function: &str| format!("strconv.{function}: parsing \"abc\": invalid syntax");
     let version = format!("invalid resource version: resourceVersion: Invalid value: \"abc\": {}", syntax("ParseUint"));
@@ -206,12 +206,12 @@ async fn parameters_that_are_no_numbers() {
         (format!("watch {MAPS}?resourceVersion=abc"), version.clone()),
         (format!("get {MAPS}/kube-root-ca.crt?resourceVersion=abc"), version),
     ] {
-        assert_eq!(h.call("a", &line, Value::Null).await.refused(400, "BadRequest"), message, "{line}");
+        assert_eq!(h.call("a", &line, Value::Null).await.expect_error(400, "BadRequest"), message, "{line}");
     }
 }
 
 #[tokio::test]
-async fn a_part_says_how_many_follow() {
+async fn page_reports_the_remaining_item_count() {
     let h = Harness::new().await;
     for name in ["x", "y", "z"] {
         h.call("a", &format!("create {MAPS}"), config_map(name)).await.expect(201);

@@ -1,15 +1,15 @@
-//! The registry as its callers see it: requests in, responses and watch events out, over the
-//! in-memory store.
+//! Tests of the registry's responses and watch events, using the in-memory store.
 #![allow(clippy::unwrap_used)]
 
 mod admission;
-mod applying;
+mod apply;
 mod bad_inputs;
 mod base_layer;
 mod clusters;
+mod content_negotiation;
 mod conversions;
 mod custom;
-mod deleting;
+mod delete;
 mod hook;
 mod isolation;
 mod lists;
@@ -17,7 +17,6 @@ mod pods;
 mod policies;
 mod quotas;
 mod services;
-mod shapes;
 mod storage_classes;
 mod support;
 mod watches;

@@ -1,9 +1,9 @@
-//! Binding, grace and eviction of Pods.
+//! Pod binding, graceful deletion, eviction, ephemeral containers and resizing.
 
 use crate::support::*;
 use serde_json::{Value, json};
 
-async fn bound(h: &Harness, name: &str) -> Value {
+async fn create_bound_pod(h: &Harness, name: &str) -> Value {
     h.call("a", &format!("create {PODS}"), pod(name)).await.expect(201);
     let binding = json!({
         "apiVersion": "v1", "kind": "Binding", "metadata": {"name": name, "annotations": {"x": "y"}},
@@ -17,7 +17,7 @@ async fn bound(h: &Harness, name: &str) -> Value {
 #[tokio::test]
 async fn binding() {
     let h = Harness::new().await;
-    let pod = bound(&h, "x").await;
+    let pod = create_bound_pod(&h, "x").await;
     assert_eq!(
         (pod["spec"]["nodeName"].as_str(), pod["metadata"]["annotations"]["x"].as_str()),
         (Some("n1"), Some("y"))
@@ -27,42 +27,42 @@ async fn binding() {
     let again = json!({"target": {"kind": "Node", "name": "n2"}});
     let again = h.call("a", &format!("create {PODS}/x/binding"), again).await;
     assert_eq!(
-        again.refused(409, "Conflict"),
+        again.expect_error(409, "Conflict"),
         "Operation cannot be fulfilled on pods/binding \"x\": pod x is already assigned to node \"n1\""
     );
-    let nowhere = h.call("a", &format!("create {PODS}/x/binding"), json!({"target": {}})).await;
-    nowhere.refused(400, "BadRequest");
+    let no_target = h.call("a", &format!("create {PODS}/x/binding"), json!({"target": {}})).await;
+    no_target.expect_error(400, "BadRequest");
     let none = json!({"target": {"name": "n1"}});
-    h.call("a", &format!("create {PODS}/y/binding"), none).await.refused(404, "NotFound");
+    h.call("a", &format!("create {PODS}/y/binding"), none).await.expect_error(404, "NotFound");
 }
 
 #[tokio::test]
-async fn nobody_else_gives_a_pod_its_node() {
+async fn node_name_cannot_be_patched() {
     let h = Harness::new().await;
     h.call("a", &format!("create {PODS}"), pod("x")).await.expect(201);
     let patch = json!({"spec": {"nodeName": "n1"}});
-    let why = h.patch("a", &format!("{PODS}/x"), "merge", patch).await.refused(422, "Invalid");
-    assert!(why.contains("spec: Forbidden: pod updates may not change fields other than"), "{why}");
+    let error_text = h.patch("a", &format!("{PODS}/x"), "merge", patch).await.expect_error(422, "Invalid");
+    assert!(error_text.contains("spec: Forbidden: pod updates may not change fields other than"), "{error_text}");
 }
 
-/// Charts say much that says nothing. Go clients leave it out when they send an object back that they have read.
+/// Helm charts often set zero values, which Go clients omit on update. Both forms must be equivalent.
 #[tokio::test]
-async fn what_says_nothing_is_absent() {
+async fn zero_values_are_omitted() {
     let h = Harness::new().await;
-    let mut wordy = pod("x");
-    wordy["metadata"]["labels"] = json!({});
-    let spec = &mut wordy["spec"];
+    let mut with_zeros = pod("x");
+    with_zeros["metadata"]["labels"] = json!({});
+    let spec = &mut with_zeros["spec"];
     (spec["hostNetwork"], spec["nodeSelector"], spec["hostAliases"]) = (json!(false), json!({}), json!([]));
     (spec["subdomain"], spec["enableServiceLinks"], spec["securityContext"]) = (json!(""), json!(false), json!({}));
     spec["volumes"] = json!([{"name": "v", "emptyDir": {}}]);
-    let created = h.call("a", &format!("create {PODS}"), wordy).await.expect(201);
+    let created = h.call("a", &format!("create {PODS}"), with_zeros).await.expect(201);
     for absent in ["hostNetwork", "nodeSelector", "hostAliases", "subdomain"] {
         assert!(created["spec"].get(absent).is_none(), "{absent}");
     }
     let spec = &created["spec"];
     assert_eq!((&spec["enableServiceLinks"], &spec["securityContext"]), (&json!(false), &json!({})));
     assert_eq!(spec["volumes"][0]["emptyDir"], json!({}));
-    // As clients of other languages send it, who keep what they once said.
+    // Clients in other languages send the zero values again.
     let mut again = created.clone();
     (again["spec"]["hostNetwork"], again["spec"]["nodeSelector"]) = (json!(false), json!({}));
     let updated = h.call("a", &format!("update {PODS}/x"), again).await.expect(200);
@@ -70,22 +70,22 @@ async fn what_says_nothing_is_absent() {
 }
 
 #[tokio::test]
-async fn a_pod_with_tolerations_is_written_again() {
+async fn default_tolerations_survive_an_update() {
     let h = Harness::new().await;
     let mut pod = pod("x");
     pod["spec"]["tolerations"] = json!([{"key": "a", "operator": "Exists"}]);
     let created = h.call("a", &format!("create {PODS}"), pod.clone()).await.expect(201);
     assert_eq!(created["spec"]["tolerations"].as_array().unwrap().len(), 3);
-    // As kubectl does, which sends the list that it knows of.
+    // kubectl sends only the tolerations in the manifest, without the defaults.
     let again = json!({"spec": {"tolerations": pod["spec"]["tolerations"]}});
     let again = h.patch("a", &format!("{PODS}/x"), "merge", again).await.expect(200);
     assert_eq!(again["spec"], created["spec"]);
 }
 
 #[tokio::test]
-async fn a_pod_that_runs_has_grace() {
+async fn bound_pod_is_deleted_gracefully() {
     let h = Harness::new().await;
-    bound(&h, "x").await;
+    create_bound_pod(&h, "x").await;
     let marked = h.call("a", &format!("delete {PODS}/x"), Value::Null).await.expect(200);
     assert_eq!(marked["metadata"]["deletionGracePeriodSeconds"], 30);
     let longer = h.call("a", &format!("delete {PODS}/x?gracePeriodSeconds=60"), Value::Null).await.expect(200);
@@ -93,26 +93,26 @@ async fn a_pod_that_runs_has_grace() {
     let shorter = json!({"kind": "DeleteOptions", "apiVersion": "v1", "gracePeriodSeconds": 5});
     let shorter = h.call("a", &format!("delete {PODS}/x"), shorter).await.expect(200);
     assert_eq!(shorter["metadata"]["deletionGracePeriodSeconds"], 5);
-    // The node's agent confirms the end.
+    // The node agent completes the deletion.
     h.call("a", &format!("delete {PODS}/x?gracePeriodSeconds=0"), Value::Null).await.expect(200);
-    h.call("a", &format!("get {PODS}/x"), Value::Null).await.refused(404, "NotFound");
+    h.call("a", &format!("get {PODS}/x"), Value::Null).await.expect_error(404, "NotFound");
 }
 
 #[tokio::test]
-async fn a_pod_that_does_not_run_goes_at_once() {
+async fn unbound_or_finished_pod_is_deleted_immediately() {
     let h = Harness::new().await;
     h.call("a", &format!("create {PODS}"), pod("pending")).await.expect(201);
-    bound(&h, "done").await;
+    create_bound_pod(&h, "done").await;
     let done = json!({"status": {"phase": "Succeeded"}});
     h.patch("a", &format!("{PODS}/done/status"), "strategic", done).await.expect(200);
     for name in ["pending", "done"] {
         h.call("a", &format!("delete {PODS}/{name}"), Value::Null).await.expect(200);
-        h.call("a", &format!("get {PODS}/{name}"), Value::Null).await.refused(404, "NotFound");
+        h.call("a", &format!("get {PODS}/{name}"), Value::Null).await.expect_error(404, "NotFound");
     }
 }
 
 #[tokio::test]
-async fn a_budget_has_a_say_in_evictions() {
+async fn eviction_respects_disruption_budgets() {
     let h = Harness::new().await;
     let budgets = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
     for name in ["x", "y", "pending"] {
@@ -130,34 +130,34 @@ async fn a_budget_has_a_say_in_evictions() {
     assert_eq!(created["status"]["disruptionsAllowed"], 0);
 
     let evict = async |name: &str| h.call("a", &format!("create {PODS}/{name}/eviction"), json!({})).await;
-    let unseen = evict("x").await;
-    let cause = unseen.body["details"]["causes"][0]["message"].clone();
+    let unprocessed = evict("x").await;
+    let cause = unprocessed.body["details"]["causes"][0]["message"].clone();
     assert_eq!(cause, "The disruption budget b is still being processed by the server.");
-    unseen.refused(429, "TooManyRequests");
+    unprocessed.expect_error(429, "TooManyRequests");
     let status = json!({"status": {
         "observedGeneration": 1, "disruptionsAllowed": 1, "currentHealthy": 2, "desiredHealthy": 1, "expectedPods": 2,
     }});
     h.patch("a", &format!("{budgets}/b/status"), "merge", status).await.expect(200);
-    // What does not run yet is no loss.
+    // Evicting a pending Pod does not consume the budget.
     evict("pending").await.expect(201);
     evict("x").await.expect(201);
-    let taken = h.call("a", &format!("get {budgets}/b"), Value::Null).await.expect(200);
-    assert_eq!(taken["status"]["disruptionsAllowed"], 0);
-    assert!(taken["status"]["disruptedPods"]["x"].is_string(), "{taken}");
-    let refused = evict("y").await;
-    let cause = refused.body["details"]["causes"][0].clone();
+    let consumed = h.call("a", &format!("get {budgets}/b"), Value::Null).await.expect(200);
+    assert_eq!(consumed["status"]["disruptionsAllowed"], 0);
+    assert!(consumed["status"]["disruptedPods"]["x"].is_string(), "{consumed}");
+    let rejected = evict("y").await;
+    let cause = rejected.body["details"]["causes"][0].clone();
     assert_eq!(cause["reason"], "DisruptionBudget");
     assert_eq!(cause["message"], "The disruption budget b needs 1 healthy pods and has 2 currently");
-    let message = refused.refused(429, "TooManyRequests");
+    let message = rejected.expect_error(429, "TooManyRequests");
     assert_eq!(message, "Cannot evict pod as it would violate the pod's disruption budget.");
     h.call("a", &format!("get {PODS}/y"), Value::Null).await.expect(200);
 
-    // What does not work is no loss either, as long as enough others do.
+    // An unready Pod can be evicted while enough others are healthy.
     let unready = json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}});
     h.patch("a", &format!("{PODS}/y/status"), "merge", unready).await.expect(200);
     evict("y").await.expect(201);
 
-    // Two budgets for one Pod cannot both be asked.
+    // Eviction fails if more than one budget matches the Pod.
     h.call("a", &format!("create {PODS}"), {
         let mut object = pod("z");
         object["metadata"]["labels"] = json!({"app": "web"});
@@ -169,16 +169,16 @@ async fn a_budget_has_a_say_in_evictions() {
     let mut second = budget;
     second["metadata"]["name"] = "c".into();
     h.call("a", &format!("create {budgets}"), second).await.expect(201);
-    evict("z").await.refused(500, "InternalError");
+    evict("z").await.expect_error(500, "InternalError");
     let both = json!({"metadata": {"name": "d"}, "spec": {"minAvailable": 1, "maxUnavailable": 1}});
-    let why = h.call("a", &format!("create {budgets}"), both).await.refused(422, "Invalid");
-    assert!(why.ends_with("minAvailable and maxUnavailable cannot be both set"), "{why}");
+    let error_text = h.call("a", &format!("create {budgets}"), both).await.expect_error(422, "Invalid");
+    assert!(error_text.ends_with("minAvailable and maxUnavailable cannot be both set"), "{error_text}");
 }
 
 #[tokio::test]
 async fn eviction() {
     let h = Harness::new().await;
-    bound(&h, "x").await;
+    create_bound_pod(&h, "x").await;
     let eviction = json!({
         "apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "x"},
         "deleteOptions": {"gracePeriodSeconds": 3},
@@ -188,15 +188,15 @@ async fn eviction() {
     let marked = h.call("a", &format!("get {PODS}/x"), Value::Null).await.expect(200);
     assert_eq!(marked["metadata"]["deletionGracePeriodSeconds"], 3);
     let conditions = marked["status"]["conditions"].as_array().unwrap();
-    let told = conditions.iter().find(|condition| condition["type"] == "DisruptionTarget").unwrap();
-    assert_eq!((&told["status"], &told["reason"]), (&json!("True"), &json!("EvictionByEvictionAPI")));
-    h.call("a", &format!("create {PODS}/y/eviction"), json!({})).await.refused(404, "NotFound");
-    h.call("a", &format!("get {PODS}/x/binding"), Value::Null).await.refused(405, "MethodNotAllowed");
-    h.call("a", &format!("get {PODS}/x/nonsense"), Value::Null).await.refused(404, "NotFound");
+    let disruption = conditions.iter().find(|condition| condition["type"] == "DisruptionTarget").unwrap();
+    assert_eq!((&disruption["status"], &disruption["reason"]), (&json!("True"), &json!("EvictionByEvictionAPI")));
+    h.call("a", &format!("create {PODS}/y/eviction"), json!({})).await.expect_error(404, "NotFound");
+    h.call("a", &format!("get {PODS}/x/binding"), Value::Null).await.expect_error(405, "MethodNotAllowed");
+    h.call("a", &format!("get {PODS}/x/nonsense"), Value::Null).await.expect_error(404, "NotFound");
 }
 
 #[tokio::test]
-async fn a_binding_names_its_pod() {
+async fn bindings_resource_binds_the_named_pod() {
     let h = Harness::new().await;
     h.call("a", &format!("create {PODS}"), pod("x")).await.expect(201);
     let bindings = "/api/v1/namespaces/default/bindings";
@@ -205,23 +205,23 @@ async fn a_binding_names_its_pod() {
     assert_eq!(status["status"], "Success");
     let bound = h.call("a", &format!("get {PODS}/x"), Value::Null).await.expect(200);
     assert_eq!(bound["spec"]["nodeName"], "n1");
-    h.call("a", &format!("create {bindings}"), binding("x")).await.refused(409, "Conflict");
-    h.call("a", &format!("create {bindings}"), binding("y")).await.refused(404, "NotFound");
-    h.call("a", &format!("create {bindings}"), json!({"target": {"name": "n1"}})).await.refused(400, "BadRequest");
-    h.call("a", &format!("list {bindings}"), Value::Null).await.refused(405, "MethodNotAllowed");
+    h.call("a", &format!("create {bindings}"), binding("x")).await.expect_error(409, "Conflict");
+    h.call("a", &format!("create {bindings}"), binding("y")).await.expect_error(404, "NotFound");
+    h.call("a", &format!("create {bindings}"), json!({"target": {"name": "n1"}})).await.expect_error(400, "BadRequest");
+    h.call("a", &format!("list {bindings}"), Value::Null).await.expect_error(405, "MethodNotAllowed");
 }
 
 #[tokio::test]
-async fn containers_to_debug_with_are_added_and_stay() {
+async fn ephemeral_containers_are_append_only() {
     let h = Harness::new().await;
-    bound(&h, "x").await;
+    create_bound_pod(&h, "x").await;
     let path = format!("{PODS}/x/ephemeralcontainers");
     let add = |name: &str, more: Value| {
         let mut container = json!({"name": name, "image": "busybox"});
         for (key, value) in more.as_object().unwrap() {
             container[key] = value.clone();
         }
-        // Whatever else the patch says does not count.
+        // The subresource must ignore the change to `containers`.
         json!({"spec": {"ephemeralContainers": [container], "containers": [{"name": "c", "image": "other"}]}})
     };
     let debugged =
@@ -241,15 +241,15 @@ async fn containers_to_debug_with_are_added_and_stay() {
         (add("new", json!({"ports": [{"containerPort": 1}]})), "ports: Forbidden: cannot be set for an Ephemeral"),
         (add("new", json!({"resources": {"limits": {"cpu": "1"}}})), "resources: Forbidden: cannot be set"),
     ];
-    for (patch, why) in table {
-        let refused = h.patch("a", &path, "strategic", patch).await.refused(422, "Invalid");
-        assert!(refused.contains(why), "{refused}");
+    for (patch, error_text) in table {
+        let rejected = h.patch("a", &path, "strategic", patch).await.expect_error(422, "Invalid");
+        assert!(rejected.contains(error_text), "{rejected}");
     }
     let mut without = both.clone();
     without["spec"].as_object_mut().unwrap().remove("ephemeralContainers");
-    let refused = h.call("a", &format!("update {path}"), without.clone()).await.refused(422, "Invalid");
-    assert!(refused.contains("existing ephemeral containers \"more\" may not be removed"), "{refused}");
-    h.call("a", &format!("update {PODS}/x"), without).await.refused(422, "Invalid");
+    let rejected = h.call("a", &format!("update {path}"), without.clone()).await.expect_error(422, "Invalid");
+    assert!(rejected.contains("existing ephemeral containers \"more\" may not be removed"), "{rejected}");
+    h.call("a", &format!("update {PODS}/x"), without).await.expect_error(422, "Invalid");
 }
 
 #[tokio::test]
@@ -290,21 +290,21 @@ async fn pods_are_resized_within_limits_and_quotas() {
             "spec: Invalid value: \"Guaranteed\": Pod QOS Class may not change as a result of resizing",
         ),
     ];
-    for (patch, code, why) in table {
-        let answer = h.patch("a", &path, "strategic", patch).await;
-        let message = answer.body["message"].as_str().unwrap_or_default();
-        assert!(answer.code == code && message.contains(why), "{} {message}", answer.code);
+    for (patch, code, error_text) in table {
+        let response = h.patch("a", &path, "strategic", patch).await;
+        let message = response.body["message"].as_str().unwrap_or_default();
+        assert!(response.code == code && message.contains(error_text), "{} {message}", response.code);
     }
-    // Other fields stay, and the Pod itself does not change this way.
+    // The subresource ignores other fields, and the main resource rejects resource changes.
     let image = json!({"spec": {"containers": [{"name": "c", "image": "other"}]}});
     assert_eq!(h.patch("a", &path, "strategic", image).await.expect(200)["spec"]["containers"][0]["image"], "busybox");
-    h.patch("a", &format!("{PODS}/x"), "strategic", resize(resources("1", "3"))).await.refused(422, "Invalid");
-    // A node that does not say what its containers have cannot change it.
+    h.patch("a", &format!("{PODS}/x"), "strategic", resize(resources("1", "3"))).await.expect_error(422, "Invalid");
+    // A node that does not report container resources does not support resizing.
     let running = json!({
         "name": "c", "image": "busybox", "imageID": "", "ready": true, "restartCount": 0, "state": {"running": {}},
     });
     let running = json!({"status": {"containerStatuses": [running]}});
     h.patch("a", &format!("{PODS}/x/status"), "merge", running).await.expect(200);
-    let why = h.patch("a", &path, "strategic", resize(resources("1", "3"))).await.refused(422, "Invalid");
-    assert!(why.contains("Pod running on node without support for resize"), "{why}");
+    let error_text = h.patch("a", &path, "strategic", resize(resources("1", "3"))).await.expect_error(422, "Invalid");
+    assert!(error_text.contains("Pod running on node without support for resize"), "{error_text}");
 }

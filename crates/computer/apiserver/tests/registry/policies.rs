@@ -1,11 +1,11 @@
-//! Admission policies: what they refuse, warn of and change.
+//! Validating and mutating admission policies.
 
-use crate::support::{Answer, DEPLOYMENTS, Harness, MAPS, PODS, config_map, deployment, labelled, pod, version};
+use crate::support::{DEPLOYMENTS, Harness, MAPS, PODS, TestResponse, config_map, deployment, labelled, pod, version};
 use serde_json::{Value, json};
 
 const ADMISSION: &str = "/apis/admissionregistration.k8s.io/v1";
 
-/// A rule for every write of some resources.
+/// Returns match constraints for creating and updating `resources`.
 fn rules(group: &str, resources: &[&str]) -> Value {
     json!({"resourceRules": [{
         "apiGroups": [group], "apiVersions": ["v1"], "operations": ["CREATE", "UPDATE"], "resources": resources,
@@ -14,7 +14,7 @@ fn rules(group: &str, resources: &[&str]) -> Value {
 
 impl Harness {
     /// Creates a policy and a binding of it, both called `name`.
-    async fn enforce(&self, family: &str, name: &str, spec: Value, mut binding: Value) {
+    async fn create_policy(&self, family: &str, name: &str, spec: Value, mut binding: Value) {
         let path = format!("{ADMISSION}/{}admissionpolicies", family.to_lowercase());
         let kind = format!("{family}AdmissionPolicy");
         let mut policy = json!({"kind": kind, "metadata": {"name": name}, "spec": spec});
@@ -27,7 +27,7 @@ impl Harness {
         self.call("a", &format!("create {path}"), policy).await.expect(201);
     }
 
-    async fn create(&self, path: &str, object: Value) -> Answer {
+    async fn create(&self, path: &str, object: Value) -> TestResponse {
         self.call("a", &format!("create {path}"), object).await
     }
 }
@@ -37,7 +37,7 @@ fn deny() -> Value {
 }
 
 #[tokio::test]
-async fn a_policy_denies_what_its_binding_is_about() {
+async fn bound_policy_denies_matching_requests() {
     let harness = Harness::new().await;
     let spec = json!({
         "matchConstraints": rules("apps", &["deployments"]),
@@ -47,18 +47,18 @@ async fn a_policy_denies_what_its_binding_is_about() {
             "messageExpression": "'at most 5 replicas, not ' + string(variables.wanted)",
         }],
     });
-    harness.enforce("Validating", "few", spec, deny()).await;
+    harness.create_policy("Validating", "few", spec, deny()).await;
     harness.create(DEPLOYMENTS, deployment("small")).await.expect(201);
     let mut large = deployment("large");
     large["spec"]["replicas"] = 6.into();
-    let refused = harness.create(DEPLOYMENTS, large.clone()).await;
-    let why = "ValidatingAdmissionPolicy 'few' with binding 'few' denied request: at most 5 replicas, not 6";
-    assert_eq!(refused.body["details"]["causes"], json!([{"message": why}]));
-    assert_eq!(refused.refused(422, "Invalid"), format!("deployments.apps \"large\" is forbidden: {why}"));
+    let rejected = harness.create(DEPLOYMENTS, large.clone()).await;
+    let error_text = "ValidatingAdmissionPolicy 'few' with binding 'few' denied request: at most 5 replicas, not 6";
+    assert_eq!(rejected.body["details"]["causes"], json!([{"message": error_text}]));
+    assert_eq!(rejected.expect_error(422, "Invalid"), format!("deployments.apps \"large\" is forbidden: {error_text}"));
 
     let six = json!({"spec": {"replicas": 6}});
     let patched = harness.patch("a", &format!("{DEPLOYMENTS}/small"), "merge", six).await;
-    patched.refused(422, "Invalid");
+    patched.expect_error(422, "Invalid");
     harness.call("b", &format!("create {DEPLOYMENTS}"), large.clone()).await.expect(201);
 
     harness
@@ -75,7 +75,7 @@ async fn a_policy_warns() {
         "matchConstraints": rules("", &["configmaps"]),
         "validations": [{"expression": "has(object.metadata.labels)", "message": "labels help"}],
     });
-    harness.enforce("Validating", "labels", spec, json!({"validationActions": ["Warn", "Audit"]})).await;
+    harness.create_policy("Validating", "labels", spec, json!({"validationActions": ["Warn", "Audit"]})).await;
     let created = harness.create(MAPS, config_map("m")).await;
     let warning = "Validation failed for ValidatingAdmissionPolicy 'labels' with binding 'labels': labels help";
     assert!(created.warnings.len() == 1 && created.warnings[0].contains(warning), "{:?}", created.warnings);
@@ -86,22 +86,22 @@ async fn a_policy_warns() {
 #[tokio::test]
 async fn parameters_come_from_objects_of_any_kind() {
     let harness = Harness::new().await;
-    let definition = json!({
+    let crd = json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "metadata": {"name": "limits.example.com"},
         "spec": {
             "group": "example.com", "scope": "Cluster",
             "names": {"plural": "limits", "singular": "limit", "kind": "Limit"},
             "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {
-                "type": "object", "properties": {"most": {"type": "integer"}},
+                "type": "object", "properties": {"max": {"type": "integer"}},
             }}}],
         },
     });
-    let spec = |api_version: &str, kind: &str, most: &str| {
+    let spec = |api_version: &str, kind: &str, max: &str| {
         json!({
             "paramKind": {"apiVersion": api_version, "kind": kind},
             "matchConstraints": rules("apps", &["deployments"]),
-            "validations": [{"expression": format!("object.spec.replicas <= {most}"), "message": kind}],
+            "validations": [{"expression": format!("object.spec.replicas <= {max}"), "message": kind}],
         })
     };
     let bound = |reference: Value| {
@@ -116,34 +116,34 @@ async fn parameters_come_from_objects_of_any_kind() {
         let message = message.body["message"].as_str().unwrap_or_default().to_owned();
         message.rsplit("denied request: ").next().unwrap_or_default().to_owned()
     };
-    let of_namespace = spec("v1", "ConfigMap", "int(params.data.most)");
-    harness.enforce("Validating", "map", of_namespace, bound(json!({"name": "limit"}))).await;
+    let namespaced = spec("v1", "ConfigMap", "int(params.data.max)");
+    harness.create_policy("Validating", "map", namespaced, bound(json!({"name": "limit"}))).await;
     let missing = "failed to configure binding: no params found for policy binding with `Deny` parameterNotFoundAction";
     assert_eq!(denied(1).await, missing);
     let mut map = config_map("limit");
-    map["data"] = json!({"most": "5"});
+    map["data"] = json!({"max": "5"});
     harness.create(MAPS, map).await.expect(201);
     assert_eq!([denied(5).await, denied(6).await], ["", "ConfigMap"]);
 
     let selected = bound(json!({"selector": {"matchLabels": {"use": "yes"}}}));
-    harness.enforce("Validating", "own", spec("example.com/v1", "Limit", "params.most"), selected).await;
+    harness.create_policy("Validating", "own", spec("example.com/v1", "Limit", "params.max"), selected).await;
     let unknown =
         "failed to configure policy: failed to find resource referenced by paramKind: 'example.com/v1, Kind=Limit'";
     assert_eq!(denied(1).await, unknown);
-    harness.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition).await.expect(201);
+    harness.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", crd).await.expect(201);
     assert_eq!(denied(1).await, missing);
-    for (name, most) in [("three", 3), ("four", 4)] {
+    for (name, max) in [("three", 3), ("four", 4)] {
         let limit = json!({
             "apiVersion": "example.com/v1", "kind": "Limit",
-            "metadata": {"name": name, "labels": {"use": "yes"}}, "most": most,
+            "metadata": {"name": name, "labels": {"use": "yes"}}, "max": max,
         });
         harness.create("/apis/example.com/v1/limits", limit).await.expect(201);
     }
-    assert_eq!([denied(3).await, denied(4).await], ["", "Limit"], "every one counts");
+    assert_eq!([denied(3).await, denied(4).await], ["", "Limit"], "every selected parameter object applies");
 }
 
 #[tokio::test]
-async fn failures_refuse_writes_unless_they_are_ignored() {
+async fn evaluation_errors_follow_the_failure_policy() {
     let harness = Harness::new().await;
     let spec = |failure: &str| {
         json!({
@@ -151,16 +151,16 @@ async fn failures_refuse_writes_unless_they_are_ignored() {
             "validations": [{"expression": "object.data.nothing == 'x'"}],
         })
     };
-    harness.enforce("Validating", "lax", spec("Ignore"), deny()).await;
+    harness.create_policy("Validating", "lax", spec("Ignore"), deny()).await;
     harness.create(MAPS, config_map("m")).await.expect(201);
-    harness.enforce("Validating", "strict", spec("Fail"), deny()).await;
-    let why = harness.create(MAPS, config_map("n")).await.refused(422, "Invalid");
-    let end = "denied request: expression 'object.data.nothing == 'x'' resulted in error: no such key: nothing";
-    assert!(why.ends_with(end), "{why}");
+    harness.create_policy("Validating", "strict", spec("Fail"), deny()).await;
+    let error_text = harness.create(MAPS, config_map("n")).await.expect_error(422, "Invalid");
+    let suffix = "denied request: expression 'object.data.nothing == 'x'' resulted in error: no such key: nothing";
+    assert!(error_text.ends_with(suffix), "{error_text}");
 }
 
 #[tokio::test]
-async fn a_policy_changes_objects_and_applying_again_keeps_that() {
+async fn mutations_survive_reapply() {
     let harness = Harness::new().await;
     let spec = json!({
         "matchConstraints": rules("", &["configmaps", "pods"]), "reinvocationPolicy": "IfNeeded",
@@ -174,7 +174,7 @@ async fn a_policy_changes_objects_and_applying_again_keeps_that() {
             }},
         ],
     });
-    harness.enforce("Mutating", "team", spec, json!({})).await;
+    harness.create_policy("Mutating", "team", spec, json!({})).await;
     let created = harness.create(PODS, pod("p")).await.expect(201);
     assert_eq!(created["metadata"]["labels"], json!({"app": "x", "team": "a", "second": "yes"}));
 
@@ -194,7 +194,7 @@ async fn a_policy_changes_objects_and_applying_again_keeps_that() {
 }
 
 #[tokio::test]
-async fn mistakes_are_told_when_a_policy_comes() {
+async fn expressions_are_checked_when_a_policy_is_created() {
     let harness = Harness::new().await;
     let create = async |spec: Value| {
         let policy = json!({
@@ -204,14 +204,17 @@ async fn mistakes_are_told_when_a_policy_comes() {
         harness.create(&format!("{ADMISSION}/validatingadmissionpolicies"), policy).await
     };
     let spec = |expression: &str| json!({"matchConstraints": rules("apps", &["deployments"]), "validations": [{"expression": expression}]});
-    let why = create(spec("object.spec.replicas")).await.refused(422, "Invalid");
-    let end =
+    let error_text = create(spec("object.spec.replicas")).await.expect_error(422, "Invalid");
+    let suffix =
         "spec.validations[0].expression: Invalid value: \"object.spec.replicas\": must evaluate to bool but got dyn";
-    assert!(why.ends_with(end), "{why}");
-    let why = create(spec("params.x == 1")).await.refused(422, "Invalid");
-    assert!(why.contains("compilation failed: ERROR: <input>:1:1: undeclared reference to 'params'"), "{why}");
+    assert!(error_text.ends_with(suffix), "{error_text}");
+    let error_text = create(spec("params.x == 1")).await.expect_error(422, "Invalid");
+    assert!(
+        error_text.contains("compilation failed: ERROR: <input>:1:1: undeclared reference to 'params'"),
+        "{error_text}"
+    );
 
-    // That a field is not there may be an error or not: it is noted.
+    // An unknown field causes a type-checking warning instead of an error.
     let created =
         create(spec("object.spec.replicas > 1 && object.spec.nothing == 1 && has(object.metadata.labels)")).await;
     let status = created.expect(201)["status"].clone();

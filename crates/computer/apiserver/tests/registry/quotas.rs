@@ -1,4 +1,4 @@
-//! ResourceQuotas: never exceeded, and always up to date.
+//! ResourceQuota enforcement and usage tracking.
 
 use crate::support::*;
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use store::{KeyRange, RangeOptions, Store as _};
 const QUOTAS: &str = "/api/v1/namespaces/default/resourcequotas";
 const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
 
-async fn bound(h: &Harness, name: &str, hard: Value) -> Value {
+async fn create_quota(h: &Harness, name: &str, hard: Value) -> Value {
     let quota = json!({"metadata": {"name": name}, "spec": {"hard": hard}, "status": {"used": {"pods": "77"}}});
     h.call("a", &format!("create {QUOTAS}"), quota).await.expect(201)
 }
@@ -18,41 +18,42 @@ async fn used(h: &Harness, name: &str) -> Value {
     h.call("a", &format!("get {QUOTAS}/{name}"), Value::Null).await.expect(200)["status"]["used"].clone()
 }
 
-fn asking(name: &str, cpu: &str) -> Value {
+fn pod_requesting(name: &str, cpu: &str) -> Value {
     let mut pod = pod(name);
     pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": cpu}});
     pod
 }
 
 #[tokio::test]
-async fn usage_follows_every_write_at_once() {
+async fn usage_is_updated_with_every_write() {
     let h = Harness::new().await;
-    h.call("a", &format!("create {PODS}"), asking("before", "100m")).await.expect(201);
+    h.call("a", &format!("create {PODS}"), pod_requesting("before", "100m")).await.expect(201);
     let hard =
         json!({"pods": "3", "requests.cpu": "1", "count/pods": "9", "count/configmaps": "9", "resourcequotas": "2"});
-    let quota = bound(&h, "q", hard.clone()).await;
+    let quota = create_quota(&h, "q", hard.clone()).await;
     assert_eq!(quota["status"]["hard"], hard);
-    // One ConfigMap is there from birth.
-    let at_first =
+    // The base layer provides one ConfigMap.
+    let initial =
         json!({"pods": "1", "requests.cpu": "100m", "count/pods": "1", "count/configmaps": "1", "resourcequotas": "1"});
-    assert_eq!(quota["status"]["used"], at_first);
+    assert_eq!(quota["status"]["used"], initial);
 
-    h.call("a", &format!("create {PODS}"), asking("x", "500m")).await.expect(201);
+    h.call("a", &format!("create {PODS}"), pod_requesting("x", "500m")).await.expect(201);
     h.call("a", &format!("create {MAPS}"), config_map("m")).await.expect(201);
     assert_eq!(used(&h, "q").await["requests.cpu"], "600m");
     assert_eq!(used(&h, "q").await["count/configmaps"], "2");
-    let refused = h.call("a", &format!("create {PODS}"), asking("y", "500m")).await.refused(403, "Forbidden");
+    let rejected =
+        h.call("a", &format!("create {PODS}"), pod_requesting("y", "500m")).await.expect_error(403, "Forbidden");
     assert_eq!(
-        refused,
+        rejected,
         "pods \"y\" is forbidden: exceeded quota: q, requested: requests.cpu=500m, used: requests.cpu=600m, \
          limited: requests.cpu=1"
     );
-    let silent = h.call("a", &format!("create {PODS}"), pod("y")).await.refused(403, "Forbidden");
-    assert!(silent.ends_with("failed quota: q: must specify requests.cpu for: c"), "{silent}");
-    h.call("a", &format!("create {PODS}?dryRun=All"), asking("y", "500m")).await.refused(403, "Forbidden");
-    h.call("a", &format!("create {PODS}?dryRun=All"), asking("y", "100m")).await.expect(201);
+    let unspecified = h.call("a", &format!("create {PODS}"), pod("y")).await.expect_error(403, "Forbidden");
+    assert!(unspecified.ends_with("failed quota: q: must specify requests.cpu for: c"), "{unspecified}");
+    h.call("a", &format!("create {PODS}?dryRun=All"), pod_requesting("y", "500m")).await.expect_error(403, "Forbidden");
+    h.call("a", &format!("create {PODS}?dryRun=All"), pod_requesting("y", "100m")).await.expect(201);
 
-    // A Pod that has ended takes its place in storage only.
+    // A finished Pod counts only toward `count/pods`.
     let ended = json!({"status": {"phase": "Succeeded"}});
     h.patch("a", &format!("{PODS}/x/status"), "merge", ended).await.expect(200);
     let expected =
@@ -68,12 +69,12 @@ async fn usage_follows_every_write_at_once() {
 }
 
 #[tokio::test]
-async fn nobody_says_what_is_used_but_the_server() {
+async fn clients_cannot_set_usage() {
     let h = Harness::new().await;
     h.call("a", &format!("create {PODS}"), pod("x")).await.expect(201);
-    bound(&h, "q", json!({"pods": "3"})).await;
-    let lie = json!({"status": {"hard": {"pods": "99"}, "used": {"pods": "0"}}});
-    h.patch("a", &format!("{QUOTAS}/q/status"), "merge", lie).await.expect(200);
+    create_quota(&h, "q", json!({"pods": "3"})).await;
+    let forged = json!({"status": {"hard": {"pods": "99"}, "used": {"pods": "0"}}});
+    h.patch("a", &format!("{QUOTAS}/q/status"), "merge", forged).await.expect(200);
     assert_eq!(used(&h, "q").await, json!({"pods": "1"}));
     let other = json!({"spec": {"hard": {"pods": null, "count/pods": "5", "secrets": "1"}}});
     let changed = h.patch("a", &format!("{QUOTAS}/q"), "merge", other).await.expect(200);
@@ -84,7 +85,7 @@ async fn nobody_says_what_is_used_but_the_server() {
 }
 
 #[tokio::test]
-async fn claims_take_storage_when_they_grow() {
+async fn claim_expansion_is_charged() {
     let h = Harness::new().await;
     let class = json!({
         "metadata": {"name": "fast", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
@@ -92,7 +93,7 @@ async fn claims_take_storage_when_they_grow() {
     });
     h.call("a", "create /apis/storage.k8s.io/v1/storageclasses", class).await.expect(201);
     let by_class = "fast.storageclass.storage.k8s.io/requests.storage";
-    bound(&h, "q", json!({"requests.storage": "3Gi", by_class: "3Gi"})).await;
+    create_quota(&h, "q", json!({"requests.storage": "3Gi", by_class: "3Gi"})).await;
     let claim = json!({
         "metadata": {"name": "c"},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
@@ -105,8 +106,8 @@ async fn claims_take_storage_when_they_grow() {
     h.patch("a", &format!("{CLAIMS}/c/status"), "merge", json!({"status": {"phase": "Bound"}})).await.expect(200);
     h.patch("a", &format!("{CLAIMS}/c"), "merge", size("2Gi")).await.expect(200);
     assert_eq!(used(&h, "q").await, json!({"requests.storage": "2Gi", by_class: "2Gi"}));
-    let why = h.patch("a", &format!("{CLAIMS}/c"), "merge", size("4Gi")).await.refused(403, "Forbidden");
-    assert!(why.contains("exceeded quota: q, requested: fast.storageclass"), "{why}");
+    let error_text = h.patch("a", &format!("{CLAIMS}/c"), "merge", size("4Gi")).await.expect_error(403, "Forbidden");
+    assert!(error_text.contains("exceeded quota: q, requested: fast.storageclass"), "{error_text}");
 }
 
 async fn ledgers(h: &Harness) -> usize {
@@ -114,12 +115,12 @@ async fn ledgers(h: &Harness) -> usize {
 }
 
 #[tokio::test]
-async fn without_quotas_nothing_is_kept() {
+async fn no_ledger_is_stored_without_quotas() {
     let h = Harness::new().await;
     h.call("a", &format!("create {PODS}"), pod("x")).await.expect(201);
     assert_eq!(ledgers(&h).await, 0);
-    bound(&h, "q", json!({"pods": "1", "resourcequotas": "2"})).await;
-    bound(&h, "r", json!({"pods": "1"})).await;
+    create_quota(&h, "q", json!({"pods": "1", "resourcequotas": "2"})).await;
+    create_quota(&h, "r", json!({"pods": "1"})).await;
     assert_eq!(used(&h, "q").await, json!({"pods": "1", "resourcequotas": "2"}));
     assert_eq!(ledgers(&h).await, 1);
     for name in ["r", "q"] {
@@ -127,35 +128,35 @@ async fn without_quotas_nothing_is_kept() {
     }
     assert_eq!(ledgers(&h).await, 0);
     h.call("a", &format!("create {PODS}"), pod("y")).await.expect(201);
-    bound(&h, "q", json!({"pods": "1"})).await;
+    create_quota(&h, "q", json!({"pods": "1"})).await;
     h.registry.purge_logical_cluster("a").await.unwrap();
     assert_eq!(ledgers(&h).await, 0);
 }
 
-/// How many of many creates at once are let in, and that all others are told why.
-async fn crowd(h: &Arc<Harness>, pods: usize) -> usize {
+/// Creates Pods concurrently and returns the number admitted. The others must fail with a quota error.
+async fn create_concurrently(h: &Arc<Harness>, pods: usize) -> usize {
     let creates = (0..pods).map(|number| {
         let h = Arc::clone(h);
         tokio::spawn(async move { h.call("a", &format!("create {PODS}"), pod(&format!("p{number}"))).await })
     });
     let mut created = 0;
     for create in creates.collect::<Vec<_>>() {
-        let answer = create.await.unwrap();
-        if answer.code == 201 {
+        let response = create.await.unwrap();
+        if response.code == 201 {
             created += 1;
         } else {
-            let why = answer.refused(403, "Forbidden");
-            assert!(why.contains("exceeded quota: q, requested: pods=1, used: pods="), "{why}");
+            let error_text = response.expect_error(403, "Forbidden");
+            assert!(error_text.contains("exceeded quota: q, requested: pods=1, used: pods="), "{error_text}");
         }
     }
     created
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn many_at_once_never_exceed_a_quota() {
+async fn concurrent_creates_never_exceed_a_quota() {
     let h = Arc::new(Harness::new().await);
-    bound(&h, "q", json!({"pods": "25"})).await;
-    assert_eq!(crowd(&h, 200).await, 25);
+    create_quota(&h, "q", json!({"pods": "25"})).await;
+    assert_eq!(create_concurrently(&h, 200).await, 25);
     assert_eq!(used(&h, "q").await, json!({"pods": "25"}));
     let all = h.call("a", &format!("list {PODS}"), Value::Null).await.expect(200);
     let deletes = names(&all).into_iter().map(|name| {
@@ -168,13 +169,13 @@ async fn many_at_once_never_exceed_a_quota() {
     assert_eq!(used(&h, "q").await, json!({"pods": "0"}));
 }
 
-/// Creates Pods at a steady pace, some at a time, until told that it is enough; returns how many.
-async fn stream(h: &Arc<Harness>, prefix: &str, enough: &Arc<AtomicBool>) -> usize {
+/// Creates Pods from several tasks until `stop` is set. Returns the number created.
+async fn create_until(h: &Arc<Harness>, prefix: &str, stop: &Arc<AtomicBool>) -> usize {
     let writers = (0..16).map(|writer| {
-        let (h, enough, prefix) = (Arc::clone(h), Arc::clone(enough), prefix.to_owned());
+        let (h, stop, prefix) = (Arc::clone(h), Arc::clone(stop), prefix.to_owned());
         tokio::spawn(async move {
             let mut created = 0;
-            while !enough.load(Ordering::SeqCst) {
+            while !stop.load(Ordering::SeqCst) {
                 let pod = pod(&format!("{prefix}-{writer}-{created}"));
                 h.call("a", &format!("create {PODS}"), pod).await.expect(201);
                 created += 1;
@@ -190,33 +191,33 @@ async fn stream(h: &Arc<Harness>, prefix: &str, enough: &Arc<AtomicBool>) -> usi
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_quota_changes_and_goes_while_others_write() {
+async fn quota_is_updated_and_deleted_during_writes() {
     let h = Arc::new(Harness::new().await);
     h.disk.set_slow(true);
-    bound(&h, "q", json!({"pods": "1000000"})).await;
-    let changes = async |enough: Arc<AtomicBool>| {
+    create_quota(&h, "q", json!({"pods": "1000000"})).await;
+    let changes = async |stop: Arc<AtomicBool>| {
         for number in 0..5 {
             let label = json!({"metadata": {"labels": {"n": number.to_string()}}});
             h.patch("a", &format!("{QUOTAS}/q"), "merge", label).await.expect(200);
             let hard = json!({"spec": {"hard": {"pods": format!("{}", 900_000 + number)}}});
             h.patch("a", &format!("{QUOTAS}/q"), "merge", hard).await.expect(200);
         }
-        enough.store(true, Ordering::SeqCst);
+        stop.store(true, Ordering::SeqCst);
     };
-    let enough = Arc::default();
-    let (created, ()) = tokio::join!(stream(&h, "a", &enough), changes(Arc::clone(&enough)));
+    let stop = Arc::default();
+    let (created, ()) = tokio::join!(create_until(&h, "a", &stop), changes(Arc::clone(&stop)));
     assert_eq!(used(&h, "q").await, json!({"pods": created.to_string()}));
-    let end = async |enough: Arc<AtomicBool>| {
+    let delete_quota = async |stop: Arc<AtomicBool>| {
         h.call("a", &format!("delete {QUOTAS}/q"), Value::Null).await.expect(200);
-        enough.store(true, Ordering::SeqCst);
+        stop.store(true, Ordering::SeqCst);
     };
-    let enough = Arc::default();
-    tokio::join!(stream(&h, "b", &enough), end(Arc::clone(&enough)));
+    let stop = Arc::default();
+    tokio::join!(create_until(&h, "b", &stop), delete_quota(Arc::clone(&stop)));
     assert_eq!(ledgers(&h).await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_quota_that_comes_in_between_counts_right() {
+async fn quota_created_during_writes_counts_correctly() {
     for round in 0..20 {
         let h = Arc::new(Harness::new().await);
         let quota = {
@@ -225,10 +226,10 @@ async fn a_quota_that_comes_in_between_counts_right() {
                 for _ in 0..round {
                     tokio::task::yield_now().await;
                 }
-                bound(&h, "q", json!({"pods": "1000"})).await;
+                create_quota(&h, "q", json!({"pods": "1000"})).await;
             })
         };
-        assert_eq!(crowd(&h, 50).await, 50);
+        assert_eq!(create_concurrently(&h, 50).await, 50);
         quota.await.unwrap();
         assert_eq!(used(&h, "q").await, json!({"pods": "50"}), "round {round}");
     }

@@ -1,4 +1,4 @@
-//! A registry with two clusters, and requests to it as lines of text.
+//! Test harness: a registry with two clusters, and requests written as `verb /path?query`.
 
 use apimachinery::auth::UserInfo;
 use apimachinery::builtin::base::{BaseParams, objects};
@@ -20,35 +20,35 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use store::{Commit, Entry, KeyRange, Memory, RangeOptions, RangeResult, Revision, Store, Txn, WatchStream};
 
-/// How long a test waits for what must come.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+/// Timeout for the next watch event.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A store whose disk can be full or slow, and that counts how often it is read.
-pub(crate) struct Disk {
+/// An in-memory store that counts reads and can simulate a full or slow disk.
+pub(crate) struct TestStore {
     inner: Memory,
     full: AtomicBool,
     slow: AtomicBool,
     reads: AtomicUsize,
 }
 
-impl Disk {
+impl TestStore {
     pub(crate) fn set_full(&self, full: bool) {
         self.full.store(full, Ordering::SeqCst);
     }
 
-    /// Has every transaction take a while, as on a real disk.
+    /// Adds latency to every commit.
     pub(crate) fn set_slow(&self, slow: bool) {
         self.slow.store(slow, Ordering::SeqCst);
     }
 
-    /// Reads so far, of a key or a range.
+    /// Returns the number of point and range reads so far.
     pub(crate) fn reads(&self) -> usize {
         self.reads.load(Ordering::SeqCst)
     }
 }
 
 #[async_trait]
-impl Store for Disk {
+impl Store for TestStore {
     async fn get(&self, key: &[u8], at: Option<Revision>) -> Result<Option<Entry>, store::Error> {
         self.reads.fetch_add(1, Ordering::SeqCst);
         self.inner.get(key, at).await
@@ -80,26 +80,26 @@ impl Store for Disk {
     }
 }
 
-/// What was answered.
+/// A decoded response.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct TestResponse {
     pub(crate) code: u16,
     pub(crate) media_type: String,
     pub(crate) body: Value,
     pub(crate) warnings: Vec<String>,
 }
 
-impl Answer {
-    /// The body, when the code is the expected one.
+impl TestResponse {
+    /// Asserts the status code and returns the body.
     #[track_caller]
     pub(crate) fn expect(self, code: u16) -> Value {
         assert_eq!(self.code, code, "{}", self.body);
         self.body
     }
 
-    /// The message of a failure with this code and reason.
+    /// Asserts the status code and reason, and returns the error message.
     #[track_caller]
-    pub(crate) fn refused(self, code: u16, reason: &str) -> String {
+    pub(crate) fn expect_error(self, code: u16, reason: &str) -> String {
         assert_eq!((self.code, self.body["reason"].as_str()), (code, Some(reason)), "{}", self.body);
         self.body["message"].as_str().unwrap().to_owned()
     }
@@ -107,24 +107,24 @@ impl Answer {
 
 pub(crate) struct Harness {
     pub(crate) registry: Registry,
-    pub(crate) disk: Arc<Disk>,
+    pub(crate) disk: Arc<TestStore>,
 }
 
 pub(crate) fn options() -> Options {
     let hosts = GroupResource { group: api::GROUP.into(), resource: "clusters".into() };
-    // Where the webhooks of tests are.
+    // Test webhooks listen on loopback.
     let webhook_networks = vec!["127.0.0.0/8".parse().unwrap()];
     Options { hosts: Some(hosts), webhook_networks, ..Options::default() }
 }
 
 impl Harness {
-    /// Workspace `root` and clusters `a` and `b`.
+    /// Creates workspace `root` and clusters `a` and `b`.
     pub(crate) async fn new() -> Self {
         Self::with(options(), store::memory::Options::default()).await
     }
 
     pub(crate) async fn with(options: Options, memory: store::memory::Options) -> Self {
-        let disk = Arc::new(Disk {
+        let disk = Arc::new(TestStore {
             inner: Memory::new(memory),
             full: AtomicBool::default(),
             slow: AtomicBool::default(),
@@ -144,13 +144,13 @@ impl Harness {
             ("a", LogicalClusterKind::Cluster),
             ("b", LogicalClusterKind::Cluster),
         ] {
-            let authority = pki::new_client_authority(name).unwrap();
-            registry.create_logical_cluster(name, kind, authority).await.unwrap();
+            let ca = pki::new_client_authority(name).unwrap();
+            registry.create_logical_cluster(name, kind, ca).await.unwrap();
         }
         Self { registry, disk }
     }
 
-    /// Sends `VERB /path?query` to a cluster; `*` is every one.
+    /// Sends `verb /path?query` to a cluster, or to all clusters if `cluster` is `*`.
     pub(crate) async fn raw(
         &self,
         cluster: &str,
@@ -178,7 +178,7 @@ impl Harness {
         line: &str,
         headers: &[(&'static str, &str)],
         body: impl Into<Bytes>,
-    ) -> Answer {
+    ) -> TestResponse {
         match self.raw(cluster, line, headers, body).await {
             Ok(response) => {
                 let code = response.status().as_u16();
@@ -191,23 +191,23 @@ impl Harness {
                     protobuf::MEDIA_TYPE => protobuf::decode(&bytes).unwrap(),
                     _ => serde_json::from_slice(&bytes).unwrap(),
                 };
-                Answer { code, media_type, body, warnings }
+                TestResponse { code, media_type, body, warnings }
             }
             Err(error) => {
                 let (code, body) = (error.code, error.to_status());
-                Answer { code, media_type: String::new(), body, warnings: Vec::new() }
+                TestResponse { code, media_type: String::new(), body, warnings: Vec::new() }
             }
         }
     }
 
     /// Sends a request with a JSON body, or with none for null.
-    pub(crate) async fn call(&self, cluster: &str, line: &str, body: Value) -> Answer {
+    pub(crate) async fn call(&self, cluster: &str, line: &str, body: Value) -> TestResponse {
         let body = if body.is_null() { Vec::new() } else { serde_json::to_vec(&body).unwrap() };
         self.send(cluster, line, &[("content-type", "application/json")], body).await
     }
 
     /// Sends a patch; its type is `json`, `merge` or `strategic`.
-    pub(crate) async fn patch(&self, cluster: &str, path: &str, kind: &str, body: Value) -> Answer {
+    pub(crate) async fn patch(&self, cluster: &str, path: &str, kind: &str, body: Value) -> TestResponse {
         let media_type = match kind {
             "json" => "application/json-patch+json",
             "merge" => "application/merge-patch+json",
@@ -217,7 +217,7 @@ impl Harness {
         self.send(cluster, &format!("patch {path}"), &[("content-type", media_type)], body.to_string()).await
     }
 
-    /// How far the store is: it stands still while nothing is written.
+    /// Returns the store's current revision.
     pub(crate) fn disk_revision(&self) -> u64 {
         self.disk.revision().0
     }
@@ -230,14 +230,14 @@ impl Harness {
     pub(crate) async fn watch_as(&self, cluster: &str, path: &str, accept: &str) -> Watch {
         let response = self.raw(cluster, &format!("watch {path}"), &[("accept", accept)], Bytes::new()).await.unwrap();
         let protobuf = response.headers()["content-type"] == "application/vnd.kubernetes.protobuf;stream=watch";
-        Watch { body: response.into_body(), text: Vec::new(), protobuf }
+        Watch { body: response.into_body(), buffer: Vec::new(), protobuf }
     }
 }
 
 /// A watch in progress.
 pub(crate) struct Watch {
     body: Body,
-    text: Vec<u8>,
+    buffer: Vec<u8>,
     protobuf: bool,
 }
 
@@ -246,23 +246,23 @@ impl Watch {
     pub(crate) async fn next(&mut self) -> Option<Value> {
         loop {
             if self.protobuf
-                && let Some((length, rest)) = self.text.split_first_chunk()
+                && let Some((length, rest)) = self.buffer.split_first_chunk()
                 && let Some(event) = rest.get(..u32::from_be_bytes(*length) as usize)
             {
-                // The type, and in a message of its own the object.
-                let what = std::str::from_utf8(&event[2..][..usize::from(event[1])]).unwrap();
+                // The event contains its type, followed by the object in its own envelope.
+                let event_type = std::str::from_utf8(&event[2..][..usize::from(event[1])]).unwrap();
                 let object = event.windows(4).position(|bytes| bytes == b"k8s\0").unwrap();
-                let read = json!({"type": what, "object": protobuf::decode(&event[object..]).unwrap()});
-                self.text.drain(..length.len() + event.len());
+                let read = json!({"type": event_type, "object": protobuf::decode(&event[object..]).unwrap()});
+                self.buffer.drain(..length.len() + event.len());
                 return Some(read);
             }
-            let line = self.text.iter().position(|byte| *byte == b'\n').filter(|_| !self.protobuf);
+            let line = self.buffer.iter().position(|byte| *byte == b'\n').filter(|_| !self.protobuf);
             if let Some(at) = line {
-                let line: Vec<u8> = self.text.drain(..=at).collect();
+                let line: Vec<u8> = self.buffer.drain(..=at).collect();
                 return Some(serde_json::from_slice(&line).unwrap());
             }
-            let frame = tokio::time::timeout(PATIENCE, self.body.frame()).await.expect("an event in time")?;
-            self.text.extend_from_slice(&frame.unwrap().into_data().unwrap());
+            let frame = tokio::time::timeout(TIMEOUT, self.body.frame()).await.expect("an event in time")?;
+            self.buffer.extend_from_slice(&frame.unwrap().into_data().unwrap());
         }
     }
 
@@ -340,7 +340,7 @@ pub(crate) fn deployment(name: &str) -> Value {
     })
 }
 
-/// The names of a list, in order.
+/// Returns the names of a list's items, in order.
 pub(crate) fn names(list: &Value) -> Vec<String> {
     let items = list["items"].as_array().unwrap().iter();
     items.map(|item| item["metadata"]["name"].as_str().unwrap().to_owned()).collect()

@@ -1,4 +1,4 @@
-//! Watches: from now and from a revision, bookmarks, selectors, and what is too old.
+//! Watches: start revisions, bookmarks, selectors and expiry.
 
 use crate::support::*;
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use store::Store as _;
 const ONLY_APP: &str = "labelSelector=app";
 
 #[tokio::test]
-async fn from_the_state_and_from_a_revision() {
+async fn watch_from_current_state_or_from_a_revision() {
     let h = Harness::new().await;
     let first = h.call("a", &format!("create {MAPS}"), labelled("x", "1")).await.expect(201);
     let mut state = h.watch("a", &format!("{MAPS}?{ONLY_APP}")).await;
@@ -24,13 +24,13 @@ async fn from_the_state_and_from_a_revision() {
         let deleted = watch.next().await.unwrap();
         assert_eq!(deleted["type"], "DELETED");
         assert_eq!(deleted["object"]["data"]["k"], "v");
-        // The version of the deletion, from which a client watches on.
+        // The event has the revision of the deletion, from which a client can resume.
         assert_eq!(version(&deleted["object"]), h.disk.revision().to_string());
     }
 }
 
 #[tokio::test]
-async fn a_selector_sees_objects_come_and_go() {
+async fn label_changes_produce_added_and_deleted_events() {
     let h = Harness::new().await;
     let mut watch = h.watch("a", &format!("{MAPS}?labelSelector=app=1")).await;
     let label = |value: &str| json!({"metadata": {"labels": {"app": value}}});
@@ -51,7 +51,7 @@ async fn a_selector_sees_objects_come_and_go() {
 }
 
 #[tokio::test]
-async fn what_is_too_old_is_told_in_an_event() {
+async fn compacted_revision_produces_an_error_event() {
     let h = Harness::new().await;
     let first = h.call("a", &format!("create {MAPS}"), config_map("x")).await.expect(201);
     h.call("a", &format!("create {MAPS}"), config_map("y")).await.expect(201);
@@ -77,7 +77,7 @@ async fn bookmarks_and_initial_events() {
     let end = watch.next().await.unwrap();
     assert_eq!(end["type"], "BOOKMARK");
     assert_eq!(end["object"]["metadata"]["annotations"]["k8s.io/initial-events-end"], "true");
-    // Later bookmarks follow the store although nothing selected changes.
+    // Bookmarks advance even if no matching object changes.
     h.call("b", &format!("create {MAPS}"), labelled("x", "1")).await.expect(201);
     let newest = h.disk.revision().to_string();
     loop {
@@ -92,7 +92,7 @@ async fn bookmarks_and_initial_events() {
 }
 
 #[tokio::test]
-async fn a_watch_ends_in_its_time() {
+async fn watch_timeout_and_invalid_parameters() {
     let h = Harness::new().await;
     let mut watch = h.watch("a", &format!("{MAPS}?{ONLY_APP}&timeoutSeconds=1")).await;
     assert!(watch.next().await.is_none());
@@ -102,7 +102,7 @@ async fn a_watch_ends_in_its_time() {
     assert_eq!(future.unwrap_err().code, 504);
 }
 
-/// What a cluster has from birth is added when it is born, also to who watches from before.
+/// A watch that starts before the cluster's creation gets `ADDED` events for its base layer objects.
 #[tokio::test]
 async fn a_watch_from_before_the_cluster() {
     let h = Harness::new().await;
@@ -114,7 +114,7 @@ async fn a_watch_from_before_the_cluster() {
 }
 
 #[tokio::test]
-async fn a_slow_watcher_is_cut_off_and_can_go_on() {
+async fn slow_watch_is_closed_and_can_resume() {
     let memory = store::memory::Options::default();
     let watch_options = store::WatchOptions { buffer_transactions: 2, ..memory.watch };
     let h = Harness::with(options(), store::memory::Options { watch: watch_options, ..memory }).await;
@@ -122,7 +122,7 @@ async fn a_slow_watcher_is_cut_off_and_can_go_on() {
     for n in 0..5 {
         h.call("a", &format!("create {MAPS}"), labelled(&format!("x{n}"), "1")).await.expect(201);
     }
-    // It ends without a word, and the client resumes from what it saw.
+    // The watch ends without an error event, and the client resumes from its last resource version.
     assert!(watch.next().await.is_none());
     let mut seen = Vec::new();
     let mut from = "1".to_owned();

@@ -4,7 +4,7 @@ use crate::support::*;
 use serde_json::{Value, json};
 
 #[tokio::test]
-async fn create_sets_what_a_client_does_not_choose() {
+async fn create_overwrites_server_managed_fields() {
     let h = Harness::new().await;
     let mut sent = deployment("web");
     sent["metadata"]["uid"] = "mine".into();
@@ -24,11 +24,11 @@ async fn create_sets_what_a_client_does_not_choose() {
     let read = h.call("a", &format!("get {DEPLOYMENTS}/web"), Value::Null).await.expect(200);
     assert_eq!(read, created);
     let again = h.call("a", &format!("create {DEPLOYMENTS}"), deployment("web")).await;
-    assert_eq!(again.refused(409, "AlreadyExists"), "deployments.apps \"web\" already exists");
+    assert_eq!(again.expect_error(409, "AlreadyExists"), "deployments.apps \"web\" already exists");
 }
 
 #[tokio::test]
-async fn base64_may_be_in_lines() {
+async fn base64_may_contain_newlines() {
     let h = Harness::new().await;
     let secrets = "/api/v1/namespaces/default/secrets";
     let secret = json!({"metadata": {"name": "s"}, "data": {"k": "YWJj\n"}});
@@ -40,7 +40,7 @@ async fn base64_may_be_in_lines() {
 }
 
 #[tokio::test]
-async fn some_lists_that_must_be_there_may_be_left_out() {
+async fn some_required_lists_default_to_empty() {
     let h = Harness::new().await;
     for (path, spec, list) in [
         ("/api/v1/namespaces/default/limitranges", json!({}), "/spec/limits"),
@@ -53,7 +53,7 @@ async fn some_lists_that_must_be_there_may_be_left_out() {
 }
 
 #[tokio::test]
-async fn lists_may_repeat_themselves_where_upstream_does_not_look() {
+async fn duplicate_list_items_are_accepted_as_upstream_does() {
     let h = Harness::new().await;
     let container = json!({"name": "c", "image": "i", "ports": [{"containerPort": 1}, {"containerPort": 1}],
         "env": [{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]});
@@ -87,14 +87,14 @@ async fn dry_runs_change_nothing() {
     h.call("a", &format!("create {MAPS}?dryRun=All"), config_map("x")).await.expect(201);
     let mut changed = config_map("kept");
     changed["data"]["k"] = "other".into();
-    let answer = h.call("a", &format!("update {MAPS}/kept?dryRun=All"), changed).await.expect(200);
-    assert_eq!(answer["data"]["k"], "other");
+    let response = h.call("a", &format!("update {MAPS}/kept?dryRun=All"), changed).await.expect(200);
+    assert_eq!(response["data"]["k"], "other");
     h.patch("a", &format!("{MAPS}/kept?dryRun=All"), "merge", json!({"data": null})).await.expect(200);
     h.call("a", &format!("delete {MAPS}/kept?dryRun=All"), Value::Null).await.expect(200);
     let body = json!({"kind": "DeleteOptions", "apiVersion": "v1", "dryRun": ["All"]});
     h.call("a", &format!("delete {MAPS}/kept"), body).await.expect(200);
     assert_eq!(h.disk_revision(), before);
-    h.call("a", &format!("create {MAPS}?dryRun=Some"), config_map("x")).await.refused(422, "Invalid");
+    h.call("a", &format!("create {MAPS}?dryRun=Some"), config_map("x")).await.expect_error(422, "Invalid");
 }
 
 #[tokio::test]
@@ -108,20 +108,20 @@ async fn field_validation() {
         ("Other", 422, vec![]),
     ] {
         let line = format!("create {MAPS}?dryRun=All&fieldValidation={mode}");
-        let answer = h.send("a", &line, &[], body.as_slice()).await;
+        let response = h.send("a", &line, &[], body.as_slice()).await;
         assert_eq!(
-            (answer.code, answer.warnings.clone()),
+            (response.code, response.warnings.clone()),
             (code, warnings.iter().map(|w| (*w).to_owned()).collect()),
             "{mode} {}",
-            answer.body
+            response.body
         );
         if code == 201 {
-            assert!(answer.body.get("nonsense").is_none());
-            assert_eq!(answer.body["data"]["k"], "2");
+            assert!(response.body.get("nonsense").is_none());
+            assert_eq!(response.body["data"]["k"], "2");
         }
         if mode == "Strict" {
             assert_eq!(
-                answer.body["message"],
+                response.body["message"],
                 "ConfigMap in version \"v1\" cannot be handled as a ConfigMap: strict decoding error: unknown field \
                  \"nonsense\", duplicate field \"data.k\""
             );
@@ -130,17 +130,17 @@ async fn field_validation() {
 }
 
 #[tokio::test]
-async fn what_is_hardly_meant_is_warned_of() {
+async fn deprecated_node_selector_returns_a_warning() {
     let h = Harness::new().await;
     let mut sent = deployment("web");
     sent["spec"]["template"]["spec"]["nodeSelector"] = json!({"beta.kubernetes.io/os": "linux"});
-    let why = "299 - \"spec.template.spec.nodeSelector[beta.kubernetes.io/os]: deprecated since v1.14; \
+    let warning = "299 - \"spec.template.spec.nodeSelector[beta.kubernetes.io/os]: deprecated since v1.14; \
                use \\\"kubernetes.io/os\\\" instead\"";
     let created = h.call("a", &format!("create {DEPLOYMENTS}"), sent).await;
-    assert_eq!((created.code, &created.warnings[..]), (201, &[why.to_owned()][..]));
+    assert_eq!((created.code, &created.warnings[..]), (201, &[warning.to_owned()][..]));
     for (patch, warnings) in [
         (json!({"metadata": {"labels": {"a": "b"}}}), vec![]),
-        (json!({"spec": {"replicas": 3}}), vec![why.to_owned()]),
+        (json!({"spec": {"replicas": 3}}), vec![warning.to_owned()]),
     ] {
         let changed = h.patch("a", &format!("{DEPLOYMENTS}/web"), "merge", patch).await;
         assert_eq!((changed.code, changed.warnings), (200, warnings));
@@ -156,7 +156,7 @@ async fn updates_are_optimistic() {
     let second = h.call("a", &format!("update {MAPS}/x"), mine.clone()).await.expect(200);
     assert_ne!(version(&second), version(&first));
     assert_eq!(
-        h.call("a", &format!("update {MAPS}/x"), mine.clone()).await.refused(409, "Conflict"),
+        h.call("a", &format!("update {MAPS}/x"), mine.clone()).await.expect_error(409, "Conflict"),
         "Operation cannot be fulfilled on configmaps \"x\": the object has been modified; please apply your changes to \
          the latest version and try again"
     );
@@ -171,17 +171,20 @@ async fn updates_are_optimistic() {
     assert!(
         h.call("a", &format!("update {MAPS}/x"), mine.clone())
             .await
-            .refused(409, "Conflict")
+            .expect_error(409, "Conflict")
             .contains("Precondition failed: UID in precondition: another, UID in object meta: ")
     );
-    let gone = h.call("a", &format!("update {MAPS}/y"), config_map("y")).await;
-    assert_eq!(gone.refused(404, "NotFound"), "configmaps \"y\" not found");
+    let missing = h.call("a", &format!("update {MAPS}/y"), config_map("y")).await;
+    assert_eq!(missing.expect_error(404, "NotFound"), "configmaps \"y\" not found");
     let other = h.call("a", &format!("update {MAPS}/x"), config_map("z")).await;
-    assert_eq!(other.refused(400, "BadRequest"), "the name of the object (z) does not match the name on the URL (x)");
+    assert_eq!(
+        other.expect_error(400, "BadRequest"),
+        "the name of the object (z) does not match the name on the URL (x)"
+    );
 }
 
 #[tokio::test]
-async fn updates_create_what_upstream_creates() {
+async fn create_on_update_matches_upstream() {
     let h = Harness::new().await;
     let spec = json!({"ports": [{"port": 80}]});
     let reference = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"});
@@ -197,24 +200,24 @@ async fn updates_create_what_upstream_creates() {
         ("/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings", json!({"roleRef": reference})),
     ] {
         let mut object = object;
-        // Whoever saw it before it went has its old version.
+        // A client that read the object before its deletion sends a stale resource version.
         object["metadata"] = json!({"name": "new", "resourceVersion": "5"});
-        let tried = h.call("a", &format!("update {path}/new?dryRun=All"), object.clone()).await.expect(201);
-        assert!(tried["metadata"].get("resourceVersion").is_none(), "{path}");
+        let dry_run = h.call("a", &format!("update {path}/new?dryRun=All"), object.clone()).await.expect(201);
+        assert!(dry_run["metadata"].get("resourceVersion").is_none(), "{path}");
         let created = h.call("a", &format!("update {path}/new"), object.clone()).await.expect(201);
         assert_eq!(h.call("a", &format!("get {path}/new"), Value::Null).await.expect(200), created);
         assert_eq!(h.call("a", &format!("update {path}/new"), created.clone()).await.expect(200), created);
         object["metadata"] = json!({"name": "other", "uid": "mine"});
-        let refused = h.call("a", &format!("update {path}/other"), object).await.refused(409, "Conflict");
-        assert!(refused.ends_with("UID in precondition: mine, UID in object meta: "), "{refused}");
+        let rejected = h.call("a", &format!("update {path}/other"), object).await.expect_error(409, "Conflict");
+        assert!(rejected.ends_with("UID in precondition: mine, UID in object meta: "), "{rejected}");
     }
     let lease = json!({"metadata": {"name": "new"}});
-    let blind = h.call("a", "update /apis/coordination.k8s.io/v1/namespaces/default/leases/new", lease).await;
-    assert!(blind.refused(422, "Invalid").ends_with("must be specified for an update"));
+    let unconditional = h.call("a", "update /apis/coordination.k8s.io/v1/namespaces/default/leases/new", lease).await;
+    assert!(unconditional.expect_error(422, "Invalid").ends_with("must be specified for an update"));
 }
 
 #[tokio::test]
-async fn variables_may_be_told_twice() {
+async fn duplicate_environment_variables_are_preserved() {
     let h = Harness::new().await;
     let variables = json!([{"name": "A", "value": "1"}, {"name": "B", "value": "2"}, {"name": "A", "value": "3"}]);
     let mut sent = deployment("web");
@@ -238,12 +241,12 @@ async fn variables_may_be_told_twice() {
 }
 
 #[tokio::test]
-async fn finalizers_that_nobody_takes_off_are_refused() {
+async fn unqualified_finalizers_are_rejected() {
     let h = Harness::new().await;
     let mut map = config_map("x");
     map["metadata"]["finalizers"] = json!(["abc"]);
     assert_eq!(
-        h.call("a", &format!("create {MAPS}"), map).await.refused(422, "Invalid"),
+        h.call("a", &format!("create {MAPS}"), map).await.expect_error(422, "Invalid"),
         "ConfigMap \"x\" is invalid: metadata.finalizers[0]: Invalid value: \"abc\": name is neither a standard finalizer \
          name nor is it fully qualified"
     );
@@ -260,12 +263,12 @@ async fn concurrent_updates_lose_nothing() {
             let h = h.clone();
             tokio::spawn(async move {
                 loop {
-                    let answer =
+                    let response =
                         h.patch("a", &format!("{MAPS}/x"), "merge", json!({"data": {format!("n{n}"): "1"}})).await;
-                    if answer.code == 200 {
+                    if response.code == 200 {
                         return;
                     }
-                    answer.refused(409, "Conflict");
+                    response.expect_error(409, "Conflict");
                 }
             })
         })
@@ -278,7 +281,7 @@ async fn concurrent_updates_lose_nothing() {
 }
 
 #[tokio::test]
-async fn generation_counts_changes_of_what_is_wanted() {
+async fn generation_counts_spec_changes() {
     let h = Harness::new().await;
     let generation = |object: &Value| object["metadata"]["generation"].as_i64().unwrap();
     let path = format!("{DEPLOYMENTS}/web");
@@ -288,7 +291,7 @@ async fn generation_counts_changes_of_what_is_wanted() {
     assert_eq!(generation(&labelled), 1);
     let scaled = h.patch("a", &path, "merge", json!({"spec": {"replicas": 3}})).await.expect(200);
     assert_eq!(generation(&scaled), 2);
-    // The status is a subresource: neither path writes the other's part.
+    // The main resource ignores status changes, and the status subresource ignores spec changes.
     let ignored = h.patch("a", &path, "merge", json!({"status": {"replicas": 3}})).await.expect(200);
     assert_ne!(ignored["status"]["replicas"], 3);
     let status = json!({"spec": {"replicas": 9}, "status": {"replicas": 3, "observedGeneration": 2}});
@@ -301,7 +304,7 @@ async fn generation_counts_changes_of_what_is_wanted() {
     assert_eq!(put["status"]["replicas"], 2);
     h.call("a", &format!("update {MAPS}/kube-root-ca.crt/status"), config_map("kube-root-ca.crt"))
         .await
-        .refused(404, "NotFound");
+        .expect_error(404, "NotFound");
 }
 
 #[tokio::test]
@@ -322,12 +325,12 @@ async fn patch_types() {
     let patched = h.patch("a", &path, "json", json_patch).await.expect(200);
     assert_eq!(patched["spec"]["replicas"], 4);
     let stale = json!({"metadata": {"resourceVersion": "1"}, "spec": {"replicas": 5}});
-    h.patch("a", &path, "merge", stale).await.refused(409, "Conflict");
+    h.patch("a", &path, "merge", stale).await.expect_error(409, "Conflict");
     let renamed = json!({"metadata": {"name": "other"}});
-    h.patch("a", &path, "merge", renamed).await.refused(400, "BadRequest");
-    h.patch("a", &format!("{DEPLOYMENTS}/none"), "merge", json!({})).await.refused(404, "NotFound");
+    h.patch("a", &path, "merge", renamed).await.expect_error(400, "BadRequest");
+    h.patch("a", &format!("{DEPLOYMENTS}/none"), "merge", json!({})).await.expect_error(404, "NotFound");
     let invalid = json!({"spec": {"replicas": -1}});
-    h.patch("a", &path, "merge", invalid).await.refused(422, "Invalid");
+    h.patch("a", &path, "merge", invalid).await.expect_error(422, "Invalid");
 }
 
 #[tokio::test]
@@ -341,11 +344,11 @@ async fn scale() {
     scale["spec"]["replicas"] = 5.into();
     let updated = h.call("a", &format!("update {path}"), scale.clone()).await.expect(200);
     assert_eq!(updated["spec"]["replicas"], 5);
-    h.call("a", &format!("update {path}"), scale).await.refused(409, "Conflict");
+    h.call("a", &format!("update {path}"), scale).await.expect_error(409, "Conflict");
     let patched = h.patch("a", &path, "merge", json!({"spec": {"replicas": 2}})).await.expect(200);
     assert_eq!(patched["spec"]["replicas"], 2);
     let read = h.call("a", &format!("get {DEPLOYMENTS}/web"), Value::Null).await.expect(200);
     assert_eq!((read["spec"]["replicas"].as_i64(), read["metadata"]["generation"].as_i64()), (Some(2), Some(3)));
-    h.patch("a", &path, "merge", json!({"spec": {"replicas": -1}})).await.refused(422, "Invalid");
-    h.call("a", &format!("get {MAPS}/kube-root-ca.crt/scale"), Value::Null).await.refused(404, "NotFound");
+    h.patch("a", &path, "merge", json!({"spec": {"replicas": -1}})).await.expect_error(422, "Invalid");
+    h.call("a", &format!("get {MAPS}/kube-root-ca.crt/scale"), Value::Null).await.expect_error(404, "NotFound");
 }

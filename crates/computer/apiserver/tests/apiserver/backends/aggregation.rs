@@ -1,7 +1,7 @@
-//! Versions of groups that a Pod serves.
+//! API aggregation: API groups served by an extension API server in a Pod.
 
-use super::stage::{self, listen, sent};
-use crate::support::{PATIENCE, Running, get, post, send, send_with};
+use super::fixture::{self, header_values, listen};
+use crate::support::{TIMEOUT, TestServer, get, post, send, send_with};
 use base64::Engine as _;
 use bytes::Bytes;
 use controller_runtime::Transport;
@@ -20,15 +20,15 @@ use std::sync::Arc;
 const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-/// An extension API server of `v1.example.com` that believes only who has the right certificate. Returns its
-/// port and its own certificate.
+/// Starts an extension API server for `v1.example.com` that requires the front proxy's client certificate. Returns its
+/// port and its serving certificate.
 async fn extension(admin: &impl Transport) -> (u16, String) {
     let path = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
     let trusted = get(admin, path).await.json()["data"].take();
     assert!(trusted["client-ca-file"].as_str().unwrap().starts_with("-----BEGIN CERTIFICATE"));
     let mut roots = rustls::RootCertStore::empty();
-    let authority = trusted["requestheader-client-ca-file"].as_str().unwrap();
-    roots.add(CertificateDer::from_pem_slice(authority.as_bytes()).unwrap()).unwrap();
+    let ca = trusted["requestheader-client-ca-file"].as_str().unwrap();
+    roots.add(CertificateDer::from_pem_slice(ca.as_bytes()).unwrap()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let clients = rustls::server::WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone());
     let key = rcgen::KeyPair::generate().unwrap();
@@ -50,19 +50,19 @@ async fn extension(admin: &impl Transport) -> (u16, String) {
             tokio::spawn(async move {
                 let Ok(tls) = acceptor.accept(connection).await else { return };
                 let server = hyper::server::conn::http1::Builder::new();
-                let _ = server.serve_connection(TokioIo::new(tls), service_fn(answer)).await;
+                let _ = server.serve_connection(TokioIo::new(tls), service_fn(handle)).await;
             });
         }
     });
     (port, certificate.pem())
 }
 
-async fn answer(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn handle(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
     let (parts, body) = request.into_parts();
     let things = json!({
         "name": "things", "singularName": "thing", "namespaced": true, "kind": "Thing", "verbs": ["get", "list"],
     });
-    let told = match parts.uri.path() {
+    let echoed = match parts.uri.path() {
         "/apis/example.com/v1" => json!({
             "kind": "APIResourceList", "apiVersion": "v1", "groupVersion": "example.com/v1", "resources": [things],
         }),
@@ -80,7 +80,7 @@ async fn answer(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Inf
             json!({"uri": parts.uri.to_string(), "headers": headers, "body": body})
         }
     };
-    Ok(Response::new(Full::from(told.to_string())))
+    Ok(Response::new(Full::from(echoed.to_string())))
 }
 
 fn service(group: &str, bundle: &str) -> Value {
@@ -94,11 +94,11 @@ fn service(group: &str, bundle: &str) -> Value {
     })
 }
 
-async fn start() -> (Running, impl Transport) {
-    let running = stage::start().await;
-    stage::node(&running, "root").await;
-    let admin = running.admin("root").await;
-    (running, admin)
+async fn start() -> (TestServer, impl Transport) {
+    let env = fixture::start().await;
+    fixture::start_node(&env, "root").await;
+    let admin = env.admin("root").await;
+    (env, admin)
 }
 
 fn available(service: &Value) -> (&str, &str) {
@@ -107,8 +107,8 @@ fn available(service: &Value) -> (&str, &str) {
 }
 
 #[tokio::test]
-async fn requests_go_on_for_their_users() {
-    let (running, admin) = start().await;
+async fn requests_are_forwarded_with_the_user_identity() {
+    let (env, admin) = start().await;
     let (port, certificate) = extension(&admin).await;
     let created = post(&admin, SERVICES, service("example.com", &certificate)).await;
     assert_eq!(created.status, 201, "{}", created.text());
@@ -119,31 +119,31 @@ async fn requests_go_on_for_their_users() {
     let condition = get(&admin, &format!("{SERVICES}/v1.example.com")).await.json();
     assert_eq!(available(&condition), ("False", "ServiceNotFound"));
 
-    stage::objects(&admin, port).await;
+    fixture::create_objects(&admin, port).await;
     let condition = get(&admin, &format!("{SERVICES}/v1.example.com")).await.json();
     assert_eq!(available(&condition), ("True", "Passed"), "{condition}");
 
-    let headers = [("x-remote-user", "somebody"), ("content-type", "application/yaml")];
+    let headers = [("x-remote-user", "spoofed"), ("content-type", "application/yaml")];
     let path = format!("/clusters/root{things}/a/log/deep?x=1");
-    let told = send_with(&admin, "POST", &path, &headers, Bytes::from_static(b"a: 1")).await;
-    assert_eq!(told.status, 200, "{}", told.text());
-    let told = told.json();
-    assert_eq!((&told["uri"], &told["body"]), (&format!("{things}/a/log/deep?x=1").into(), &"a: 1".into()));
-    assert_eq!(sent(&told, "x-remote-user"), ["admin"]);
-    assert_eq!(sent(&told, "x-remote-group"), ["system:masters", "system:authenticated"]);
+    let echoed = send_with(&admin, "POST", &path, &headers, Bytes::from_static(b"a: 1")).await;
+    assert_eq!(echoed.status, 200, "{}", echoed.text());
+    let echoed = echoed.json();
+    assert_eq!((&echoed["uri"], &echoed["body"]), (&format!("{things}/a/log/deep?x=1").into(), &"a: 1".into()));
+    assert_eq!(header_values(&echoed, "x-remote-user"), ["admin"]);
+    assert_eq!(header_values(&echoed, "x-remote-group"), ["system:masters", "system:authenticated"]);
     assert_eq!(get(&admin, "/apis/example.com/v1/moved").await.status, 502);
-    // As autoscalers ask for a metric of Pods.
+    // The path that an autoscaler uses to query a Pod metric.
     let metric = "/apis/example.com/v1/namespaces/default/pods/*/requests?labelSelector=app%3Dweb";
     assert_eq!(get(&admin, metric).await.json()["uri"], metric);
 
-    let nobody = running.user("root", "nobody", &[]).await;
-    let refused = get(&nobody, things).await;
-    assert_eq!(refused.status, 403);
-    let message = refused.json()["message"].as_str().unwrap().to_owned();
+    let unprivileged = env.user("root", "eve", &[]).await;
+    let rejected = get(&unprivileged, things).await;
+    assert_eq!(rejected.status, 403);
+    let message = rejected.json()["message"].as_str().unwrap().to_owned();
     assert!(message.contains("cannot list resource \"things\" in API group \"example.com\""), "{message}");
-    assert_eq!(get(&running.anonymous(), "/apis/example.com/v1").await.status, 403);
+    assert_eq!(get(&env.anonymous(), "/apis/example.com/v1").await.status, 403);
 
-    // Whom the bundle does not name is not believed.
+    // A backend whose certificate does not match `caBundle` is not trusted.
     let other = rcgen::KeyPair::generate().unwrap();
     let other = rcgen::CertificateParams::new(["other".to_owned()]).unwrap().self_signed(&other).unwrap().pem();
     let patch = json!({"spec": service("example.com", &other)["spec"]});
@@ -151,16 +151,16 @@ async fn requests_go_on_for_their_users() {
     assert_eq!(get(&admin, things).await.status, 503);
     let condition = get(&admin, &format!("{SERVICES}/v1.example.com")).await.json();
     assert_eq!(available(&condition), ("False", "FailedDiscoveryCheck"));
-    let why = condition["status"]["conditions"][0]["message"].as_str().unwrap();
-    assert!(why.contains("error trying to reach service: tls: "), "{why}");
+    let error_text = condition["status"]["conditions"][0]["message"].as_str().unwrap();
+    assert!(error_text.contains("error trying to reach service: tls: "), "{error_text}");
 }
 
 #[tokio::test]
-async fn discovery_tells_of_every_group() {
-    let (running, admin) = start().await;
+async fn discovery_includes_aggregated_groups() {
+    let (env, admin) = start().await;
     let local = get(&admin, "/apis").await;
     let (port, certificate) = extension(&admin).await;
-    stage::objects(&admin, port).await;
+    fixture::create_objects(&admin, port).await;
     for group in ["example.com", "silent.example.com"] {
         assert_eq!(post(&admin, SERVICES, service(group, &certificate)).await.status, 201);
     }
@@ -169,8 +169,8 @@ async fn discovery_tells_of_every_group() {
 
     let groups = get(&admin, "/apis").await;
     assert_ne!(groups.headers["etag"], local.headers["etag"]);
-    let known = [(IF_NONE_MATCH.as_str(), groups.headers["etag"].to_str().unwrap())];
-    assert_eq!(send_with(&admin, "GET", "/apis", &known, Bytes::new()).await.status, 304);
+    let conditional = [(IF_NONE_MATCH.as_str(), groups.headers["etag"].to_str().unwrap())];
+    assert_eq!(send_with(&admin, "GET", "/apis", &conditional, Bytes::new()).await.status, 304);
     let group = get(&admin, "/apis/example.com").await.json();
     assert_eq!((&group["kind"], &group["versions"][0]["groupVersion"]), (&"APIGroup".into(), &"example.com/v1".into()));
     let names: Vec<Value> = groups.json()["groups"].as_array().unwrap().iter().map(|g| g["name"].clone()).collect();
@@ -190,32 +190,32 @@ async fn discovery_tells_of_every_group() {
     assert_eq!(version("apps")["freshness"], "Current");
 
     let index = get(&admin, "/clusters/root/openapi/v3").await.json();
-    let place = index["paths"]["apis/example.com/v1"]["serverRelativeURL"].as_str().unwrap().to_owned();
-    assert_eq!(place, "/clusters/root/openapi/v3/apis/example.com/v1?hash=1");
-    assert_eq!(get(&admin, &place).await.json()["uri"], "/openapi/v3/apis/example.com/v1?hash=1");
-    assert_eq!(get(&running.anonymous(), "/apis").await.status, 403, "nobody is asked for strangers");
+    let url = index["paths"]["apis/example.com/v1"]["serverRelativeURL"].as_str().unwrap().to_owned();
+    assert_eq!(url, "/clusters/root/openapi/v3/apis/example.com/v1?hash=1");
+    assert_eq!(get(&admin, &url).await.json()["uri"], "/openapi/v3/apis/example.com/v1?hash=1");
+    assert_eq!(get(&env.anonymous(), "/apis").await.status, 403, "anonymous users cannot read discovery");
 }
 
 #[tokio::test]
-async fn a_watch_is_told_when_a_server_comes() {
+async fn watch_reports_when_an_api_service_becomes_available() {
     let (_running, admin) = start().await;
     let (port, certificate) = extension(&admin).await;
     assert_eq!(post(&admin, SERVICES, service("example.com", &certificate)).await.status, 201);
     let path = format!("{SERVICES}?watch=1&fieldSelector=metadata.name%3Dv1.example.com");
     let mut events = admin.send(Request::get(path).body(Bytes::new()).unwrap()).await.unwrap().into_body();
-    stage::objects(&admin, port).await;
-    let told = async {
+    fixture::create_objects(&admin, port).await;
+    let until_available = async {
         let mut seen = String::new();
         while !seen.contains("all checks passed") {
             let data = events.frame().await.unwrap().unwrap().into_data().unwrap();
             seen.push_str(&String::from_utf8_lossy(&data));
         }
     };
-    tokio::time::timeout(PATIENCE, told).await.unwrap();
+    tokio::time::timeout(TIMEOUT, until_available).await.unwrap();
 }
 
 #[tokio::test]
-async fn the_servers_own_groups_come_first() {
+async fn built_in_groups_cannot_be_overridden() {
     let (_running, admin) = start().await;
     let all = get(&admin, SERVICES).await.json();
     let names: Vec<&str> =

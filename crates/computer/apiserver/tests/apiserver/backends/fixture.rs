@@ -1,6 +1,6 @@
-//! A server with a node that only forwards connections, and something to reach behind it.
+//! Test fixture: an API server, a fake node that forwards connections, and an echo backend.
 
-use crate::support::{self, Running, post, send};
+use crate::support::{self, TestServer, post, send};
 use apimachinery::auth::GROUP_NODES;
 use apiserver::registry;
 use apiserver::streams::{StreamOptions, TunnelHub};
@@ -20,25 +20,25 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
-/// The address of the only Pod, as the objects tell it. The node forwards any address to this host.
-pub(super) const POD: &str = "10.1.0.7";
+/// The Pod's IP in the API objects. The fake node forwards every address to localhost.
+pub(super) const POD_IP: &str = "10.1.0.7";
 const NODE: &str = "n";
 
-/// A server that listens and takes tunnels.
-pub(super) async fn start() -> Running {
+/// Starts a server that accepts node tunnels.
+pub(super) async fn start() -> TestServer {
     let hub = TunnelHub::new(StreamOptions::default());
     let registry = registry::Options { nodes: Some(hub.clone()), ..registry::Options::default() };
     let builder = support::builder_with(apiserver::Options::default(), registry).await;
     support::start_with(builder.node_tunnel(Arc::new(hub))).await
 }
 
-/// A connection to the server over which HTTP/1.1 is spoken.
+/// Opens an HTTP/1.1 connection to the server.
 pub(super) async fn connect(
-    running: &Running,
+    env: &TestServer,
     credential: &ClientCredential,
 ) -> hyper::client::conn::http1::SendRequest<Empty<Bytes>> {
     let mut roots = rustls::RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(running.authority().as_bytes()).unwrap()).unwrap();
+    roots.add(CertificateDer::from_pem_slice(env.ca_pem().as_bytes()).unwrap()).unwrap();
     let chain = vec![CertificateDer::from_pem_slice(credential.certificate.as_bytes()).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(credential.key.as_bytes()).unwrap();
     let config = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
@@ -47,7 +47,7 @@ pub(super) async fn connect(
         .with_root_certificates(roots)
         .with_client_auth_cert(chain, key)
         .unwrap();
-    let tcp = TcpStream::connect(running.address).await.unwrap();
+    let tcp = TcpStream::connect(env.address).await.unwrap();
     let name = ServerName::try_from("localhost").unwrap();
     let tls = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, tcp).await.unwrap();
     let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tls)).await.unwrap();
@@ -55,28 +55,28 @@ pub(super) async fn connect(
     sender
 }
 
-/// A request for another protocol.
+/// Builds a protocol upgrade request.
 pub(super) fn upgrade(path: &str, protocol: &str) -> Request<Empty<Bytes>> {
     let request = Request::get(path).header(header::HOST, "localhost").header(header::CONNECTION, "Upgrade");
     request.header(header::UPGRADE, protocol).body(Empty::new()).unwrap()
 }
 
 /// Opens a node's tunnel, which forwards connections for as long as the server lives.
-pub(super) async fn node(running: &Running, cluster: &str) {
-    let credential = running.credential(cluster, &format!("system:node:{NODE}"), &[GROUP_NODES]).await;
-    let mut sender = connect(running, &credential).await;
+pub(super) async fn start_node(env: &TestServer, cluster: &str) {
+    let credential = env.credential(cluster, &format!("system:node:{NODE}"), &[GROUP_NODES]).await;
+    let mut sender = connect(env, &credential).await;
     let path = node_api::tunnel_path(cluster, NODE);
     let response = sender.send_request(upgrade(&path, node_api::tunnel::PROTOCOL)).await.unwrap();
     assert_eq!(response.status(), StatusCode::SWITCHING_PROTOCOLS);
     let tunnel = hyper::upgrade::on(response).await.unwrap();
-    let answer = service_fn(|mut request: Request<Incoming>| async move {
+    let service = service_fn(|mut request: Request<Incoming>| async move {
         if request.method() != Method::CONNECT {
             return Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(request.uri().to_string()))));
         }
         let port = request.uri().port_u16().unwrap();
         let Ok(mut backend) = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await else {
-            let why = format!("dial tcp {}: connect: connection refused", request.uri());
-            let status = apimachinery::status::ApiError::unavailable(why).to_status().to_string();
+            let error_text = format!("dial tcp {}: connect: connection refused", request.uri());
+            let status = apimachinery::status::ApiError::unavailable(error_text).to_status().to_string();
             let mut response = Response::new(Full::new(Bytes::from(status)));
             *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
             return Ok(response);
@@ -88,7 +88,7 @@ pub(super) async fn node(running: &Running, cluster: &str) {
         });
         Ok(Response::new(Full::default()))
     });
-    tokio::spawn(hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(tunnel, answer));
+    tokio::spawn(hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(tunnel, service));
 }
 
 /// A listener for a backend, and its port.
@@ -98,7 +98,7 @@ pub(super) async fn listen() -> (TcpListener, u16) {
     (listener, port)
 }
 
-/// Starts a backend that tells what it was asked; returns its port.
+/// Starts a backend that echoes each request as JSON. Returns its port.
 pub(super) async fn echo() -> u16 {
     let (listener, port) = listen().await;
     tokio::spawn(async move {
@@ -109,49 +109,49 @@ pub(super) async fn echo() -> u16 {
     port
 }
 
-/// Answers on one connection.
+/// Serves the echo backend on one connection.
 pub(super) async fn serve(connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
     let server = hyper::server::conn::http1::Builder::new();
-    let _ = server.serve_connection(TokioIo::new(connection), service_fn(told)).with_upgrades().await;
+    let _ = server.serve_connection(TokioIo::new(connection), service_fn(handle_echo)).with_upgrades().await;
 }
 
-async fn told(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
-    let answer = Response::builder().header("x-backend", "yes").header(header::ACCESS_CONTROL_ALLOW_ORIGIN, "*");
+async fn handle_echo(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+    let response = Response::builder().header("x-backend", "yes").header(header::ACCESS_CONTROL_ALLOW_ORIGIN, "*");
     if let Some(protocol) = request.headers().get(header::UPGRADE).cloned() {
         let upgrade = hyper::upgrade::on(&mut request);
         tokio::spawn(async move {
             let (mut from, mut to) = tokio::io::split(TokioIo::new(upgrade.await.unwrap()));
             let _ = tokio::io::copy(&mut from, &mut to).await;
         });
-        let answer = answer.status(StatusCode::SWITCHING_PROTOCOLS).header(header::CONNECTION, "Upgrade");
-        return Ok(answer.header(header::UPGRADE, protocol).body(Full::default()).unwrap());
+        let response = response.status(StatusCode::SWITCHING_PROTOCOLS).header(header::CONNECTION, "Upgrade");
+        return Ok(response.header(header::UPGRADE, protocol).body(Full::default()).unwrap());
     }
     if request.uri().path() == "/moved" {
-        return Ok(answer.status(302).header(header::LOCATION, "/here?a=b").body(Full::default()).unwrap());
+        return Ok(response.status(302).header(header::LOCATION, "/here?a=b").body(Full::default()).unwrap());
     }
     let (parts, body) = request.into_parts();
     let body = body.collect().await.unwrap().to_bytes();
     let text = |value: &header::HeaderValue| value.to_str().unwrap().to_owned();
     let headers: Vec<_> = parts.headers.iter().map(|(name, value)| (name.to_string(), text(value))).collect();
-    let told = json!({
+    let echoed = json!({
         "method": parts.method.as_str(), "uri": parts.uri.to_string(), "headers": headers,
         "body": String::from_utf8_lossy(&body),
     });
-    Ok(answer.header(header::CONTENT_TYPE, "application/json").body(Full::from(told.to_string())).unwrap())
+    Ok(response.header(header::CONTENT_TYPE, "application/json").body(Full::from(echoed.to_string())).unwrap())
 }
 
-/// The values of a header that the backend was sent.
-pub(super) fn sent<'a>(told: &'a Value, name: &str) -> Vec<&'a str> {
-    let headers = told["headers"].as_array().unwrap().iter();
+/// Returns the values of a header in an echoed request.
+pub(super) fn header_values<'a>(echoed: &'a Value, name: &str) -> Vec<&'a str> {
+    let headers = echoed["headers"].as_array().unwrap().iter();
     headers.filter(|header| header[0] == name).map(|header| header[1].as_str().unwrap()).collect()
 }
 
-/// A Pod `web` in `default` on the node, and a Service `web` whose port 80, `http`, leads to a port of it.
-pub(super) async fn objects(admin: &impl Transport, port: u16) {
+/// Creates the node, a Pod `web`, and a Service `web` whose ports target `port` on that Pod.
+pub(super) async fn create_objects(admin: &impl Transport, port: u16) {
     let core = "/api/v1/namespaces/default";
     let create = async |path: &str, object: Value| {
-        let answer = post(admin, path, object).await;
-        assert_eq!(answer.status, 201, "{}", answer.text());
+        let response = post(admin, path, object).await;
+        assert_eq!(response.status, 201, "{}", response.text());
     };
     create("/api/v1/nodes", json!({"metadata": {"name": NODE}})).await;
     let addresses = json!({"status": {"addresses": [{"type": "InternalIP", "address": "10.0.2.15"}]}});
@@ -159,7 +159,7 @@ pub(super) async fn objects(admin: &impl Transport, port: u16) {
     let container = json!({"name": "c", "image": "i", "ports": [{"containerPort": port}]});
     let pod = json!({"metadata": {"name": "web"}, "spec": {"nodeName": NODE, "containers": [container]}});
     create(&format!("{core}/pods"), pod).await;
-    let status = json!({"status": {"phase": "Running", "podIP": POD, "podIPs": [{"ip": POD}]}});
+    let status = json!({"status": {"phase": "Running", "podIP": POD_IP, "podIPs": [{"ip": POD_IP}]}});
     assert_eq!(send(admin, "PATCH", &format!("{core}/pods/web/status"), status).await.status, 200);
     let ports = json!([{"name": "http", "port": 80, "targetPort": port}, {"name": "https", "port": 443}]);
     create(&format!("{core}/services"), json!({"metadata": {"name": "web"}, "spec": {"ports": ports}})).await;
@@ -168,7 +168,7 @@ pub(super) async fn objects(admin: &impl Transport, port: u16) {
         "metadata": {"name": "web-1", "labels": {"kubernetes.io/service-name": "web"}},
         "addressType": "IPv4",
         "ports": [{"name": "http", "port": port}, {"name": "https", "port": port}],
-        "endpoints": [{"addresses": [POD], "conditions": {"ready": true}, "targetRef": target}],
+        "endpoints": [{"addresses": [POD_IP], "conditions": {"ready": true}, "targetRef": target}],
     });
     create("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", slice).await;
 }

@@ -1,7 +1,7 @@
 //! The `proxy` subresources.
 
-use super::stage::{self, connect, echo, sent, upgrade};
-use crate::support::{PATIENCE, enforce, get, send, send_with};
+use super::fixture::{self, connect, echo, header_values, upgrade};
+use crate::support::{TIMEOUT, create_policy, get, send, send_with};
 use apimachinery::auth::GROUP_MASTERS;
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
@@ -11,27 +11,29 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 const CORE: &str = "/api/v1/namespaces/default";
 
 #[tokio::test]
-async fn requests_reach_pods_as_they_are() {
-    let running = stage::start().await;
-    stage::node(&running, "root").await;
-    let admin = running.admin("root").await;
+async fn requests_are_forwarded_to_pods_services_and_nodes() {
+    let env = fixture::start().await;
+    fixture::start_node(&env, "root").await;
+    let admin = env.admin("root").await;
     let port = echo().await;
-    stage::objects(&admin, port).await;
+    fixture::create_objects(&admin, port).await;
 
     for id in ["services/web:http", "services/http:web:80", "pods/web", &format!("pods/web:{port}")] {
         let path = format!("{CORE}/{id}/proxy/a//b%2Fc/?watch=1&x=%20");
         let headers = [("authorization", "Bearer secret"), ("x-remote-user", "me"), ("x-own", "1")];
-        // A bearer token is only looked at where there is no certificate.
-        let answer = send_with(&admin, "PUT", &path, &headers, Bytes::from_static(b"apiVersion: v1")).await;
-        assert_eq!(answer.status, 200, "{id}: {}", answer.text());
-        assert!(answer.headers.contains_key("x-backend"));
-        assert!(!answer.headers.contains_key("access-control-allow-origin"));
-        let told = answer.json();
-        assert_eq!((&told["method"], &told["uri"]), (&"PUT".into(), &"/a//b%2Fc/?watch=1&x=%20".into()));
-        assert_eq!(told["body"], "apiVersion: v1", "bodies are not read");
-        assert_eq!(sent(&told, "x-own"), ["1"]);
-        assert_eq!(sent(&told, "x-forwarded-uri"), [format!("{CORE}/{id}/proxy/a//b%2Fc/")]);
-        assert!(sent(&told, "authorization").is_empty() && sent(&told, "x-remote-user").is_empty());
+        // The client certificate takes precedence, so the invalid bearer token is ignored.
+        let response = send_with(&admin, "PUT", &path, &headers, Bytes::from_static(b"apiVersion: v1")).await;
+        assert_eq!(response.status, 200, "{id}: {}", response.text());
+        assert!(response.headers.contains_key("x-backend"));
+        assert!(!response.headers.contains_key("access-control-allow-origin"));
+        let echoed = response.json();
+        assert_eq!((&echoed["method"], &echoed["uri"]), (&"PUT".into(), &"/a//b%2Fc/?watch=1&x=%20".into()));
+        assert_eq!(echoed["body"], "apiVersion: v1", "the body is forwarded unparsed");
+        assert_eq!(header_values(&echoed, "x-own"), ["1"]);
+        assert_eq!(header_values(&echoed, "x-forwarded-uri"), [format!("{CORE}/{id}/proxy/a//b%2Fc/")]);
+        assert!(
+            header_values(&echoed, "authorization").is_empty() && header_values(&echoed, "x-remote-user").is_empty()
+        );
     }
 
     let root = get(&admin, &format!("{CORE}/services/web:http/proxy?a=b")).await;
@@ -42,24 +44,24 @@ async fn requests_reach_pods_as_they_are() {
     assert_eq!((moved.status, moved.headers["location"].to_str().unwrap()), (302, &*location));
 
     let large = "x".repeat(4 << 20);
-    let answer =
+    let response =
         send_with(&admin, "POST", &format!("{CORE}/services/web:http/proxy/"), &[], large.clone().into()).await;
-    assert_eq!((answer.status, answer.json()["body"].as_str().map(str::len)), (200, Some(large.len())));
+    assert_eq!((response.status, response.json()["body"].as_str().map(str::len)), (200, Some(large.len())));
 
     let health = get(&admin, "/api/v1/nodes/n/proxy/healthz?verbose").await;
     assert_eq!((health.status, &*health.text()), (200, "/kubelet/healthz?verbose"));
-    let answer = get(&admin, &format!("/api/v1/nodes/n:{port}/proxy/x")).await;
-    assert_eq!((answer.status, &answer.json()["uri"]), (200, &"/x".into()));
+    let response = get(&admin, &format!("/api/v1/nodes/n:{port}/proxy/x")).await;
+    assert_eq!((response.status, &response.json()["uri"]), (200, &"/x".into()));
 }
 
 #[tokio::test]
-async fn what_cannot_be_reached_says_so() {
-    let running = stage::start().await;
-    stage::node(&running, "root").await;
-    let admin = running.admin("root").await;
-    let (listener, port) = stage::listen().await;
+async fn unreachable_backends_return_errors() {
+    let env = fixture::start().await;
+    fixture::start_node(&env, "root").await;
+    let admin = env.admin("root").await;
+    let (listener, port) = fixture::listen().await;
     drop(listener);
-    stage::objects(&admin, port).await;
+    fixture::create_objects(&admin, port).await;
     for (id, status, message) in [
         ("services/none", 404, "services \"none\" not found"),
         ("services/web", 503, "no endpoints available for service \"web\""),
@@ -69,76 +71,81 @@ async fn what_cannot_be_reached_says_so() {
         ("pods/none", 404, "pods \"none\" not found"),
         ("pods/web:http", 503, "error trying to reach service: dial tcp: lookup tcp/http: unknown port"),
     ] {
-        let answer = get(&admin, &format!("{CORE}/{id}/proxy/")).await;
-        assert_eq!((answer.status, answer.json()["message"].as_str()), (status, Some(message)), "{id}");
+        let response = get(&admin, &format!("{CORE}/{id}/proxy/")).await;
+        assert_eq!((response.status, response.json()["message"].as_str()), (status, Some(message)), "{id}");
     }
     for id in ["none", "none:80"] {
-        let answer = get(&admin, &format!("/api/v1/nodes/{id}/proxy/")).await;
-        assert_eq!((answer.status, answer.json()["message"].as_str()), (404, Some("nodes \"none\" not found")), "{id}");
+        let response = get(&admin, &format!("/api/v1/nodes/{id}/proxy/")).await;
+        assert_eq!(
+            (response.status, response.json()["message"].as_str()),
+            (404, Some("nodes \"none\" not found")),
+            "{id}"
+        );
     }
     assert_eq!(send(&admin, "POST", "/api/v1/nodes", json!({"metadata": {"name": "silent"}})).await.status, 201);
-    let answer = get(&admin, "/api/v1/nodes/silent/proxy/healthz").await;
-    let why = "error dialing backend: node \"silent\" has no connection to its cluster";
-    assert_eq!((answer.status, answer.json()["message"].as_str()), (503, Some(why)));
-    let answer = get(&admin, &format!("{CORE}/services/web:http/proxy/")).await;
-    let why = format!("error trying to reach service: dial tcp {}:{port}: connect: connection refused", stage::POD);
-    assert_eq!((answer.status, answer.json()["message"].as_str()), (503, Some(&*why)));
+    let response = get(&admin, "/api/v1/nodes/silent/proxy/healthz").await;
+    let error_text = "error dialing backend: node \"silent\" has no connection to its cluster";
+    assert_eq!((response.status, response.json()["message"].as_str()), (503, Some(error_text)));
+    let response = get(&admin, &format!("{CORE}/services/web:http/proxy/")).await;
+    let error_text =
+        format!("error trying to reach service: dial tcp {}:{port}: connect: connection refused", fixture::POD_IP);
+    assert_eq!((response.status, response.json()["message"].as_str()), (503, Some(&*error_text)));
 
-    let nobody = running.user("root", "nobody", &[]).await;
-    let answer = get(&nobody, &format!("{CORE}/services/web:http/proxy/x")).await;
-    assert_eq!(answer.status, 403);
-    let message = answer.json()["message"].as_str().unwrap().to_owned();
+    let unprivileged = env.user("root", "eve", &[]).await;
+    let response = get(&unprivileged, &format!("{CORE}/services/web:http/proxy/x")).await;
+    assert_eq!(response.status, 403);
+    let message = response.json()["message"].as_str().unwrap().to_owned();
     assert!(message.contains("cannot get resource \"services/proxy\""), "{message}");
-    let answer = send(&nobody, "OPTIONS", &format!("{CORE}/services/web:http/proxy/x"), Value::Null).await;
-    assert_eq!(answer.status, 403);
+    let response = send(&unprivileged, "OPTIONS", &format!("{CORE}/services/web:http/proxy/x"), Value::Null).await;
+    assert_eq!(response.status, 403);
 }
 
 #[tokio::test]
-async fn protocols_are_switched_through_the_proxy() {
-    let running = stage::start().await;
-    stage::node(&running, "root").await;
+async fn upgrades_pass_through_the_proxy() {
+    let env = fixture::start().await;
+    fixture::start_node(&env, "root").await;
     let port = echo().await;
-    stage::objects(&running.admin("root").await, port).await;
-    let credential = running.credential("root", "admin", &[GROUP_MASTERS]).await;
-    let mut sender = connect(&running, &credential).await;
+    fixture::create_objects(&env.admin("root").await, port).await;
+    let credential = env.credential("root", "admin", &[GROUP_MASTERS]).await;
+    let mut sender = connect(&env, &credential).await;
     let path = format!("{CORE}/services/web:http/proxy/socket");
     let response = sender.send_request(upgrade(&path, "websocket")).await.unwrap();
     assert_eq!((response.status().as_u16(), &response.headers()["upgrade"]), (101, &"websocket".parse().unwrap()));
     let mut socket = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
-    let talk = async {
+    let exchange = async {
         for text in ["hello", "again"] {
             socket.write_all(text.as_bytes()).await.unwrap();
-            let mut heard = vec![0; text.len()];
-            socket.read_exact(&mut heard).await.unwrap();
-            assert_eq!(heard, text.as_bytes());
+            let mut received = vec![0; text.len()];
+            socket.read_exact(&mut received).await.unwrap();
+            assert_eq!(received, text.as_bytes());
         }
         socket.shutdown().await.unwrap();
-        assert_eq!(socket.read(&mut [0; 1]).await.unwrap(), 0, "the end goes both ways");
+        assert_eq!(socket.read(&mut [0; 1]).await.unwrap(), 0, "EOF propagates in both directions");
     };
-    tokio::time::timeout(PATIENCE, talk).await.unwrap();
+    tokio::time::timeout(TIMEOUT, exchange).await.unwrap();
 }
 
-/// Proxies are connections, which policies may refuse.
+/// Proxy requests are `CONNECT` operations, which admission policies can deny.
 #[tokio::test]
 async fn proxies_are_subject_to_admission() {
-    let running = stage::start().await;
-    stage::node(&running, "root").await;
-    let admin = running.admin("root").await;
-    stage::objects(&admin, echo().await).await;
+    let env = fixture::start().await;
+    fixture::start_node(&env, "root").await;
+    let admin = env.admin("root").await;
+    fixture::create_objects(&admin, echo().await).await;
     let resources = ["nodes/proxy", "pods/proxy", "services/proxy"];
     let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CONNECT"], "resources": resources});
     let validation =
         json!({"expression": "!object.path.startsWith('/secret')", "messageExpression": "string(object.kind)"});
     let spec = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [validation]});
-    enforce(&admin, "paths", spec, &["Deny"]).await;
-    for (place, kind) in [
+    create_policy(&admin, "paths", spec, &["Deny"]).await;
+    for (path, kind) in [
         (format!("{CORE}/services/web:http"), "ServiceProxyOptions"),
         (format!("{CORE}/pods/web"), "PodProxyOptions"),
         ("/api/v1/nodes/n".to_owned(), "NodeProxyOptions"),
     ] {
-        assert_eq!(get(&admin, &format!("{place}/proxy/open")).await.status, 200, "{place}");
-        let refused = get(&admin, &format!("{place}/proxy/secret/x")).await;
-        let message = refused.json()["message"].as_str().unwrap().to_owned();
-        assert!(refused.status == 422 && message.ends_with(&format!("denied request: {kind}")), "{place}: {message}");
+        assert_eq!(get(&admin, &format!("{path}/proxy/open")).await.status, 200, "{path}");
+        let rejected = get(&admin, &format!("{path}/proxy/secret/x")).await;
+        let message = rejected.json()["message"].as_str().unwrap().to_owned();
+        assert!(rejected.status == 422 && message.ends_with(&format!("denied request: {kind}")), "{path}: {message}");
     }
 }
