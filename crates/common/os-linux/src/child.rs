@@ -1,4 +1,4 @@
-//! Children that end with whoever started them, and stay within limits.
+//! Child processes that have resource limits and die with their parent.
 
 #[cfg(test)]
 mod tests;
@@ -9,14 +9,17 @@ use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-/// What a child may take. Each is a limit of the kernel, which children of the child inherit.
+#[allow(deprecated)]
+pub use crate::deprecated::forget;
+
+/// Resource limits of a child process. Its descendants inherit them.
 #[derive(Debug, Default)]
 pub struct ChildLimits {
-    /// Processor time of each process, in seconds.
+    /// CPU time of each process, in seconds.
     pub cpu_seconds: Option<u64>,
     /// Private memory of each process, in bytes.
     pub data_bytes: Option<u64>,
-    /// Processes and threads of the user together.
+    /// Total number of the user's processes and threads.
     pub processes: Option<u64>,
     /// Length of each file that is written, in bytes.
     pub file_bytes: Option<u64>,
@@ -24,11 +27,11 @@ pub struct ChildLimits {
     pub cgroup: Option<OwnedFd>,
 }
 
-/// Has the child killed when the thread ends that starts it, keeps it within `limits`, and lets it leave no core file.
+/// Applies `limits` to the child, disables its core dumps, and kills it when the spawning thread exits.
 pub fn confine(command: &mut Command, limits: ChildLimits) {
     let prepare = move || {
         rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
-        crate::turns::interrupt_as_usual()?;
+        crate::sched::reset_policy()?;
         if let Some(group) = &limits.cgroup {
             rustix::io::write(group, b"0")?;
         }
@@ -46,8 +49,8 @@ pub fn confine(command: &mut Command, limits: ChildLimits) {
     }
 }
 
-/// Has the kernel forget every child as it ends, also those that this process inherits. Nobody can wait for one then.
-pub fn forget() {
+/// Makes the kernel reap all children, including adopted orphans. Waiting for a child fails afterwards.
+pub fn reap_automatically() {
     // SAFETY: no handler runs; the signal is ignored, which changes no memory of this process.
     #[allow(unsafe_code)]
     unsafe {
@@ -55,9 +58,9 @@ pub fn forget() {
     }
 }
 
-/// Never above what is allowed already, which only root could raise.
-fn limit(resource: Resource, most: Option<u64>) -> io::Result<()> {
-    let Some(most) = most else { return Ok(()) };
-    let most = rustix::process::getrlimit(resource).maximum.map_or(most, |allowed| allowed.min(most));
-    Ok(rustix::process::setrlimit(resource, Rlimit { current: Some(most), maximum: Some(most) })?)
+/// Sets a limit, capped at the current hard limit, which only root can raise.
+fn limit(resource: Resource, max: Option<u64>) -> io::Result<()> {
+    let Some(max) = max else { return Ok(()) };
+    let max = rustix::process::getrlimit(resource).maximum.map_or(max, |allowed| allowed.min(max));
+    Ok(rustix::process::setrlimit(resource, Rlimit { current: Some(max), maximum: Some(max) })?)
 }

@@ -1,4 +1,4 @@
-//! Walls around a process that is being made: forks, namespaces of its own, mounts that it cannot write.
+//! Primitives for sandboxing a process: fork, namespaces, privileges, mount attributes and seccomp.
 
 #[cfg(test)]
 mod tests;
@@ -17,6 +17,9 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
+#[allow(deprecated)]
+pub use crate::deprecated::{give_up_privileges, show_instead};
+
 /// Which side of a [`fork`] this is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fork {
@@ -26,13 +29,13 @@ pub enum Fork {
     Child,
 }
 
-/// Makes a copy of this process, which must have no other thread: a lock that one held would stay locked in the copy.
+/// Forks this process. It must be single-threaded, because another thread's locks would stay held in the child.
 ///
 /// # Errors
-/// When this process has more threads, or the kernel makes no more processes.
+/// When the process has several threads, or `fork` fails.
 pub fn fork() -> io::Result<Fork> {
-    one_thread()?;
-    // SAFETY: this thread is the only one, so nothing in the copy is left half done.
+    ensure_single_threaded()?;
+    // SAFETY: there is only one thread, so the child's state is consistent.
     #[allow(unsafe_code)]
     let pid = unsafe { libc::fork() };
     match pid {
@@ -41,47 +44,51 @@ pub fn fork() -> io::Result<Fork> {
     }
 }
 
-/// Moves this process, which must have no other thread, into new namespaces; of a process namespace, its children.
+/// Moves this single-threaded process into new namespaces. A new PID namespace applies only to its children.
 ///
 /// # Errors
-/// When this process has more threads, or the kernel refuses, as it does without `CAP_SYS_ADMIN` and a user namespace.
+/// When the process has several threads, or has neither `CAP_SYS_ADMIN` nor a new user namespace.
 pub fn unshare(flags: UnshareFlags) -> io::Result<()> {
-    one_thread()?;
-    // SAFETY: unsharing the table of descriptors is what can break others, and there is no other thread.
+    ensure_single_threaded()?;
+    // SAFETY: unsharing the descriptor table can only break other threads, and there are none.
     #[allow(unsafe_code)]
     unsafe { rustix::thread::unshare_unsafe(flags) }.map_err(Into::into)
 }
 
-fn one_thread() -> io::Result<()> {
-    // Changes nothing, and is refused to a process with more threads; see unshare(2).
+fn ensure_single_threaded() -> io::Result<()> {
+    // Unsharing CLONE_THREAD has no effect, and fails in a multithreaded process; see unshare(2).
     let check = UnshareFlags::from_bits_retain(libc::CLONE_THREAD.cast_unsigned());
     // SAFETY: it changes nothing.
     #[allow(unsafe_code)]
-    let alone = match unsafe { rustix::thread::unshare_unsafe(check) } {
+    let single_threaded = match unsafe { rustix::thread::unshare_unsafe(check) } {
         Ok(()) => true,
         Err(Errno::INVAL) => false,
-        // A filter of system calls may not let it through.
+        // A seccomp filter may deny the call.
         Err(_) => std::fs::read_dir("/proc/self/task")?.count() == 1,
     };
-    if alone { Ok(()) } else { Err(io::Error::other("this process has several threads, and only one is allowed here")) }
+    if single_threaded {
+        Ok(())
+    } else {
+        Err(io::Error::other("this process has several threads, and only one is allowed here"))
+    }
 }
 
-/// Gives up every privilege, for this thread and for whatever program it becomes: root becomes the user and group, and
-/// anybody loses the capabilities that a user namespace gave. To be called while there is one thread.
+/// Drops all capabilities and sets `no_new_privs`. Root also switches to `uid` and `gid`. The process must be
+/// single-threaded.
 ///
 /// # Errors
-/// When the kernel refuses, after which the process must end.
-pub fn give_up_privileges(uid: u32, gid: u32) -> io::Result<()> {
-    one_thread()?;
+/// When a system call fails. The process must then exit.
+pub fn drop_privileges(uid: u32, gid: u32) -> io::Result<()> {
+    ensure_single_threaded()?;
     become_user(uid, gid, &[], CapabilitySet::empty())?;
     Ok(rustix::thread::set_no_new_privs(true)?)
 }
 
-/// Becomes a user, if this is root, and keeps no capability but these, for this thread and for whatever program it becomes.
-/// To be called while there is one thread.
+/// Drops all capabilities except `keep`, also across `exec`. Root also switches to the given user and groups. The
+/// process must be single-threaded.
 ///
 /// # Errors
-/// When the kernel refuses, after which the process must end.
+/// When a system call fails. The process must then exit.
 pub fn become_user(uid: u32, gid: u32, groups: &[u32], keep: CapabilitySet) -> io::Result<()> {
     for capability in (0..u64::BITS).map(|number| CapabilitySet::from_bits_retain(1 << number)) {
         if keep.contains(capability) {
@@ -89,8 +96,8 @@ pub fn become_user(uid: u32, gid: u32, groups: &[u32], keep: CapabilitySet) -> i
         }
         match rustix::thread::remove_capability_from_bounding_set(capability) {
             Ok(()) => {}
-            Err(Errno::INVAL) => break, // The kernel knows no more of them.
-            // Without privileges there is nothing to give up.
+            Err(Errno::INVAL) => break, // Past the kernel's last capability.
+            // An unprivileged process has no capabilities to drop.
             Err(Errno::PERM) if !rustix::process::geteuid().is_root() => break,
             Err(error) => return Err(error.into()),
         }
@@ -110,25 +117,25 @@ pub fn become_user(uid: u32, gid: u32, groups: &[u32], keep: CapabilitySet) -> i
 /// Makes the mount at `path` and all below it read-only, or writable again.
 ///
 /// # Errors
-/// When `path` is no mount point or the kernel refuses.
+/// When `path` is not a mount point, or `mount_setattr` fails.
 pub fn set_read_only(path: &Path, read_only: bool) -> io::Result<()> {
     let path = CString::new(path.as_os_str().as_bytes())?;
     let flag = libc::MOUNT_ATTR_RDONLY;
     change_mount(CWD, &path, libc::AT_RECURSIVE, if read_only { (flag, 0) } else { (0, flag) })
 }
 
-/// Makes one mount read-only, and none below it. It may be one that is not to be seen anywhere yet.
+/// Makes one mount read-only, without its submounts. The mount may be detached.
 ///
 /// # Errors
-/// When the descriptor is not of a mount's root or the kernel refuses.
+/// When the descriptor is not the root of a mount, or `mount_setattr` fails.
 pub fn make_read_only(mount: impl AsFd) -> io::Result<()> {
     change_mount(mount.as_fd(), c"", libc::AT_EMPTY_PATH, (libc::MOUNT_ATTR_RDONLY, 0))
 }
 
-/// Makes devices that are files of a mount, or of one below it, unusable there.
+/// Sets `nodev` on a mount and its submounts.
 ///
 /// # Errors
-/// When the descriptor is not of a mount's root or the kernel refuses.
+/// When the descriptor is not the root of a mount, or `mount_setattr` fails.
 pub fn forbid_devices(mount: impl AsFd) -> io::Result<()> {
     change_mount(mount.as_fd(), c"", libc::AT_EMPTY_PATH | libc::AT_RECURSIVE, (libc::MOUNT_ATTR_NODEV, 0))
 }
@@ -140,7 +147,7 @@ pub(crate) fn change_mount(
     (set, clear): (u64, u64),
 ) -> io::Result<()> {
     let attributes = libc::mount_attr { attr_set: set, attr_clr: clear, propagation: 0, userns_fd: 0 };
-    // SAFETY: the path ends in NUL, the structure is as long as said, and both live until the call returns.
+    // SAFETY: the path is NUL-terminated, the size matches the struct, and both outlive the call.
     #[allow(unsafe_code)]
     let result = unsafe {
         libc::syscall(
@@ -155,49 +162,47 @@ pub(crate) fn change_mount(
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Installs a filter of system calls, for this thread and whatever program it becomes. Each instruction is a `sock_filter` of
-/// the kernel: code, the two jumps, and the number.
+/// Installs a seccomp filter on this thread. Each instruction has the fields of `sock_filter`: `(code, jt, jf, k)`.
 ///
 /// # Errors
-/// When the kernel refuses, as it does without `CAP_SYS_ADMIN` unless new privileges are forbidden.
+/// When the filter is invalid, or the thread has neither `CAP_SYS_ADMIN` nor `no_new_privs`.
 pub fn filter_system_calls(program: impl IntoIterator<Item = (u16, u8, u8, u32)>) -> io::Result<()> {
     let mut filter: Vec<libc::sock_filter> =
         program.into_iter().map(|(code, jt, jf, k)| libc::sock_filter { code, jt, jf, k }).collect();
     let length = u16::try_from(filter.len()).map_err(io::Error::other)?;
     let program = libc::sock_fprog { len: length, filter: filter.as_mut_ptr() };
-    // SAFETY: the program is as long as said and lives until the call returns; the kernel checks and copies it.
+    // SAFETY: the length matches the program, which outlives the call. The kernel validates and copies it.
     #[allow(unsafe_code)]
     let result = unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &raw const program) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Lets the program of `command`, and nobody else, find the content of one directory in place of another's.
+/// Runs `command` in a private mount namespace in which `source` is bind-mounted over `target`.
 ///
 /// # Errors
-/// When a path has a NUL character. What the kernel refuses is an error of the command's start.
-pub fn show_instead(command: &mut Command, content: &Path, place: &Path) -> io::Result<()> {
-    let [content, place] = [content, place].map(|path| CString::new(path.as_os_str().as_bytes()));
-    let (content, place) = (content?, place?);
+/// When a path contains a NUL byte. Mount errors are returned when the command is spawned.
+pub fn bind_mount_in_child(command: &mut Command, source: &Path, target: &Path) -> io::Result<()> {
+    let [source, target] = [source, target].map(|path| CString::new(path.as_os_str().as_bytes()));
+    let (source, target) = (source?, target?);
     let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
-    let own_ids = (!uid.is_root()).then(|| (format!("{uid} {uid} 1"), format!("{gid} {gid} 1")));
+    let id_maps = (!uid.is_root()).then(|| (format!("{uid} {uid} 1"), format!("{gid} {gid} 1")));
     let enter = move || {
         let mut namespaces = UnshareFlags::NEWNS;
-        namespaces.set(UnshareFlags::NEWUSER, own_ids.is_some());
+        namespaces.set(UnshareFlags::NEWUSER, id_maps.is_some());
         // SAFETY: a forked child has one thread.
         #[allow(unsafe_code)]
         unsafe { rustix::thread::unshare_unsafe(namespaces) }?;
-        if let Some((uid, gid)) = &own_ids {
+        if let Some((uid, gid)) = &id_maps {
             for (file, text) in [(c"uid_map", uid.as_str()), (c"setgroups", "deny"), (c"gid_map", gid)] {
-                let own = rustix::fs::openat(CWD, c"/proc/self", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-                let file = rustix::fs::openat(own, file, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())?;
+                let proc_self = rustix::fs::openat(CWD, c"/proc/self", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+                let file = rustix::fs::openat(proc_self, file, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())?;
                 rustix::io::write(file, text.as_bytes())?;
             }
         }
         mount_change(c"/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
-        Ok(mount_bind(content.as_c_str(), place.as_c_str())?)
+        Ok(mount_bind(source.as_c_str(), target.as_c_str())?)
     };
-    // SAFETY: the closure runs between fork and exec. It only makes system calls with texts that are ready, allocates
-    // nothing and takes no lock.
+    // SAFETY: the closure runs between fork and exec. It makes only system calls, and neither allocates nor locks.
     #[allow(unsafe_code)]
     unsafe {
         command.pre_exec(enter);
@@ -205,10 +210,10 @@ pub fn show_instead(command: &mut Command, content: &Path, place: &Path) -> io::
     Ok(())
 }
 
-/// Makes 127.0.0.1 work in a new network namespace.
+/// Brings up the loopback interface of the current network namespace.
 ///
 /// # Errors
-/// When the kernel refuses.
+/// When the caller lacks `CAP_NET_ADMIN`.
 pub fn raise_loopback() -> io::Result<()> {
     let socket = rustix::net::socket(AddressFamily::INET, SocketType::DGRAM, None)?;
     // SAFETY: all zeros is a valid value of this structure of integers.

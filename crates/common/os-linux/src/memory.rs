@@ -1,24 +1,26 @@
-//! Memory that this process holds and does not use. glibc's allocator keeps it; other allocators look after themselves.
+//! Limits the free memory that glibc's allocator retains. Has no effect with other C libraries.
 
-/// Has the threads of this process share at most that many heaps, before it starts any. With one for each thread, what one
-/// of them frees is of no use to the others.
+#[allow(deprecated)]
+pub use crate::deprecated::give_back;
+
+/// Limits the number of malloc arenas, so that threads reuse each other's freed memory. Call it before spawning
+/// threads.
 pub fn limit_heaps(heaps: usize) {
     #[cfg(target_env = "gnu")]
     {
         let heaps = i32::try_from(heaps).unwrap_or(i32::MAX);
-        // SAFETY: it takes a number and sets a number.
+        // SAFETY: mallopt takes only integers.
         #[allow(unsafe_code)]
-        let _taken = unsafe { libc::mallopt(libc::M_ARENA_MAX, heaps) };
+        let _accepted = unsafe { libc::mallopt(libc::M_ARENA_MAX, heaps) };
     }
     #[cfg(not(target_env = "gnu"))]
     let _ = heaps;
 }
 
-/// Gives every page that nobody uses back to the kernel. Takes some milliseconds for 100 MiB, in which other threads may
-/// wait for memory.
-pub fn give_back() {
+/// Returns free heap pages to the kernel. Takes a few milliseconds per 100 MiB, during which allocations may block.
+pub fn trim() {
     #[cfg(target_env = "gnu")]
-    // SAFETY: it takes a number, touches free memory only, and locks each heap meanwhile.
+    // SAFETY: malloc_trim locks each arena and touches only free memory.
     #[allow(unsafe_code)]
-    let _any = unsafe { libc::malloc_trim(0) };
+    let _released = unsafe { libc::malloc_trim(0) };
 }

@@ -1,22 +1,22 @@
-//! New namespaces that outlive whoever makes them: a file holds them.
+//! Creates namespaces that an open file or a bind mount can keep alive.
 
 use rustix::thread::UnshareFlags;
 use std::io;
 
-/// What a namespace has for itself.
+/// A type of namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Namespace {
-    /// Links, addresses, ports and rules.
+    /// Network interfaces, addresses, ports and firewall rules.
     Network,
-    /// Messages and memory between processes.
+    /// System V IPC objects and POSIX message queues.
     Ipc,
 }
 
-/// Does `work` in a new empty namespace, on a thread of its own. What that thread opens belongs to the new namespace;
-/// `/proc/thread-self/ns` has its file.
+/// Runs `work` on a dedicated thread in a new namespace, whose file is in `/proc/thread-self/ns`. Sockets that the
+/// thread opens belong to that namespace.
 ///
 /// # Errors
-/// When the kernel refuses a namespace, as it does without `CAP_SYS_ADMIN`, and those of `work`.
+/// When the caller lacks `CAP_SYS_ADMIN`, or `work` fails.
 pub fn within_new<T: Send>(kind: Namespace, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     let flags = match kind {
         Namespace::Network => UnshareFlags::NEWNET,
@@ -25,8 +25,7 @@ pub fn within_new<T: Send>(kind: Namespace, work: impl FnOnce() -> io::Result<T>
     let done = std::thread::scope(|scope| {
         scope
             .spawn(move || {
-                // SAFETY: only a namespace is unshared, by a thread that ends here. File descriptors stay shared, so none
-                // that another thread uses can change its meaning.
+                // SAFETY: this short-lived thread unshares only a namespace. The descriptor table stays shared.
                 #[allow(unsafe_code)]
                 unsafe { rustix::thread::unshare_unsafe(flags) }?;
                 work()

@@ -1,6 +1,7 @@
-//! Processes that outlive whoever started them: spawned in a session of their own, known later by
-//! process id *and* start time, signalled and waited for through a pidfd so that a reused id can
-//! never be hit.
+//! Detached processes that outlive their parent.
+//!
+//! Each runs in its own session and is identified by PID and start time. Signals and waits use a pidfd, so they are
+//! safe against PID reuse.
 
 #[cfg(test)]
 mod tests;
@@ -19,8 +20,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-/// Names one process for the life of the running system: ids are reused, an id together with a
-/// start time is not.
+/// Identifies a process within one boot. A PID can be reused, but not with the same start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProcessId {
     /// Process id.
@@ -32,16 +32,16 @@ pub struct ProcessId {
 /// Limits of a detached process.
 #[derive(Clone, Copy, Debug)]
 pub struct DetachedOptions {
-    /// No file that the process writes grows beyond this; a write past it fails.
+    /// The file size limit (`RLIMIT_FSIZE`). Writes beyond it fail.
     pub max_file_bytes: u64,
 }
 
-/// How a child ended.
+/// The exit status of a child.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
     /// It exited with this code.
     Exited(i32),
-    /// This signal ended it.
+    /// It was killed by this signal.
     Signalled(i32),
 }
 
@@ -54,7 +54,7 @@ impl std::fmt::Display for Ended {
     }
 }
 
-/// A hold on one process that cannot come to mean another.
+/// A handle to a process, backed by a pidfd.
 #[derive(Debug)]
 pub struct Process {
     id: ProcessId,
@@ -62,11 +62,10 @@ pub struct Process {
 }
 
 impl Process {
-    /// Takes hold of a running process. `None` means verified gone: no such process, a zombie, or
-    /// the id belongs to another process by now.
+    /// Opens a running process. Returns `None` if it has exited or its PID has been reused.
     ///
     /// # Errors
-    /// When it cannot be told.
+    /// When its state cannot be determined.
     pub fn open(id: ProcessId) -> io::Result<Option<Self>> {
         let Some(pid) = i32::try_from(id.pid).ok().and_then(Pid::from_raw) else {
             return Ok(None);
@@ -76,22 +75,22 @@ impl Process {
             Err(Errno::SRCH) => return Ok(None),
             Err(error) => return Err(error.into()),
         };
-        // The descriptor is held, so if the start time matches now it is the process that was meant.
+        // Check the start time after opening the pidfd, which rules out PID reuse.
         if stat(id.pid)?.is_none_or(|stat| stat.start_ticks != id.start_ticks) {
             return Ok(None);
         }
-        // What `/proc` calls a zombie may have other threads that still run; the descriptor knows.
+        // A zombie in /proc may still have running threads, so poll the pidfd instead.
         let process = Self { id, pidfd };
         Ok(if process.wait_ended(Duration::ZERO)? { None } else { Some(process) })
     }
 
-    /// Which process it is.
+    /// Returns the PID and start time.
     #[must_use]
     pub fn id(&self) -> ProcessId {
         self.id
     }
 
-    /// Sends SIGTERM; a process that has ended is a success.
+    /// Sends SIGTERM. Succeeds if the process has already exited.
     ///
     /// # Errors
     /// When the signal is not allowed.
@@ -99,7 +98,7 @@ impl Process {
         self.signal(Signal::TERM)
     }
 
-    /// Sends SIGHUP, on which servers read their configuration anew; a process that has ended is a success.
+    /// Sends SIGHUP, which makes servers reload their configuration. Succeeds if the process has already exited.
     ///
     /// # Errors
     /// When the signal is not allowed.
@@ -107,7 +106,7 @@ impl Process {
         self.signal(Signal::HUP)
     }
 
-    /// Sends SIGKILL; a process that has ended is a success.
+    /// Sends SIGKILL. Succeeds if the process has already exited.
     ///
     /// # Errors
     /// When the signal is not allowed.
@@ -122,10 +121,10 @@ impl Process {
         }
     }
 
-    /// Blocks until the process has ended, at most for `limit`; says whether it has.
+    /// Waits up to `limit` for the process to exit, and returns whether it has.
     ///
     /// # Errors
-    /// When it cannot be told.
+    /// When polling fails.
     pub fn wait_ended(&self, limit: Duration) -> io::Result<bool> {
         let timeout = Timespec::try_from(limit).map_err(io::Error::other)?;
         let mut fds = [PollFd::new(&self.pidfd, PollFlags::IN)];
@@ -136,24 +135,24 @@ impl Process {
         }
     }
 
-    /// Connects to the socket that the process has at `path` in its own file system, which others need not see.
+    /// Connects to the Unix socket at `path` within the process's root directory.
     ///
     /// # Errors
-    /// When the process has ended, this one may not look at it, or nobody listens there.
+    /// When the process has exited, access is denied, or the socket has no listener.
     pub fn connect(&self, path: &Path) -> io::Result<UnixStream> {
         let flags = OFlags::PATH | OFlags::CLOEXEC;
         let root = openat(CWD, format!("/proc/{}/root", self.id.pid), flags | OFlags::DIRECTORY, Mode::empty())?;
-        // Looked at while the process is held, so the root was its own.
+        // If the process is still alive, its PID was not reused and this is its root.
         if self.wait_ended(Duration::ZERO)? {
             return Err(io::ErrorKind::NotConnected.into());
         }
-        // No link there leads out of what the process itself sees.
+        // Symlinks must not escape that root.
         let inside = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
         let socket = openat2(&root, path, flags | OFlags::NOFOLLOW, Mode::empty(), inside)?;
         UnixStream::connect(format!("/proc/self/fd/{}", socket.as_raw_fd()))
     }
 
-    /// Collects the end of a process that has ended, if it is a child of this process.
+    /// Reaps the process and returns its status, if it is a child that has exited.
     #[must_use]
     pub fn reap(&self) -> Option<Ended> {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
@@ -169,8 +168,8 @@ impl AsFd for Process {
     }
 }
 
-/// Starts `command` in a session of its own, so that neither a terminal's hang-up nor the end of
-/// this process reaches it, and with no descriptor but the standard three. The caller sets standard input, output and error to files, never pipes.
+/// Starts `command` in a new session, so that it survives a terminal hangup and this process's exit. It inherits only
+/// the standard streams, which the caller must set to files rather than pipes.
 ///
 /// # Errors
 /// When the program cannot be started.
@@ -184,7 +183,7 @@ pub(crate) fn detach(command: &mut Command, options: DetachedOptions) {
     let limit = options.max_file_bytes;
     let prepare = move || {
         rustix::process::setsid()?;
-        crate::turns::interrupt_as_usual()?;
+        crate::sched::reset_policy()?;
         let limit = rustix::process::Rlimit { current: Some(limit), maximum: Some(limit) };
         rustix::process::setrlimit(rustix::process::Resource::Fsize, limit)?;
         ignore_signal(libc::SIGXFSZ)?;
@@ -201,7 +200,7 @@ pub(crate) fn detach(command: &mut Command, options: DetachedOptions) {
 pub(crate) fn spawn(command: &mut Command) -> io::Result<Process> {
     let child = command.spawn()?;
     let pid = child.id();
-    // Not yet reaped, so even if it has ended already its entry is there.
+    // The child has not been reaped, so its /proc entry exists even if it has exited.
     let start_ticks = stat(pid)?
         .map(|stat| stat.start_ticks)
         .ok_or_else(|| io::Error::other(format!("process {pid} vanished while it was being started")))?;
@@ -218,11 +217,11 @@ fn ignore_signal(signal: i32) -> io::Result<()> {
     if previous == libc::SIG_ERR { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Marks every descriptor of this process but the standard three to be closed when it becomes another program.
-/// Whatever it was itself started with, such as a lock of its parent's, must not live as long as that.
+/// Marks all descriptors except the standard streams close-on-exec, so that the next program does not keep inherited
+/// files or locks open.
 ///
 /// # Errors
-/// When the kernel refuses.
+/// When `close_range` fails.
 pub fn close_others_on_exec() -> io::Result<()> {
     // SAFETY: it only marks descriptors of the calling process, a forked child about to exec.
     #[allow(unsafe_code)]
@@ -230,10 +229,10 @@ pub fn close_others_on_exec() -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// When a process started, or `None` when there is none or only its zombie.
+/// Returns the start time of a process, or `None` if it does not exist or is a zombie.
 ///
 /// # Errors
-/// When it cannot be told.
+/// When `/proc` cannot be read.
 pub fn start_ticks(pid: u32) -> io::Result<Option<u64>> {
     Ok(stat(pid)?.filter(|stat| !matches!(stat.state, b'Z' | b'X' | b'x')).map(|stat| stat.start_ticks))
 }
@@ -241,7 +240,7 @@ pub fn start_ticks(pid: u32) -> io::Result<Option<u64>> {
 /// Identifies this boot of the system.
 ///
 /// # Errors
-/// When the kernel does not say.
+/// When `/proc` cannot be read.
 pub fn boot_id() -> io::Result<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
 }
@@ -256,9 +255,9 @@ pub fn find_by_argument(argument: &str) -> io::Result<Vec<ProcessId>> {
         let Some(pid) = entry?.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else {
             continue;
         };
-        // One that ends or hides meanwhile is not a match.
+        // Skip processes that have exited or are inaccessible.
         let Ok(arguments) = fs::read(format!("/proc/{pid}/cmdline")) else { continue };
-        if !arguments.split(|byte| *byte == 0).any(|one| one == argument.as_bytes()) {
+        if !arguments.split(|byte| *byte == 0).any(|candidate| candidate == argument.as_bytes()) {
             continue;
         }
         if let Some(start_ticks) = start_ticks(pid)? {
@@ -276,7 +275,7 @@ struct Stat {
 fn stat(pid: u32) -> io::Result<Option<Stat>> {
     match fs::read_to_string(format!("/proc/{pid}/stat")) {
         Ok(text) => parse_stat(&text).map(Some).ok_or_else(|| {
-            io::Error::new(io::ErrorKind::InvalidData, format!("/proc/{pid}/stat is not in the known form"))
+            io::Error::new(io::ErrorKind::InvalidData, format!("/proc/{pid}/stat has an unexpected format"))
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound || is_gone(&error) => Ok(None),
         Err(error) => Err(error),
@@ -298,11 +297,10 @@ fn parse_stat(text: &str) -> Option<Stat> {
     Some(Stat { state, start_ticks })
 }
 
-/// The signals without a meaning of their own, as glibc numbers them: `RTMIN` to `RTMAX`. Another C library may begin one
-/// later, but those who wait for them were mostly built with this one.
+/// `SIGRTMIN..=SIGRTMAX` as glibc defines them. musl starts one higher, but most receiving programs use glibc.
 pub const REAL_TIME_SIGNALS: RangeInclusive<i32> = 34..=64;
 
-/// One of [`REAL_TIME_SIGNALS`], to be sent and not to be handled.
+/// Converts a number in [`REAL_TIME_SIGNALS`] to a signal. Use it only for sending, not for installing a handler.
 pub fn real_time_signal(number: i32) -> Option<Signal> {
     // SAFETY: the kernel has this signal, and no handler is set for it here.
     #[allow(unsafe_code)]

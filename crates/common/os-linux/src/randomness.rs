@@ -1,4 +1,4 @@
-//! The kernel's random numbers in a machine that is the copy of another.
+//! Reseeds the kernel's random number generator in a VM that was restored from a snapshot.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -7,11 +7,11 @@ use std::os::fd::AsRawFd;
 /// `RNDRESEEDCRNG` of `linux/random.h`.
 const RESEED: libc::Ioctl = 0x5207;
 
-/// Mixes `secret` into the kernel's random numbers, which from here on depend on it. Two copies of one machine draw
-/// the same numbers until each has had a secret of its own.
+/// Mixes `secret` into the entropy pool and forces a reseed. Until then, VMs restored from the same snapshot generate
+/// the same numbers.
 ///
 /// # Errors
-/// When this process may not, or the kernel has no random numbers yet.
+/// When the caller lacks `CAP_SYS_ADMIN`, or the generator is not initialized.
 pub fn reseed(secret: &[u8]) -> io::Result<()> {
     let mut device = OpenOptions::new().write(true).open("/dev/urandom")?;
     device.write_all(secret)?;

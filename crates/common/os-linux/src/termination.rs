@@ -1,18 +1,18 @@
-//! The wish that this process ends, for programs that finish their work first and have no asynchronous runtime.
+//! Graceful shutdown signals for programs without an async runtime.
 
 use std::io;
 use std::mem::MaybeUninit;
 
-/// SIGTERM and SIGINT, which no longer end this process but are waited for.
+/// Receives SIGTERM and SIGINT synchronously instead of letting them kill the process.
 #[derive(Clone, Copy)]
 pub struct Termination(libc::sigset_t);
 
 impl Termination {
-    /// Keeps the signals for [`Termination::wait`]. Call it before the first thread starts: a thread that is older still
-    /// takes them as before.
+    /// Blocks the signals for [`Termination::wait`]. Call it before spawning threads, because existing threads keep
+    /// their signal mask.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// When `pthread_sigmask` fails.
     pub fn catch() -> io::Result<Self> {
         let mut set = MaybeUninit::uninit();
         // SAFETY: the set is written by `sigemptyset` before anything reads it, and outlives the calls. A blocked signal
@@ -28,7 +28,7 @@ impl Termination {
         if result == 0 { Ok(Self(set)) } else { Err(io::Error::from_raw_os_error(result)) }
     }
 
-    /// Blocks until somebody wants this process to end.
+    /// Blocks until SIGTERM or SIGINT arrives.
     pub fn wait(&self) {
         let mut signal = 0;
         // SAFETY: both pointers are to values of this function and the set is initialised.

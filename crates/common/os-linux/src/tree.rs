@@ -1,4 +1,4 @@
-//! Trees of files that others have made, which may be deeper than a stack is.
+//! Walks and removes untrusted directory trees of any depth, without recursion.
 
 #[cfg(test)]
 mod tests;
@@ -14,37 +14,36 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
-/// Removes a directory and everything in it. Unlike [`std::fs::remove_dir_all`] it takes neither stack nor descriptors for each
-/// level, so whoever fills the directory cannot end this process: what is deep inside is moved up first.
+/// Removes a directory tree. Unlike [`std::fs::remove_dir_all`], it uses a constant amount of stack and descriptors, so
+/// a deep tree cannot crash the process. It moves nested directories to the top first.
 ///
 /// # Errors
-/// When there is no such directory, and when something in it cannot be removed, such as what is mounted there.
+/// When the directory does not exist, or an entry such as a mount point cannot be removed.
 pub fn remove(path: &Path) -> io::Result<()> {
     remove_at(CWD, path)
 }
 
-/// As [`remove`], of a directory in one that is open, so that nobody can lead elsewhere meanwhile.
+/// Like [`remove`], but relative to an open directory, which prevents symlink races.
 ///
 /// # Errors
-/// As those of [`remove`].
-pub fn remove_at(above: impl AsFd, path: impl Arg + Copy) -> io::Result<()> {
-    let top = open(&above, path)?;
+/// See [`remove`].
+pub fn remove_at(parent: impl AsFd, path: impl Arg + Copy) -> io::Result<()> {
+    let top = open(&parent, path)?;
     let mut moved = 0;
     while clear(&top, &mut moved)? {}
-    Ok(unlinkat(above, path, AtFlags::REMOVEDIR)?)
+    Ok(unlinkat(parent, path, AtFlags::REMOVEDIR)?)
 }
 
-/// Bytes on the disk that a directory takes with everything in it, a file with several names once. What comes or goes
-/// meanwhile may count or not.
+/// Returns the disk usage of a tree in bytes, counting hard links once. Concurrent changes may be missed.
 ///
 /// # Errors
-/// As those of [`visit`].
+/// See [`visit`].
 pub fn size(path: &Path) -> io::Result<u64> {
     let (mut bytes, mut shared) = (0, HashSet::new());
     visit(path, |_, _, found| {
         let directory = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
         if directory || found.st_nlink == 1 || shared.insert((found.st_dev, found.st_ino)) {
-            // In units of 512 bytes, whatever the blocks of the file system are.
+            // st_blocks is always in units of 512 bytes.
             bytes += u64::try_from(found.st_blocks).unwrap_or_default() * 512;
         }
         Ok(())
@@ -52,46 +51,46 @@ pub fn size(path: &Path) -> io::Result<u64> {
     Ok(bytes)
 }
 
-/// Looks at everything in a directory: at each by the open directory that it is in and its name there. It takes one
-/// descriptor, however deep the directory is.
+/// Calls `visitor` with the parent directory, name and metadata of every entry in a tree. The number of open descriptors
+/// does not grow with depth.
 ///
 /// # Errors
-/// Those of `each`, when there is no such directory, and when a directory was moved that was just being looked at.
-pub fn visit(path: &Path, mut each: impl FnMut(&OwnedFd, &CStr, &Stat) -> io::Result<()>) -> io::Result<()> {
-    let mut here = open(CWD, path)?;
-    // The directories on the way, each with those in it that were not looked at yet.
-    let mut way = vec![(inode(&here)?, look(&here, &mut each)?)];
-    while let Some((_, names)) = way.last_mut() {
+/// When `visitor` fails, the directory does not exist, or a directory is moved during the walk.
+pub fn visit(path: &Path, mut visitor: impl FnMut(&OwnedFd, &CStr, &Stat) -> io::Result<()>) -> io::Result<()> {
+    let mut current = open(CWD, path)?;
+    // Each ancestor with its unvisited subdirectories.
+    let mut stack = vec![(inode(&current)?, visit_entries(&current, &mut visitor)?)];
+    while let Some((_, names)) = stack.last_mut() {
         if let Some(name) = names.pop() {
-            match open(&here, &*name) {
+            match open(&current, &*name) {
                 Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => {}
                 inner => {
-                    here = inner?;
-                    way.push((inode(&here)?, look(&here, &mut each)?));
+                    current = inner?;
+                    stack.push((inode(&current)?, visit_entries(&current, &mut visitor)?));
                 }
             }
             continue;
         }
-        way.pop();
-        if let Some((above, _)) = way.last() {
-            here = open(&here, c"..")?;
-            if inode(&here)? != *above {
-                return Err(io::Error::new(io::ErrorKind::Interrupted, "a directory was moved meanwhile"));
+        stack.pop();
+        if let Some((parent, _)) = stack.last() {
+            current = open(&current, c"..")?;
+            if inode(&current)? != *parent {
+                return Err(io::Error::new(io::ErrorKind::Interrupted, "a directory was moved during the walk"));
             }
         }
     }
     Ok(())
 }
 
-/// Device and number: a file, whatever its names are.
+/// Returns the device and inode number of a file.
 fn inode(file: &OwnedFd) -> Result<(u64, u64), Errno> {
     fstat(file).map(|found| (found.st_dev, found.st_ino))
 }
 
-/// Looks at what is in a directory, and names the directories among it.
-fn look(
+/// Visits the entries of one directory and returns the names of its subdirectories.
+fn visit_entries(
     directory: &OwnedFd,
-    each: &mut impl FnMut(&OwnedFd, &CStr, &Stat) -> io::Result<()>,
+    visitor: &mut impl FnMut(&OwnedFd, &CStr, &Stat) -> io::Result<()>,
 ) -> io::Result<Vec<CString>> {
     let mut directories = Vec::new();
     for entry in entries(directory)? {
@@ -100,7 +99,7 @@ fn look(
             Err(Errno::NOENT) => continue,
             found => found?,
         };
-        each(directory, &name, &found)?;
+        visitor(directory, &name, &found)?;
         if FileType::from_raw_mode(found.st_mode) == FileType::Directory {
             directories.push(name);
         }
@@ -108,11 +107,11 @@ fn look(
     Ok(directories)
 }
 
-fn open(above: impl AsFd, path: impl Arg) -> Result<OwnedFd, Errno> {
-    openat(above, path, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
+fn open(parent: impl AsFd, path: impl Arg) -> Result<OwnedFd, Errno> {
+    openat(parent, path, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
 }
 
-/// Removes what is in a directory, and moves up what is in its directories. Whether there was anything.
+/// Removes the entries of `top` and moves deeper directories up into it. Returns whether it had any entries.
 fn clear(top: &OwnedFd, moved: &mut u64) -> Result<bool, Errno> {
     let mut found = false;
     for entry in entries(top)? {
@@ -139,11 +138,11 @@ fn clear(top: &OwnedFd, moved: &mut u64) -> Result<bool, Errno> {
 }
 
 fn entries(directory: &OwnedFd) -> Result<impl Iterator<Item = Result<rustix::fs::DirEntry, Errno>>, Errno> {
-    let own = |name: &CStr| name == c"." || name == c"..";
-    Ok(Dir::read_from(directory)?.filter(move |entry| !entry.as_ref().is_ok_and(|entry| own(entry.file_name()))))
+    let is_dot = |name: &CStr| name == c"." || name == c"..";
+    Ok(Dir::read_from(directory)?.filter(move |entry| !entry.as_ref().is_ok_and(|entry| is_dot(entry.file_name()))))
 }
 
-/// Removes a file or an empty directory. `false`: there is something in it.
+/// Removes a file or an empty directory. Returns false if the directory is not empty.
 fn unlink(directory: &OwnedFd, name: &CStr) -> Result<bool, Errno> {
     let removed = match unlinkat(directory, name, AtFlags::empty()) {
         Err(Errno::ISDIR) => unlinkat(directory, name, AtFlags::REMOVEDIR),

@@ -1,11 +1,11 @@
-//! That limits hold, and that no child is left behind.
+//! Tests of resource limits and the parent-death signal.
 
 use super::{ChildLimits, confine};
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
 
 #[test]
-fn a_child_has_its_limits() {
+fn limits_apply_to_the_child() {
     let mut command = Command::new("sh");
     command.args(["-c", "ulimit -t; ulimit -f; ulimit -c"]).stdout(Stdio::piped());
     confine(&mut command, ChildLimits { cpu_seconds: Some(7), file_bytes: Some(1024), ..ChildLimits::default() });
@@ -14,7 +14,7 @@ fn a_child_has_its_limits() {
 }
 
 #[test]
-fn a_child_ends_with_the_thread_that_started_it() {
+fn child_is_killed_when_the_spawning_thread_exits() {
     let start = || {
         let mut command = Command::new("sh");
         command.args(["-c", "echo started; exec sleep 1000"]).stdout(Stdio::piped());
@@ -25,7 +25,7 @@ fn a_child_ends_with_the_thread_that_started_it() {
         (child, output)
     };
     let (mut child, mut output) = std::thread::spawn(start).join().unwrap();
-    // Its output ends only when it does.
+    // EOF arrives only when the child exits.
     assert_eq!(output.read_to_end(&mut Vec::new()).unwrap(), 0);
     assert!(!child.wait().unwrap().success());
 }

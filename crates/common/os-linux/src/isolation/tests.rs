@@ -1,11 +1,10 @@
-//! A test has many threads, so what is shown here is that these calls refuse it; the walls themselves are
-//! shown where they are used.
+//! Tests what a multithreaded test process can check. The crates that use the sandbox test the rest.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
 
 #[test]
-fn a_process_with_threads_is_neither_copied_nor_moved() {
+fn fork_and_unshare_reject_a_multithreaded_process() {
     let (stop, wait) = std::sync::mpsc::channel::<()>();
     let other = std::thread::spawn(move || wait.recv().is_err());
     assert!(fork().unwrap_err().to_string().contains("threads"));
@@ -15,23 +14,24 @@ fn a_process_with_threads_is_neither_copied_nor_moved() {
 }
 
 #[test]
-fn what_is_no_mount_point_stays_as_it_is() {
-    assert!(set_read_only(Path::new("/proc/self/status"), true).is_err());
-    assert!(set_read_only(Path::new("/no/such/place"), true).is_err());
+fn set_read_only_requires_a_mount_point() {
+    let errno = |path| Errno::from_io_error(&set_read_only(Path::new(path), true).unwrap_err()).unwrap();
+    assert!(matches!(errno("/proc/self/status"), Errno::INVAL | Errno::PERM));
+    assert!(matches!(errno("/no/such/path"), Errno::NOENT | Errno::PERM));
 }
 
 #[test]
-fn only_the_command_finds_another_content() {
+fn bind_mount_is_visible_only_to_the_child() {
     let root = std::env::temp_dir().join(format!("os-linux-instead-{}", std::process::id()));
-    let [content, place] = ["content", "place"].map(|name| root.join(name));
-    for (directory, text) in [(&content, "staged"), (&place, "real")] {
+    let [source, target] = ["source", "target"].map(|name| root.join(name));
+    for (directory, text) in [(&source, "staged"), (&target, "real")] {
         std::fs::create_dir_all(directory).unwrap();
         std::fs::write(directory.join("file"), text).unwrap();
     }
     let mut command = Command::new("cat");
-    show_instead(command.arg(place.join("file")), &content, &place).unwrap();
+    bind_mount_in_child(command.arg(target.join("file")), &source, &target).unwrap();
     let output = command.output().unwrap();
-    let real = std::fs::read_to_string(place.join("file")).unwrap();
+    let real = std::fs::read_to_string(target.join("file")).unwrap();
     std::fs::remove_dir_all(&root).unwrap();
     assert_eq!((output.stdout.as_slice(), real.as_str()), (b"staged".as_slice(), "real"));
 }

@@ -4,7 +4,7 @@
 use super::*;
 use std::process::Stdio;
 
-const LONG: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const OPTIONS: DetachedOptions = DetachedOptions { max_file_bytes: 4096 };
 
 fn quiet(program: &str, arguments: &[&str]) -> Command {
@@ -27,7 +27,7 @@ fn a_detached_process_has_its_own_session_and_is_known_by_start_time() {
 
     assert!(!process.wait_ended(Duration::ZERO).unwrap());
     process.terminate().unwrap();
-    assert!(process.wait_ended(LONG).unwrap());
+    assert!(process.wait_ended(TIMEOUT).unwrap());
     assert!(Process::open(id).unwrap().is_none(), "a zombie is gone");
     assert_eq!(process.reap(), Some(Ended::Signalled(libc::SIGTERM)));
     assert_eq!(process.reap(), None);
@@ -37,17 +37,17 @@ fn a_detached_process_has_its_own_session_and_is_known_by_start_time() {
 #[test]
 fn an_exit_code_is_collected() {
     let process = spawn_detached(&mut quiet("sh", &["-c", "exit 7"]), OPTIONS).unwrap();
-    assert!(process.wait_ended(LONG).unwrap());
+    assert!(process.wait_ended(TIMEOUT).unwrap());
     let ended = process.reap().unwrap();
     assert_eq!((ended, ended.to_string().as_str()), (Ended::Exited(7), "exited with code 7"));
 }
 
 #[test]
-fn files_are_capped_and_the_process_lives_on() {
+fn file_size_limit_does_not_kill_the_process() {
     let file = tempfile_path();
     let script = format!("head -c 100000 /dev/zero > '{}' 2>/dev/null; exit 3", file.display());
     let process = spawn_detached(&mut quiet("sh", &["-c", &script]), OPTIONS).unwrap();
-    assert!(process.wait_ended(LONG).unwrap());
+    assert!(process.wait_ended(TIMEOUT).unwrap());
     assert_eq!(process.reap(), Some(Ended::Exited(3)));
     let length = fs::metadata(&file).unwrap().len();
     fs::remove_file(&file).unwrap();
@@ -55,7 +55,7 @@ fn files_are_capped_and_the_process_lives_on() {
 }
 
 #[test]
-fn inherited_descriptors_end_here() {
+fn extra_descriptors_are_not_inherited() {
     use std::os::fd::AsRawFd;
     let file = fs::File::open("/dev/null").unwrap();
     rustix::io::fcntl_setfd(&file, rustix::io::FdFlags::empty()).unwrap();
@@ -63,7 +63,7 @@ fn inherited_descriptors_end_here() {
     let plain = quiet("sh", &["-c", &script]).status().unwrap();
     assert!(plain.success(), "a plain child inherits it");
     let process = spawn_detached(&mut quiet("sh", &["-c", &script]), OPTIONS).unwrap();
-    assert!(process.wait_ended(LONG).unwrap());
+    assert!(process.wait_ended(TIMEOUT).unwrap());
     assert_eq!(process.reap(), Some(Ended::Exited(1)));
 }
 
@@ -73,14 +73,14 @@ fn tempfile_path() -> std::path::PathBuf {
 
 #[test]
 fn processes_are_found_by_a_whole_argument() {
-    let mark = format!("{}.25", 100_000 + std::process::id());
-    let process = spawn_detached(&mut quiet("sleep", &[&mark]), OPTIONS).unwrap();
+    let marker = format!("{}.25", 100_000 + std::process::id());
+    let process = spawn_detached(&mut quiet("sleep", &[&marker]), OPTIONS).unwrap();
     // The child shows its own arguments only after exec, which `spawn` has waited for.
-    assert_eq!(find_by_argument(&mark).unwrap(), [process.id()]);
-    assert_eq!(find_by_argument(&mark[..mark.len() - 1]).unwrap(), []);
+    assert_eq!(find_by_argument(&marker).unwrap(), [process.id()]);
+    assert_eq!(find_by_argument(&marker[..marker.len() - 1]).unwrap(), []);
     process.kill().unwrap();
-    assert!(process.wait_ended(LONG).unwrap());
-    assert_eq!(find_by_argument(&mark).unwrap(), []);
+    assert!(process.wait_ended(TIMEOUT).unwrap());
+    assert_eq!(find_by_argument(&marker).unwrap(), []);
     assert_eq!(process.reap(), Some(Ended::Signalled(libc::SIGKILL)));
 }
 
@@ -94,7 +94,7 @@ fn a_program_name_may_hold_parentheses() {
 }
 
 #[test]
-fn this_boot_and_this_process_are_known() {
+fn boot_id_and_start_time_are_readable() {
     assert_eq!(boot_id().unwrap(), boot_id().unwrap());
     assert!(start_ticks(std::process::id()).unwrap().is_some());
     assert!(start_ticks(u32::MAX).unwrap().is_none());

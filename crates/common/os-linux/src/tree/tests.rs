@@ -3,14 +3,14 @@ use rustix::fs::{CWD, Mode, mkdirat, openat, renameat};
 use std::fs;
 
 #[test]
-fn a_tree_deeper_than_a_stack_is_removed() {
+fn deep_tree_is_removed_without_recursion() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("tree");
     fs::create_dir_all(path.join("wide/a/b")).unwrap();
     for number in 0..300 {
         fs::write(path.join(format!("wide/a/{number}")), "x").unwrap();
     }
-    // Not what it leads to.
+    // Symlinks must not be followed.
     fs::write(directory.path().join("kept"), "x").unwrap();
     std::os::unix::fs::symlink("..", path.join("wide/up")).unwrap();
     fs::create_dir(path.join("wide/.removed-1")).unwrap();
@@ -21,7 +21,7 @@ fn a_tree_deeper_than_a_stack_is_removed() {
         renameat(&top, "deep", &top, "next/deep").unwrap();
         renameat(&top, "next", &top, "deep").unwrap();
     }
-    // A stack that the depth would fill.
+    // Recursion would overflow this small stack.
     std::thread::Builder::new().stack_size(64 << 10).spawn(move || remove(&path).unwrap()).unwrap().join().unwrap();
     let left: Vec<_> = fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(left, ["kept"]);
@@ -29,7 +29,7 @@ fn a_tree_deeper_than_a_stack_is_removed() {
 }
 
 #[test]
-fn a_size_counts_every_file_once_however_deep() {
+fn size_counts_hard_links_once() {
     let root = tempfile::tempdir().unwrap();
     let empty = size(root.path()).unwrap();
     let mut deep = root.path().to_owned();
@@ -44,5 +44,5 @@ fn a_size_counts_every_file_once_however_deep() {
     let all = size(root.path()).unwrap();
     assert_eq!(empty, 0);
     assert!((1 << 20..(1 << 20) + (64 << 10)).contains(&(all - directories)), "{all}, {directories} without files");
-    assert!(size(&root.path().join("none")).is_err());
+    assert_eq!(size(&root.path().join("none")).unwrap_err().kind(), std::io::ErrorKind::NotFound);
 }
