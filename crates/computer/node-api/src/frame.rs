@@ -16,24 +16,24 @@ pub enum Channel {
     Stdout = 1,
     /// Container to client.
     Stderr = 2,
-    /// Container to client, last: a `Status` as JSON with the command's end.
+    /// Container to client: the final frame, with the command's result as a JSON `Status`.
     Error = 3,
     /// Client to container: `{"Width":W,"Height":H}`.
     Resize = 4,
-    /// Either way: the payload is the one-byte channel that ended.
+    /// Both directions: closes the channel named by the one-byte payload.
     Close = 255,
 }
 
 /// One frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// Its stream.
+    /// The channel.
     pub channel: Channel,
-    /// Its bytes.
+    /// The data.
     pub payload: Bytes,
 }
 
-/// A frame that breaks the format.
+/// A malformed frame.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum Error {
     /// No such channel.

@@ -1,16 +1,16 @@
-//! The drive by which a machine gets its [`JoinSecret`]: random bytes, the secret as JSON, and zeros up to [`SIZE`].
+//! The drive that delivers a machine's [`JoinSecret`]: random bytes, the secret as JSON, and zero padding to [`SIZE`].
 //!
-//! A drive with zeros only is a template's: a machine that finds it waits to be copied.
+//! An all-zero drive marks a template VM, which waits to be snapshotted.
 
 use crate::JoinSecret;
 
-/// Length of the drive in bytes, of every machine the same.
+/// The fixed size of the drive, in bytes.
 pub const SIZE: usize = 4096;
 
-/// How many random bytes the host gives to a machine that cannot have its own yet.
+/// Number of random bytes with which the host seeds the guest's random number generator.
 pub const ENTROPY: usize = 32;
 
-/// What is on the drive does not make a [`JoinSecret`]; this does not show it.
+/// The drive does not hold a valid [`JoinSecret`]. The error omits the content, which may be secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the join drive holds no join secret")]
 pub struct NoSecret;
@@ -22,7 +22,7 @@ pub struct NoSecret;
 pub fn write(entropy: &[u8; ENTROPY], secret: &JoinSecret) -> Result<Vec<u8>, NoSecret> {
     let mut drive = entropy.to_vec();
     serde_json::to_writer(&mut drive, secret).map_err(|_| NoSecret)?;
-    // The reader needs a zero behind it.
+    // The reader needs a terminating zero byte.
     if drive.len() >= SIZE {
         return Err(NoSecret);
     }
@@ -30,10 +30,10 @@ pub fn write(entropy: &[u8; ENTROPY], secret: &JoinSecret) -> Result<Vec<u8>, No
     Ok(drive)
 }
 
-/// What a machine finds on the drive; `None` on a template's.
+/// Decodes the drive. Returns `None` if it is all zeros.
 ///
 /// # Errors
-/// When it is neither a template's nor one that [`write()`] made.
+/// When the content was not produced by [`write()`].
 pub fn read(drive: &[u8]) -> Result<Option<([u8; ENTROPY], JoinSecret)>, NoSecret> {
     let (entropy, rest) = drive.split_first_chunk().ok_or(NoSecret)?;
     if drive.iter().all(|byte| *byte == 0) {
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_reads_what_its_host_wrote_and_a_template_nothing() {
+    fn secret_round_trips_and_a_blank_drive_has_none() {
         let secret = JoinSecret { token: "abc".to_owned() };
         let drive = write(&[7; ENTROPY], &secret).expect("it fits");
         assert_eq!(drive.len(), SIZE);

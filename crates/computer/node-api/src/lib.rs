@@ -1,7 +1,7 @@
-//! What a control plane and a node agent say to each other: boot configuration, join, tunnel.
+//! The protocol between the control plane and a node agent: boot configuration, joining and the tunnel.
 //!
 //! The agent opens every connection. It boots with a [`BootConfig`] (not secret) and a
-//! [`JoinSecret`] (one use), makes its own key, and trades a certificate request for a client
+//! [`JoinSecret`] (one use), generates a key, and exchanges a certificate request for a client
 //! certificate at [`join_path`]. With that certificate it uses the Kubernetes API as
 //! `system:node:<name>` and keeps one [`tunnel_path`] connection open, over which the API server
 //! speaks HTTP/2 *to the agent* ([`tunnel`]).
@@ -16,11 +16,10 @@ pub mod volume;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The name of the boot configuration in the NoCloud seed's `user-data`: its first line.
+/// The first line of the NoCloud seed's `user-data`, which identifies a boot configuration.
 pub const USER_DATA_HEADER: &str = "#socialweb-node";
 
-/// Everything a node must know to find its cluster. It is readable by whoever can read the
-/// machine's user data, so nothing in it is secret.
+/// The settings with which a node finds its cluster. They are stored in the machine's user data and contain no secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct BootConfig {
@@ -81,7 +80,7 @@ impl std::fmt::Debug for JoinSecret {
     }
 }
 
-/// Body of a join: `POST` with the join token, or with the node's present certificate to renew.
+/// Body of a join: `POST` with the join token, or with the node's current certificate to renew.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct JoinRequest {
@@ -89,7 +88,7 @@ pub struct JoinRequest {
     pub certificate_request: String,
 }
 
-/// Answer to a join.
+/// The response to a join request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct JoinResponse {
@@ -97,13 +96,13 @@ pub struct JoinResponse {
     pub certificate: String,
 }
 
-/// Where a node joins.
+/// Returns the URL path for joining and for certificate renewal.
 #[must_use]
 pub fn join_path(cluster: &str, node: &str) -> String {
     format!("/clusters/{cluster}/nodes/{node}/join")
 }
 
-/// Where a node opens its tunnel: an HTTP/1.1 upgrade to [`tunnel::PROTOCOL`].
+/// Returns the URL path of the tunnel, which is an HTTP/1.1 upgrade to [`tunnel::PROTOCOL`].
 #[must_use]
 pub fn tunnel_path(cluster: &str, node: &str) -> String {
     format!("/clusters/{cluster}/nodes/{node}/tunnel")

@@ -1,6 +1,6 @@
 //! The tunnel: after the upgrade the API server is the HTTP/2 client and the agent the server.
 //!
-//! | request | answer |
+//! | Request | Response |
 //! | --- | --- |
 //! | `GET /logs/<ns>/<pod>/<uid>/<container>?` [`LogOptions`] | the log, `text/plain`, streamed while following |
 //! | `POST /exec/<ns>/<pod>/<uid>/<container>?` [`ExecOptions`] | [`frame`](crate::frame)s both ways |
@@ -9,7 +9,7 @@
 //! | `CONNECT <address>:<port>` | a TCP connection from the node, to a Pod or to the node itself |
 //! | `POST /flush` | `ok`, after the cached data of all persistent volumes is on their disks |
 //! | `GET /healthz` | `ok` |
-//! | `GET /kubelet/...` | what a kubelet answers there, for the proxy of a Node; so far `healthz` |
+//! | `GET /kubelet/...` | kubelet endpoints for `nodes/proxy`; only `healthz` is supported |
 //!
 //! `<uid>` guards against a Pod recreated under the same name. A failure before streaming starts is
 //! an HTTP error whose body is a Kubernetes `Status`.
@@ -32,7 +32,7 @@ pub struct LogOptions {
     pub timestamps: bool,
     /// Only the newest lines.
     pub tail_lines: Option<u64>,
-    /// Only lines younger than this, seconds.
+    /// Maximum age of the lines, in seconds.
     pub since_seconds: Option<u64>,
     /// Only lines after this RFC 3339 time.
     pub since_time: Option<String>,

@@ -1,4 +1,4 @@
-//! The agent: joins the cluster, registers the Node, and then does everything that a node does.
+//! The agent process: joins the cluster, registers the Node and runs the node's tasks.
 
 use crate::boot::modules::Modules;
 use crate::boot::{console, drives, init, template};
@@ -13,11 +13,11 @@ use crate::net::dns_server::{self, DnsOptions, SharedZone};
 use crate::net::link::{self, HostNetwork};
 use crate::net::nft::Ranges;
 use crate::net::pods::PodNetworks;
-use crate::net::services::{self, Fixed};
+use crate::net::services::{self, ServiceOptions};
 use crate::node_object::{self, Machine, NodeOptions};
 use crate::pod::context::{Context, PodOptions};
-use crate::pod::machinery::Machinery;
 use crate::pod::manager;
+use crate::pod::node_engine::NodeEngine;
 use crate::pod::persistent::PersistentVolumes;
 use crate::pod::views::Views;
 use crate::tunnel::{self, Streams, TunnelOptions};
@@ -33,30 +33,29 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// Limits and times of the agent as a whole.
+/// Timeouts and intervals of the agent.
 #[derive(Clone, Copy, Debug)]
 struct AgentOptions {
-    /// Longest wait for the seed drive.
-    drives: Duration,
-    /// Longest time in which joining and registering are tried.
-    register: Duration,
+    /// How long to wait for the seed drive.
+    drive_timeout: Duration,
+    /// How long to retry joining and registering.
+    register_timeout: Duration,
     /// How long registration is retried if admission control rejects the Node.
     register_rejected: Duration,
-    /// Delays between tries.
     backoff: BackoffOptions,
-    /// Where names outside the cluster are asked for: the host's resolver in user-mode networking.
+    /// The upstream DNS server: the host's resolver in QEMU's user-mode network.
     resolver: SocketAddr,
-    /// Changes of Services are taken together for so long.
-    settle: Duration,
-    /// The least time between two renewals of the certificate.
+    /// Service changes within this interval are applied together.
+    service_debounce: Duration,
+    /// Minimum interval between certificate renewals.
     renew_retry: Duration,
 }
 
 impl Default for AgentOptions {
     fn default() -> Self {
         Self {
-            drives: Duration::from_secs(10),
-            register: Duration::from_secs(120),
+            drive_timeout: Duration::from_secs(10),
+            register_timeout: Duration::from_secs(120),
             register_rejected: Duration::from_secs(5),
             backoff: BackoffOptions {
                 initial: Duration::from_millis(200),
@@ -64,19 +63,19 @@ impl Default for AgentOptions {
                 ..BackoffOptions::default()
             },
             resolver: SocketAddr::from(([10, 0, 2, 3], 53)),
-            settle: Duration::from_millis(50),
+            service_debounce: Duration::from_millis(50),
             renew_retry: Duration::from_secs(60),
         }
     }
 }
 
-/// Runs the agent on a machine that [`init`] prepared. It returns only with a failure.
+/// Runs the agent on a machine that [`init`] has prepared. Returns only on failure.
 pub(crate) fn run() -> BoxError {
-    // The node ends with this process, so memory is taken from the Pods first.
+    // The node shuts down if this process dies, so the OOM killer must choose Pods first.
     let _ = std::fs::write("/proc/self/oom_score_adj", "-999");
     let started = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     match started {
-        Ok(runtime) => match runtime.block_on(work(AgentOptions::default())) {
+        Ok(runtime) => match runtime.block_on(run_tasks(AgentOptions::default())) {
             Ok(never) => match never {},
             Err(error) => error,
         },
@@ -84,10 +83,10 @@ pub(crate) fn run() -> BoxError {
     }
 }
 
-async fn work(options: AgentOptions) -> Result<std::convert::Infallible, BoxError> {
+async fn run_tasks(options: AgentOptions) -> Result<std::convert::Infallible, BoxError> {
     let network = HostNetwork::default();
     link::set_up_host(&network).map_err(|error| format!("cannot set up the network: {error}"))?;
-    let found = drives::wait(options.drives)?;
+    let found = drives::wait(options.drive_timeout)?;
     let drive = |name: &str| found.get(name).ok_or_else(|| format!("there is no drive with the serial number {name}"));
     let state = PathBuf::from(init::STATE);
     let images = Images::open(&state.join("images"), ImageOptions::default())?;
@@ -95,10 +94,10 @@ async fn work(options: AgentOptions) -> Result<std::convert::Infallible, BoxErro
     let secret = match drives::join_secret(drive("join")?)? {
         Some((_, secret)) => secret,
         None => {
-            // What every machine does is done before there are copies.
+            // Do the work that all machines share before the snapshot is taken.
             import_all(images.clone(), std::mem::take(&mut archives)).await;
             ["pod", "nft", "nft-filter"].into_iter().try_for_each(|set| Modules::system().load(set))?;
-            template::become_a_copy(drive("join")?).await?
+            template::wait_for_restore(drive("join")?).await?
         }
     };
     let config = drives::boot_config(drive("cidata")?)?;
@@ -118,7 +117,7 @@ async fn work(options: AgentOptions) -> Result<std::convert::Infallible, BoxErro
     let transport = Arc::new(NodeTransport::new(config.clone(), identity)?);
     let client_options = ClientOptions { user_agent: "socialweb-node", ..ClientOptions::default() };
     let client = Client::with_options(transport.clone(), config.cluster.as_str(), client_options);
-    // Every machine has the same address on its host's side; by this one the other nodes find it.
+    // All machines have the same uplink address, so the node advertises its Pod gateway address.
     let address = gateway.to_string();
     let machine = Machine::observe(address.clone(), init::STATE);
     let node_options = NodeOptions::default();
@@ -140,8 +139,13 @@ async fn work(options: AgentOptions) -> Result<std::convert::Infallible, BoxErro
 
     let zone = SharedZone::default();
     let ranges = Ranges { pods, services: config.service_cidr.parse()? };
-    let fixed = Fixed { domain: config.cluster_domain.clone(), host: host(&config), own: vec![dns] };
-    let (services, follow_services) = services::run(client.clone(), fixed, ranges, zone.clone(), options.settle);
+    let service_options = ServiceOptions {
+        domain: config.cluster_domain.clone(),
+        host_endpoints: host_endpoints(&config),
+        local_addresses: vec![dns],
+    };
+    let (services, follow_services) =
+        services::run(client.clone(), service_options, ranges, zone.clone(), options.service_debounce);
     tasks.spawn(named("services", follow_services));
     link::Links::open()?.add_address(link::index("lo")?, dns, 32)?;
     let udp = tokio::net::UdpSocket::bind((dns, 53)).await?;
@@ -167,7 +171,7 @@ async fn work(options: AgentOptions) -> Result<std::convert::Infallible, BoxErro
             recorder.clone(),
         )),
         client,
-        engine: Arc::new(Machinery { runtime, images, imported: images_ready }),
+        engine: Arc::new(NodeEngine { runtime, images, imported: images_ready }),
         networks: Some(networks),
         services: Some(services),
         recorder,
@@ -183,32 +187,34 @@ async fn work(options: AgentOptions) -> Result<std::convert::Infallible, BoxErro
         log_root,
     };
     tasks.spawn(named("pods", manager::run(Arc::new(context))));
-    // None of them ends.
+    // The tasks run forever, so any exit is fatal.
     match tasks.join_next().await {
         Some(Ok(name)) => Err(format!("the task {name:?} ended").into()),
         Some(Err(error)) => Err(error.into()),
-        None => Err("there is nothing to do".into()),
+        None => Err("no tasks were started".into()),
     }
 }
 
-fn named(name: &'static str, work: impl Future<Output = ()> + Send + 'static) -> BoxFuture<'static, &'static str> {
-    work.map(move |()| name).boxed()
+fn named(name: &'static str, run_tasks: impl Future<Output = ()> + Send + 'static) -> BoxFuture<'static, &'static str> {
+    run_tasks.map(move |()| name).boxed()
 }
 
-/// The API server's address, if it is one, and the registries beside it.
-fn host(config: &BootConfig) -> Vec<SocketAddrV4> {
+/// Returns the API server's endpoint, followed by the registries on the same IP address. Empty if the server is not at
+/// an IPv4 address.
+fn host_endpoints(config: &BootConfig) -> Vec<SocketAddrV4> {
     let server = || {
         let uri: http::Uri = config.server.parse().ok()?;
         Some(SocketAddrV4::new(uri.host()?.parse().ok()?, uri.port_u16().unwrap_or(443)))
     };
     let Some(server) = server() else { return Vec::new() };
     let registries = config.insecure_registries.iter().chain(config.registry_mirrors.values());
-    let beside =
-        registries.filter_map(|place| place.parse().ok()).filter(|place: &SocketAddrV4| place.ip() == server.ip());
-    std::iter::once(server).chain(beside).collect()
+    let on_host = registries
+        .filter_map(|endpoint| endpoint.parse().ok())
+        .filter(|endpoint: &SocketAddrV4| endpoint.ip() == server.ip());
+    std::iter::once(server).chain(on_host).collect()
 }
 
-/// Imports preloaded images, one after the other: there is one CPU.
+/// Imports preloaded images sequentially, because a node may have only one CPU.
 async fn import_all(images: Images, archives: Vec<PathBuf>) {
     for path in archives {
         if let Err(error) = import(&images, &path).await {
@@ -223,11 +229,11 @@ async fn import(images: &Images, path: &Path) -> Result<(), BoxError> {
 }
 
 async fn join(config: &BootConfig, secret: &JoinSecret, options: &AgentOptions) -> Result<Identity, IdentityError> {
-    let deadline = tokio::time::Instant::now() + options.register;
+    let deadline = tokio::time::Instant::now() + options.register_timeout;
     let mut backoff = Backoff::new(options.backoff);
     loop {
         match identity::join(config, secret).await {
-            Err(error) if error.is_passing() && tokio::time::Instant::now() < deadline => {
+            Err(error) if error.is_retryable() && tokio::time::Instant::now() < deadline => {
                 tracing::warn!(error = runtime::error_chain(&error), "cannot join yet");
                 tokio::time::sleep(backoff.next_delay()).await;
             }
@@ -245,7 +251,7 @@ async fn register(
 ) -> Result<String, BoxError> {
     let started = tokio::time::Instant::now();
     let timeout =
-        |error: &_| if node_object::is_rejected(error) { options.register_rejected } else { options.register };
+        |error: &_| if node_object::is_rejected(error) { options.register_rejected } else { options.register_timeout };
     let mut backoff = Backoff::new(options.backoff);
     loop {
         match node_object::register(client, config, machine, node).await {

@@ -1,4 +1,4 @@
-//! From the kernel's first process to a machine that an agent can run on.
+//! The boot sequence, from PID 1 to the start of the agent.
 
 pub(crate) mod clock;
 pub(crate) mod console;

@@ -1,6 +1,5 @@
-//! Containers of pods. A [`Runtime`] makes them through a shim, a process of the same program
-//! ([`shim_main`]), carries their output to logs and to attached clients, and tells how they ended. They
-//! live as long as the node's machine at most.
+//! The container runtime. [`Runtime`] starts each container through a shim ([`shim_main`]), copies its output to logs
+//! and attached clients, and reports its exit status. Containers do not survive a reboot.
 
 mod cgroup;
 #[allow(clippy::module_inception)]

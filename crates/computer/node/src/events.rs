@@ -1,4 +1,4 @@
-//! Events about Pods and the node: written in the background, repeats are counted.
+//! Records Events about Pods and the node in the background, and aggregates repeated ones.
 
 use controller_runtime::{ApiKind, Client, Patch};
 use k8s_openapi::api::core::v1::{Event, Pod};
@@ -9,15 +9,15 @@ use tokio::sync::mpsc;
 /// Limits of the recorder.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EventOptions {
-    /// Events that wait to be written; more are dropped.
+    /// Capacity of the queue. Events are dropped when it is full.
     pub(crate) queue: usize,
-    /// Events that are remembered so that repeats are counted.
-    pub(crate) remembered: usize,
+    /// Number of recent Events that are cached to count repeats.
+    pub(crate) cache_size: usize,
 }
 
 impl Default for EventOptions {
     fn default() -> Self {
-        Self { queue: 256, remembered: 512 }
+        Self { queue: 256, cache_size: 512 }
     }
 }
 
@@ -31,18 +31,18 @@ struct Occurrence {
     message: String,
 }
 
-/// Takes events. Cheap to clone.
+/// Queues Events. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Recorder(mpsc::Sender<Occurrence>);
 
-/// A recorder, and the future that writes what it takes.
+/// Returns a recorder and the future that writes its Events.
 pub(crate) fn recorder(client: Client, node: String, options: EventOptions) -> (Recorder, impl Future<Output = ()>) {
     let (sender, receiver) = mpsc::channel(options.queue);
     (Recorder(sender), write(client, node, options, receiver))
 }
 
 impl Recorder {
-    /// Something happened to a Pod, or to one of its containers.
+    /// Records an Event about a Pod or one of its containers.
     pub(crate) fn pod(
         &self,
         pod: &Pod,
@@ -57,7 +57,7 @@ impl Recorder {
             "uid": metadata.uid, "resourceVersion": metadata.resource_version,
         });
         if let Some(name) = container {
-            involved["fieldPath"] = format!("spec.{}{{{name}}}", list(pod, name)).into();
+            involved["fieldPath"] = format!("spec.{}{{{name}}}", container_list_field(pod, name)).into();
         }
         self.send(Occurrence {
             involved,
@@ -68,7 +68,7 @@ impl Recorder {
         });
     }
 
-    /// Something happened to the node.
+    /// Records an Event about the node.
     pub(crate) fn node(&self, name: &str, uid: &str, reason: &'static str, message: impl Into<String>) {
         let involved = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": uid});
         let namespace = "default".to_owned();
@@ -82,8 +82,8 @@ impl Recorder {
     }
 }
 
-/// The list of a Pod's spec that a container is in.
-fn list(pod: &Pod, container: &str) -> &'static str {
+/// Returns the field of the Pod spec that lists a container.
+fn container_list_field(pod: &Pod, container: &str) -> &'static str {
     let Some(spec) = &pod.spec else { return "containers" };
     if spec.init_containers.iter().flatten().any(|init| init.name == container) {
         "initContainers"
@@ -111,7 +111,7 @@ async fn write(client: Client, node: String, options: EventOptions, mut occurren
             }
             None => {
                 let event = event(&occurrence, &node, &now);
-                if written.len() >= options.remembered {
+                if written.len() >= options.cache_size {
                     written.clear();
                 }
                 let name = event["metadata"]["name"].as_str().unwrap_or_default().to_owned();

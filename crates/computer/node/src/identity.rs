@@ -1,5 +1,4 @@
-//! The node's credential: an own key, a certificate for it, and another certificate before that
-//! one runs out.
+//! Obtains and renews the node's client certificate.
 
 use async_trait::async_trait;
 use controller_runtime::{Body, BoxError, HttpOptions, HttpTransport, Transport};
@@ -10,45 +9,34 @@ use rustls::pki_types::pem::PemObject;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Largest answer to a join, bytes.
-const MAX_ANSWER: usize = 256 * 1024;
+/// Maximum size of a join response.
+const MAX_RESPONSE_BYTES: usize = 256 * 1024;
 
-/// Why a node has no credential.
+/// An error while obtaining a certificate.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IdentityError {
-    /// The key or the request for it could not be made.
-    #[error("cannot make a key")]
+    /// Generating the key or the CSR failed.
+    #[error("cannot generate a key")]
     Key(#[source] rcgen::Error),
-    /// The credential cannot be used.
     #[error("the credential cannot be used")]
     Transport(#[from] controller_runtime::HttpTransportError),
-    /// The API server was not reached.
     #[error("cannot reach {server}")]
     Unreachable {
-        /// Where.
         server: String,
-        /// Why.
         #[source]
         source: BoxError,
     },
-    /// The API server said no; it will say so again.
+    /// The API server returned an error status.
     #[error("{server} refused the join with {status}: {message}")]
-    Refused {
-        /// Where.
-        server: String,
-        /// HTTP status.
-        status: u16,
-        /// What it said.
-        message: String,
-    },
-    /// The answer is not a certificate.
-    #[error("the answer to the join is not usable: {0}")]
-    Answer(String),
+    Refused { server: String, status: u16, message: String },
+    /// The response does not contain a certificate.
+    #[error("invalid join response: {0}")]
+    InvalidResponse(String),
 }
 
 impl IdentityError {
-    /// Whether another try may succeed.
-    pub(crate) fn is_passing(&self) -> bool {
+    /// Whether a retry may succeed.
+    pub(crate) fn is_retryable(&self) -> bool {
         match self {
             Self::Unreachable { .. } => true,
             Self::Refused { status, .. } => *status >= 500 || *status == 429,
@@ -70,7 +58,7 @@ impl std::fmt::Debug for Identity {
     }
 }
 
-/// A new key and the request for its certificate, both PEM.
+/// Generates a private key and a CSR, both in PEM.
 pub(crate) fn request(node: &str) -> Result<(String, JoinRequest), IdentityError> {
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(IdentityError::Key)?;
     let mut parameters = rcgen::CertificateParams::default();
@@ -81,21 +69,21 @@ pub(crate) fn request(node: &str) -> Result<(String, JoinRequest), IdentityError
     Ok((key.serialize_pem(), JoinRequest { certificate_request }))
 }
 
-/// Trades a join secret for a certificate.
+/// Exchanges a join secret for a certificate.
 pub(crate) async fn join(config: &BootConfig, secret: &JoinSecret) -> Result<Identity, IdentityError> {
     let mut options = HttpOptions::new(&config.server, &config.certificate_authority);
     options.token = Some(secret.token.clone());
     exchange(config, HttpTransport::new(options)?.into()).await
 }
 
-/// Asks for a certificate with whatever credential the transport has.
+/// Requests a certificate, authenticating with the transport's credential.
 async fn exchange(config: &BootConfig, transport: Arc<HttpTransport>) -> Result<Identity, IdentityError> {
     let (key, request) = request(&config.node_name)?;
-    let body = serde_json::to_vec(&request).map_err(|error| IdentityError::Answer(error.to_string()))?;
+    let body = serde_json::to_vec(&request).map_err(|error| IdentityError::InvalidResponse(error.to_string()))?;
     let request = http::Request::post(join_path(&config.cluster, &config.node_name))
         .header(http::header::CONTENT_TYPE, "application/json")
         .body(body.into())
-        .map_err(|error| IdentityError::Answer(error.to_string()))?;
+        .map_err(|error| IdentityError::InvalidResponse(error.to_string()))?;
     let unreachable = |source: BoxError| IdentityError::Unreachable { server: config.server.clone(), source };
     let response = transport.send(request).await.map_err(unreachable)?;
     let status = response.status();
@@ -105,17 +93,18 @@ async fn exchange(config: &BootConfig, transport: Arc<HttpTransport>) -> Result<
         let message = value["message"].as_str().unwrap_or("no reason given").to_owned();
         return Err(IdentityError::Refused { server: config.server.clone(), status: status.as_u16(), message });
     }
-    let answer: JoinResponse = serde_json::from_slice(&body).map_err(|e| IdentityError::Answer(e.to_string()))?;
-    Ok(Identity { certificate: answer.certificate, key })
+    let issued: JoinResponse =
+        serde_json::from_slice(&body).map_err(|e| IdentityError::InvalidResponse(e.to_string()))?;
+    Ok(Identity { certificate: issued.certificate, key })
 }
 
-/// Reads an answer, up to a bound.
+/// Reads a response body of at most [`MAX_RESPONSE_BYTES`].
 async fn read(mut body: Body) -> Result<bytes::Bytes, BoxError> {
     let mut read = bytes::BytesMut::new();
     while let Some(frame) = body.frame().await {
         if let Ok(data) = frame?.into_data() {
-            if read.len() + data.len() > MAX_ANSWER {
-                return Err("the answer is too long".into());
+            if read.len() + data.len() > MAX_RESPONSE_BYTES {
+                return Err("the response is too large".into());
             }
             read.extend_from_slice(&data);
         }
@@ -123,7 +112,7 @@ async fn read(mut body: Body) -> Result<bytes::Bytes, BoxError> {
     Ok(read.freeze())
 }
 
-/// The transport with the node's present certificate.
+/// A transport that authenticates with the node's current certificate.
 pub(crate) struct NodeTransport {
     config: BootConfig,
     current: RwLock<(Arc<HttpTransport>, Identity)>,
@@ -136,13 +125,11 @@ impl std::fmt::Debug for NodeTransport {
 }
 
 impl NodeTransport {
-    /// A transport with this identity.
     pub(crate) fn new(config: BootConfig, identity: Identity) -> Result<Self, IdentityError> {
         let current = RwLock::new((Arc::new(transport(&config, &identity)?), identity));
         Ok(Self { config, current })
     }
 
-    /// The present identity.
     pub(crate) fn identity(&self) -> Identity {
         self.current.read().unwrap_or_else(PoisonError::into_inner).1.clone()
     }
@@ -151,7 +138,7 @@ impl NodeTransport {
         self.current.read().unwrap_or_else(PoisonError::into_inner).0.clone()
     }
 
-    /// Gets another certificate and uses it from now on.
+    /// Obtains a new certificate and switches to it.
     async fn renew(&self) -> Result<(), IdentityError> {
         let identity = exchange(&self.config, self.current()).await?;
         let transport = Arc::new(transport(&self.config, &identity)?);
@@ -164,7 +151,7 @@ impl NodeTransport {
         loop {
             let (from, until) = validity(&self.identity().certificate).unwrap_or((0, 0));
             let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
-            tokio::time::sleep(Duration::from_secs(renewal(from, until).saturating_sub(now)).max(retry)).await;
+            tokio::time::sleep(Duration::from_secs(renewal_time(from, until).saturating_sub(now)).max(retry)).await;
             if let Err(error) = self.renew().await {
                 tracing::warn!(error = runtime::error_chain(&error), "cannot renew the certificate");
             }
@@ -173,11 +160,11 @@ impl NodeTransport {
 }
 
 /// When a certificate with this validity is renewed.
-pub(crate) fn renewal(from: u64, until: u64) -> u64 {
+pub(crate) fn renewal_time(from: u64, until: u64) -> u64 {
     until - until.saturating_sub(from) / 3
 }
 
-/// When a PEM certificate starts and ends to be valid, seconds since 1970.
+/// Returns `notBefore` and `notAfter` of a PEM certificate, in Unix seconds.
 pub(crate) fn validity(pem: &str) -> Option<(u64, u64)> {
     let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
     let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
@@ -201,7 +188,7 @@ impl Transport for NodeTransport {
 
 #[cfg(test)]
 mod tests {
-    use super::{renewal, request, validity};
+    use super::{renewal_time, request, validity};
 
     #[test]
     fn each_request_has_its_own_key() {
@@ -214,9 +201,9 @@ mod tests {
 
     #[test]
     fn a_certificate_is_renewed_when_a_third_is_left() {
-        assert_eq!(renewal(0, 900), 600);
-        assert_eq!(renewal(100, 100), 100);
-        assert_eq!(renewal(200, 100), 100);
+        assert_eq!(renewal_time(0, 900), 600);
+        assert_eq!(renewal_time(100, 100), 100);
+        assert_eq!(renewal_time(200, 100), 100);
     }
 
     #[test]

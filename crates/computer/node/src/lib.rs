@@ -1,5 +1,4 @@
-//! The node agent: process 1 of a machine, its container runtime, its Pod network, and everything
-//! that a Kubernetes node does for its cluster.
+//! The node agent: a machine's init process, container runtime, Pod network and kubelet.
 
 mod agent;
 mod block;
@@ -18,10 +17,10 @@ mod watch;
 
 use std::process::ExitCode;
 
-/// How the agent ends when it has said on the console why it cannot go on.
+/// The agent's exit code after it has reported a fatal error on the console.
 pub(crate) const EXIT_FATAL: i32 = 3;
 
-/// The whole program: process 1, the agent that process 1 starts, or a container's shim.
+/// Runs as PID 1, the agent or a container shim, depending on the arguments.
 #[must_use]
 pub fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -30,7 +29,7 @@ pub fn main() -> ExitCode {
             ExitCode::from(u8::try_from(container::shim_main(rest)).unwrap_or(1))
         }
         Some((command, _)) if command == "agent" => {
-            // A log that cannot be set up must not keep the node from working.
+            // The node can run without logging.
             let _ = runtime::logging::init(runtime::logging::Format::Human, &runtime::logging::filter_from_env(None));
             let error = agent::run();
             boot::console::fatal(&runtime::error_chain(&*error).to_string());

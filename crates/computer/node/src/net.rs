@@ -1,4 +1,4 @@
-//! The machine's network: its own address, Pods on a bridge, Services by nftables, cluster DNS.
+//! Node networking: the uplink, the Pod bridge, nftables rules for Services, and cluster DNS.
 
 pub(crate) mod address;
 pub(crate) mod cluster;

@@ -1,4 +1,4 @@
-//! The Node object and its Lease: what this machine is, and that it is alive.
+//! Registers the Node, reports its status and renews its Lease.
 
 use crate::pod::disk::Disk;
 use controller_runtime::{ApiKind, Client, ClientError, Patch};
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 /// The Kubernetes version whose behaviour the agent follows.
 pub(crate) const KUBERNETES_VERSION: &str = "v1.36.0";
 
-/// What the machine has.
+/// The machine's capacity and system information.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Machine {
     pub(crate) cpus: usize,
@@ -29,7 +29,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Looks at the machine.
+    /// Reads the values from the kernel.
     pub(crate) fn observe(address: String, storage: &str) -> Self {
         let read = |path: &str| fs::read_to_string(path).map(|text| text.trim().to_owned()).unwrap_or_default();
         Self {
@@ -53,19 +53,16 @@ fn memory_kib(meminfo: &str) -> u64 {
         .unwrap_or(0)
 }
 
-/// Limits and times of the Node object.
+/// Capacity limits and heartbeat intervals.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NodeOptions {
-    /// Pods at most.
     pub(crate) max_pods: u32,
-    /// Memory that Pods do not get: the agent's own, KiB. Applies only if the control plane has not set the node's size.
+    /// Memory reserved for the agent. Applies only if the control plane has not set the node's size.
     pub(crate) reserved_memory_kib: u64,
-    /// How often the Lease is renewed.
-    pub(crate) lease_every: Duration,
-    /// How long a Lease holds.
+    pub(crate) lease_interval: Duration,
     pub(crate) lease_duration: Duration,
-    /// How often the status is written though nothing changed.
-    pub(crate) status_every: Duration,
+    /// How often an unchanged status is written.
+    pub(crate) status_interval: Duration,
 }
 
 impl Default for NodeOptions {
@@ -73,14 +70,14 @@ impl Default for NodeOptions {
         Self {
             max_pods: MAX_PODS,
             reserved_memory_kib: 48 * 1024,
-            lease_every: Duration::from_secs(10),
+            lease_interval: Duration::from_secs(10),
             lease_duration: Duration::from_secs(40),
-            status_every: Duration::from_secs(300),
+            status_interval: Duration::from_secs(300),
         }
     }
 }
 
-/// The Node as it is created.
+/// Builds the Node to register.
 pub(crate) fn node(config: &BootConfig, machine: &Machine, options: &NodeOptions, now: &str) -> Value {
     let mut labels = node_api::node_labels(&config.node_name);
     labels.extend(config.labels.clone());
@@ -137,7 +134,7 @@ pub(crate) fn status(config: &BootConfig, machine: &Machine, options: &NodeOptio
     })
 }
 
-/// Carries the transition times of conditions over that did not change.
+/// Preserves `lastTransitionTime` of the conditions whose status is unchanged.
 pub(crate) fn keep_transitions(new: &mut Value, old: &Value) {
     let Some(conditions) = new["conditions"].as_array_mut() else { return };
     for condition in conditions {
@@ -152,13 +149,13 @@ pub(crate) fn keep_transitions(new: &mut Value, old: &Value) {
     }
 }
 
-/// Now, as objects write it.
+/// Returns the current time in RFC 3339 format, in whole seconds.
 pub(crate) fn now() -> String {
     let now = jiff::Timestamp::now();
     jiff::Timestamp::from_second(now.as_second()).unwrap_or(now).to_string()
 }
 
-/// Creates or corrects the Node and returns its uid.
+/// Creates or updates the Node and returns its UID.
 pub(crate) async fn register(
     client: &Client,
     config: &BootConfig,
@@ -166,15 +163,15 @@ pub(crate) async fn register(
     options: &NodeOptions,
 ) -> Result<String, ClientError> {
     let nodes = client.dynamic(ApiKind::of::<Node>());
-    let wanted = node(config, machine, options, &now());
-    let stored = match nodes.create("", &wanted).await {
+    let desired = node(config, machine, options, &now());
+    let stored = match nodes.create("", &desired).await {
         Err(error) if error.is_already_exists() => {
-            let change = json!({"metadata": {"labels": wanted["metadata"]["labels"]}, "spec": wanted["spec"]});
+            let change = json!({"metadata": {"labels": desired["metadata"]["labels"]}, "spec": desired["spec"]});
             nodes.patch("", &config.node_name, &Patch::Strategic(change)).await?
         }
         other => other?,
     };
-    if stored["status"]["nodeInfo"]["bootID"] != wanted["status"]["nodeInfo"]["bootID"] {
+    if stored["status"]["nodeInfo"]["bootID"] != desired["status"]["nodeInfo"]["bootID"] {
         write_status(client, config, machine, options).await?;
     }
     Ok(stored["metadata"]["uid"].as_str().unwrap_or_default().to_owned())
@@ -201,7 +198,7 @@ pub(crate) async fn write_status(
     nodes.patch_subresource("", &config.node_name, "status", &patch).await.map(drop)
 }
 
-/// The node's Lease, renewed now.
+/// Builds the node's Lease with `now` as its renew time.
 pub(crate) fn lease(config: &BootConfig, uid: &str, options: &NodeOptions, now: &str) -> Value {
     json!({
         "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
@@ -216,7 +213,7 @@ pub(crate) fn lease(config: &BootConfig, uid: &str, options: &NodeOptions, now: 
     })
 }
 
-/// Renews the Lease, making it if there is none.
+/// Renews the Lease, creating it if necessary.
 async fn renew(client: &Client, config: &BootConfig, uid: &str, options: &NodeOptions) -> Result<(), ClientError> {
     const NAMESPACE: &str = "kube-node-lease";
     let leases = client.dynamic(ApiKind::of::<Lease>());
@@ -229,11 +226,11 @@ async fn renew(client: &Client, config: &BootConfig, uid: &str, options: &NodeOp
     }
 }
 
-/// After a silence others may have called the node lost, and may do so a moment after it is back. Its status says that often
-/// that it is not.
-const CORRECTIONS: i32 = 3;
+/// Number of status writes after missed heartbeats. The control plane may mark the node unreachable even shortly after
+/// it has returned, so one write is not enough.
+const RECOVERY_WRITES: i32 = 3;
 
-/// Keeps the Lease renewed and the status fresh, for ever.
+/// Renews the Lease and updates the status until cancelled.
 pub(crate) async fn keep_alive(
     client: Client,
     config: BootConfig,
@@ -242,20 +239,20 @@ pub(crate) async fn keep_alive(
     uid: String,
     options: NodeOptions,
 ) {
-    let mut tick = tokio::time::interval(options.lease_every);
+    let mut tick = tokio::time::interval(options.lease_interval);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut written, mut renewed) = (Instant::now(), Instant::now());
-    let mut doubted = 0;
+    let mut pending_writes = 0;
     loop {
         tick.tick().await;
         // The monotonic clock does not show that the host has paused the VM.
         if crate::boot::clock::catch_up().unwrap_or_default() {
-            doubted = CORRECTIONS;
+            pending_writes = RECOVERY_WRITES;
         }
         match renew(&client, &config, &uid, &options).await {
             Ok(()) => {
                 if renewed.elapsed() >= options.lease_duration / 2 {
-                    doubted = CORRECTIONS;
+                    pending_writes = RECOVERY_WRITES;
                 }
                 renewed = Instant::now();
             }
@@ -264,14 +261,14 @@ pub(crate) async fn keep_alive(
         let is_low = Disk::of(storage.as_ref()).is_ok_and(Disk::is_low);
         let changed = std::mem::replace(&mut machine.storage_is_low, is_low) != is_low;
         if changed {
-            // Until it is told.
-            doubted = doubted.max(1);
+            // Retry until the change has been written.
+            pending_writes = pending_writes.max(1);
         }
-        if doubted > 0 || written.elapsed() >= options.status_every {
+        if pending_writes > 0 || written.elapsed() >= options.status_interval {
             match write_status(&client, &config, &machine, &options).await {
                 Ok(()) => {
                     written = Instant::now();
-                    doubted -= i32::from(doubted > 0);
+                    pending_writes -= i32::from(pending_writes > 0);
                 }
                 Err(error) => tracing::warn!(error = runtime::error_chain(&error), "cannot write the node's status"),
             }

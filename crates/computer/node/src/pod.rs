@@ -1,4 +1,4 @@
-//! Pods on this node: what each wants, what there is, and the worker that closes the gap.
+//! Runs the node's Pods. A worker per Pod reconciles its containers with its spec.
 
 pub(crate) mod claims;
 pub(crate) mod context;
@@ -7,9 +7,9 @@ pub(crate) mod engine;
 pub(crate) mod env;
 mod ephemeral;
 pub(crate) mod host_paths;
-pub(crate) mod machinery;
 pub(crate) mod manager;
 pub(crate) mod model;
+pub(crate) mod node_engine;
 pub(crate) mod persistent;
 pub(crate) mod plan;
 mod probe;

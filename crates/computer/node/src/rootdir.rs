@@ -1,5 +1,5 @@
-//! A directory that holds another root file system: every path is resolved by the kernel as if the
-//! directory were `/`, so that no link or `..` in it leads outside.
+//! File access confined to a directory. The kernel resolves each path as if the directory were `/`, so symlinks and
+//! `..` cannot escape it.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -11,7 +11,7 @@ use std::path::{Component, Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Uid};
 use rustix::io::Errno;
 
-/// How many links may lead to one directory.
+/// Maximum number of symlinks to follow in one path.
 const MAX_LINKS: u32 = 40;
 
 /// An open root directory.
@@ -29,12 +29,12 @@ impl RootDir {
         self.open_with(path, flags, ResolveFlags::NO_MAGICLINKS)
     }
 
-    /// A directory that is where its path says: no link leads there. It is made where it does not exist.
-    pub(crate) fn ordinary_directory(&self, path: &Path) -> io::Result<OwnedFd> {
+    /// Opens or creates a directory. Fails if the path contains a symlink.
+    pub(crate) fn create_directory_no_follow(&self, path: &Path) -> io::Result<OwnedFd> {
         let open = || self.open_with(path, OFlags::PATH | OFlags::DIRECTORY, ResolveFlags::NO_SYMLINKS);
         match open() {
             Err(Errno::NOENT) => {
-                self.make_directory(path, &|_| None)?;
+                self.create_directory(path, &|_| None)?;
                 Ok(open()?)
             }
             result => Ok(result?),
@@ -45,50 +45,50 @@ impl RootDir {
         let (flags, resolve) = (flags | OFlags::CLOEXEC, resolve | ResolveFlags::IN_ROOT);
         loop {
             match rustix::fs::openat2(&self.0, relative(path), flags, Mode::empty(), resolve) {
-                // A rename elsewhere made the kernel unsure; it says to try again.
+                // openat2(2) requests a retry after a concurrent rename.
                 Err(Errno::AGAIN) => continue,
                 result => return result,
             }
         }
     }
 
-    /// The state of the last component itself, be it a link.
+    /// Returns a file's metadata without following a final symlink.
     pub(crate) fn stat(&self, path: &Path) -> Result<Stat, Errno> {
         let file = self.open_at(path, OFlags::PATH | OFlags::NOFOLLOW)?;
         rustix::fs::fstat(file)
     }
 
-    /// A directory, made with its parents where they do not exist. `describe` gives owner and mode
-    /// of a new one, or a link to make in its place.
-    pub(crate) fn make_directory(
+    /// Opens a directory, creating it and its parents if necessary. For each missing one, `describe` may supply its
+    /// owner and mode, or a symlink to create instead.
+    pub(crate) fn create_directory(
         &self,
         path: &Path,
         describe: &dyn Fn(&Path) -> Option<NewEntry>,
     ) -> io::Result<OwnedFd> {
-        self.make_within(path, describe, MAX_LINKS)
+        self.create_components(path, describe, MAX_LINKS)
     }
 
-    fn make_within(
+    fn create_components(
         &self,
         path: &Path,
         describe: &dyn Fn(&Path) -> Option<NewEntry>,
         links_left: u32,
     ) -> io::Result<OwnedFd> {
-        let mut so_far = PathBuf::from("/");
-        let mut directory = self.directory(&so_far)?;
+        let mut current = PathBuf::from("/");
+        let mut directory = self.directory(&current)?;
         for component in clean(path)?.components() {
             let Component::Normal(name) = component else { continue };
-            so_far.push(name);
-            directory = match self.directory(&so_far) {
+            current.push(name);
+            directory = match self.directory(&current) {
                 Ok(found) => found,
-                Err(Errno::NOENT) => self.make_one(&directory, name, &so_far, describe, links_left)?,
+                Err(Errno::NOENT) => self.create_component(&directory, name, &current, describe, links_left)?,
                 Err(error) => return Err(error.into()),
             };
         }
         Ok(directory)
     }
 
-    fn make_one(
+    fn create_component(
         &self,
         parent: &OwnedFd,
         name: &OsStr,
@@ -104,14 +104,14 @@ impl RootDir {
                     rustix::fs::symlinkat(&target, parent, name)?;
                     Some(target)
                 }
-                made => {
+                entry => {
                     match rustix::fs::mkdirat(parent, name, Mode::from_raw_mode(0o700)) {
-                        // Somebody else made it just now.
+                        // Another process created it concurrently.
                         Err(Errno::EXIST) => return Ok(self.directory(path)?),
                         result => result?,
                     }
                     let directory = open_no_follow(parent, name, OFlags::RDONLY | OFlags::DIRECTORY)?;
-                    let mode = match made {
+                    let mode = match entry {
                         Some(NewEntry::Directory { mode, uid, gid }) => {
                             rustix::fs::fchown(&directory, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))?;
                             mode & 0o7777
@@ -124,12 +124,12 @@ impl RootDir {
             },
             Err(error) => return Err(error.into()),
         };
-        // A link whose target does not exist yet: make the target.
-        self.make_within(&followed(path, &existing.unwrap_or_default()), describe, links_left)
+        // Create the target of a dangling symlink.
+        self.create_components(&link_target(path, &existing.unwrap_or_default()), describe, links_left)
     }
 
-    /// A file, made empty and with its parents where it does not exist.
-    pub(crate) fn make_file(&self, path: &Path) -> io::Result<OwnedFd> {
+    /// Opens a file, creating it and its parents if necessary.
+    pub(crate) fn create_file(&self, path: &Path) -> io::Result<OwnedFd> {
         let mut path = clean(path)?;
         for _ in 0..MAX_LINKS {
             match self.open_at(&path, OFlags::PATH) {
@@ -137,10 +137,10 @@ impl RootDir {
                 result => return Ok(result?),
             }
             let name = path.file_name().ok_or(Errno::ISDIR)?.to_owned();
-            let parent = self.make_directory(path.parent().unwrap_or(Path::new("/")), &|_| None)?;
+            let parent = self.create_directory(path.parent().unwrap_or(Path::new("/")), &|_| None)?;
             match rustix::fs::readlinkat(&parent, &name, Vec::new()) {
-                // A link whose target does not exist yet: make the target.
-                Ok(target) => path = clean(&followed(&path, Path::new(OsStr::from_bytes(target.to_bytes()))))?,
+                // Create the target of a dangling symlink.
+                Ok(target) => path = clean(&link_target(&path, Path::new(OsStr::from_bytes(target.to_bytes()))))?,
                 Err(Errno::NOENT) => {
                     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
                     return Ok(rustix::fs::openat(&parent, &name, flags, Mode::from_raw_mode(0o644))?);
@@ -177,15 +177,11 @@ impl AsFd for RootDir {
     }
 }
 
-/// What to make where a path has no directory yet.
+/// The entry to create for a missing path component.
 pub(crate) enum NewEntry {
-    /// A directory.
     Directory {
-        /// Permissions.
         mode: u32,
-        /// Owner.
         uid: u32,
-        /// Group.
         gid: u32,
     },
     /// A symbolic link.
@@ -221,7 +217,7 @@ pub(crate) fn clear(directory: &OwnedFd) -> io::Result<()> {
     Ok(())
 }
 
-/// The path without `.` and with `..` taken literally, clamped at the root.
+/// Resolves `.` and `..` lexically, stopping at the root.
 pub(crate) fn clean(path: &Path) -> io::Result<PathBuf> {
     let mut clean = PathBuf::new();
     for component in path.components() {
@@ -237,13 +233,13 @@ pub(crate) fn clean(path: &Path) -> io::Result<PathBuf> {
     Ok(clean)
 }
 
-/// Where the link at `path` leads. The parent itself may have been reached through links; links to links are rare enough
-/// that the textual parent is resolved once more instead of being remembered.
-fn followed(path: &Path, target: &Path) -> PathBuf {
+/// Returns the target path of the symlink at `path`. Symlinks in the parent are rare, so they are resolved again
+/// instead of being cached.
+fn link_target(path: &Path, target: &Path) -> PathBuf {
     path.parent().unwrap_or(Path::new("/")).join(target)
 }
 
-/// `openat2` wants a path that names something.
+/// Makes a path relative and non-empty, as `openat2` requires.
 fn relative(path: &Path) -> &Path {
     let relative = path.strip_prefix("/").unwrap_or(path);
     if relative.as_os_str().is_empty() { Path::new(".") } else { relative }

@@ -1,5 +1,4 @@
-//! The connection over which the API server reaches this node: opened by the node, then the API
-//! server speaks HTTP/2 to it.
+//! The reverse tunnel to the API server. The node opens the connection, then serves HTTP/2 on it.
 
 mod dial;
 mod frames;
@@ -24,16 +23,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-/// Limits and times of the tunnel.
+/// Limits and timeouts of the tunnel.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TunnelOptions {
-    /// Delays between attempts to open it.
+    /// Backoff between connection attempts.
     pub(crate) backoff: BackoffOptions,
-    /// Longest wait until it is open.
     pub(crate) open_timeout: Duration,
-    /// How often a silent tunnel is checked, and how long an answer may take.
+    /// The interval and timeout of HTTP/2 pings.
     pub(crate) keep_alive: Duration,
-    /// Requests at once.
+    /// Maximum number of concurrent requests.
     pub(crate) max_streams: u32,
 }
 
@@ -52,7 +50,7 @@ impl Default for TunnelOptions {
     }
 }
 
-/// Keeps a tunnel open, for ever.
+/// Serves the tunnel and reconnects whenever it closes.
 pub(crate) async fn run(config: BootConfig, transport: Arc<NodeTransport>, streams: Streams, options: TunnelOptions) {
     let mut backoff = Backoff::new(options.backoff);
     loop {
@@ -83,7 +81,7 @@ async fn open(config: &BootConfig, transport: &NodeTransport) -> Result<hyper::u
     }
     let chain = CertificateDer::pem_slice_iter(identity.certificate.as_bytes()).collect::<Result<Vec<_>, _>>()?;
     let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes())?;
-    // Only HTTP/1.1: an upgrade is not part of anything newer.
+    // Offer no ALPN, because only HTTP/1.1 supports upgrades.
     let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
@@ -105,7 +103,7 @@ async fn open(config: &BootConfig, transport: &NodeTransport) -> Result<hyper::u
     Ok(hyper::upgrade::on(response).await?)
 }
 
-/// Answers the API server's requests until the connection ends.
+/// Serves the API server's requests until the connection closes.
 pub(crate) async fn serve<I>(io: I, streams: Streams, options: &TunnelOptions) -> hyper::Result<()>
 where
     I: hyper::rt::Read + hyper::rt::Write + Unpin + 'static,
@@ -119,7 +117,7 @@ where
             io,
             hyper::service::service_fn(move |request| {
                 let streams = streams.clone();
-                async move { Ok::<_, std::convert::Infallible>(streams.answer(request).await) }
+                async move { Ok::<_, std::convert::Infallible>(streams.handle(request).await) }
             }),
         )
         .await

@@ -1,4 +1,4 @@
-//! Follows the objects of one kind in this node's cluster: a list, then changes, for ever.
+//! Lists and watches the objects of one kind in the node's cluster.
 
 use controller_runtime::{ApiKind, ApiResource, Client, ClientError, ListOptions};
 use http_body_util::BodyExt;
@@ -8,23 +8,23 @@ use serde_json::value::RawValue;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// What happened.
+/// A change to the watched objects.
 #[derive(Clone, Debug)]
 pub(crate) enum Change<K> {
-    /// Everything that there is; whatever is not in it is gone.
-    All(Vec<K>),
-    /// An object as it is now.
-    Now(K),
-    /// An object that is gone, as it was last.
-    Gone(K),
+    /// A complete list, which replaces all earlier state.
+    Listed(Vec<K>),
+    /// An object was added or modified.
+    Applied(K),
+    /// An object was deleted. Holds its last state.
+    Deleted(K),
 }
 
 /// Limits of a watch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WatchOptions {
-    /// How long one request watches.
+    /// The `timeoutSeconds` of a watch request.
     pub(crate) duration: Duration,
-    /// Largest event, bytes.
+    /// Maximum size of an event, in bytes.
     pub(crate) max_event: usize,
     /// Delays after failures.
     pub(crate) backoff: BackoffOptions,
@@ -52,21 +52,21 @@ struct Event<'a> {
     object: &'a RawValue,
 }
 
-/// Why a watch ended; the next one starts where it says.
-enum Ended {
-    /// From this version on.
-    At(String),
-    /// With a list.
+/// How to continue after a watch request ends.
+enum WatchOutcome {
+    /// Resume from this resource version.
+    Resume(String),
+    /// List again.
     Relist,
-    /// The receiver is gone.
-    Unwanted,
+    /// Stop, because the receiver was dropped.
+    Stop,
 }
 
-/// Follows until the receiver is dropped. Failures are retried for ever: whoever needs to know that
-/// the cluster is out of reach watches the lease.
+/// Sends changes until the receiver is dropped. Retries failures indefinitely; the node's Lease already shows when the
+/// API server is unreachable.
 pub(crate) async fn follow<K: ApiResource>(
     client: Client,
-    which: ListOptions,
+    selector: ListOptions,
     options: WatchOptions,
     changes: mpsc::Sender<Change<K>>,
 ) {
@@ -75,9 +75,9 @@ pub(crate) async fn follow<K: ApiResource>(
     loop {
         let from = match version.take() {
             Some(version) => version,
-            None => match client.resource::<K>().list_versioned("", &which).await {
+            None => match client.resource::<K>().list_versioned("", &selector).await {
                 Ok((objects, version)) => {
-                    if changes.send(Change::All(objects)).await.is_err() {
+                    if changes.send(Change::Listed(objects)).await.is_err() {
                         return;
                     }
                     version
@@ -89,18 +89,18 @@ pub(crate) async fn follow<K: ApiResource>(
                 }
             },
         };
-        match watch_once(&client, &which, &options, &from, &changes).await {
-            Ok(Ended::Unwanted) => return,
-            Ok(Ended::At(next)) => {
+        match watch_once(&client, &selector, &options, &from, &changes).await {
+            Ok(WatchOutcome::Stop) => return,
+            Ok(WatchOutcome::Resume(next)) => {
                 if next == from {
-                    // Nothing came: a server that ends watches at once must not be asked in a loop.
+                    // Back off, in case the server closes every watch immediately.
                     tokio::time::sleep(backoff.next_delay()).await;
                 } else {
                     backoff.reset();
                 }
                 version = Some(next);
             }
-            Ok(Ended::Relist) => tokio::time::sleep(backoff.next_delay()).await,
+            Ok(WatchOutcome::Relist) => tokio::time::sleep(backoff.next_delay()).await,
             Err(error) => {
                 tracing::warn!(kind = K::KIND, error = runtime::error_chain(&error), "cannot watch");
                 tokio::time::sleep(backoff.next_delay()).await;
@@ -112,19 +112,19 @@ pub(crate) async fn follow<K: ApiResource>(
 
 async fn watch_once<K: ApiResource>(
     client: &Client,
-    which: &ListOptions,
+    selector: &ListOptions,
     options: &WatchOptions,
     from: &str,
     changes: &mpsc::Sender<Change<K>>,
-) -> Result<Ended, ClientError> {
+) -> Result<WatchOutcome, ClientError> {
     let mut path = format!(
         "{}?watch=true&allowWatchBookmarks=true&timeoutSeconds={}&resourceVersion={from}",
         ApiKind::of::<K>().path(""),
         options.duration.as_secs()
     );
-    if !which.field_selector.is_empty() {
+    if !selector.field_selector.is_empty() {
         path.push_str("&fieldSelector=");
-        path.push_str(&which.field_selector.replace('=', "%3D"));
+        path.push_str(&selector.field_selector.replace('=', "%3D"));
     }
     let response = client.raw(http::Method::GET, &path, "application/json", bytes::Bytes::new()).await?;
     let status = response.status();
@@ -138,14 +138,14 @@ async fn watch_once<K: ApiResource>(
     }
     let mut version = from.to_owned();
     let mut buffer = Vec::new();
-    // The server ends the watch after its duration; a connection that died unnoticed ends it later.
+    // The server normally ends the watch. This later deadline detects a dead connection.
     let deadline = tokio::time::Instant::now() + options.duration + Duration::from_secs(30);
     loop {
         let frame = tokio::select! {
             frame = tokio::time::timeout_at(deadline, body.frame()) => frame,
-            () = changes.closed() => return Ok(Ended::Unwanted),
+            () = changes.closed() => return Ok(WatchOutcome::Stop),
         };
-        let Ok(Some(Ok(frame))) = frame else { return Ok(Ended::At(version)) };
+        let Ok(Some(Ok(frame))) = frame else { return Ok(WatchOutcome::Resume(version)) };
         let Ok(data) = frame.into_data() else { continue };
         buffer.extend_from_slice(&data);
         let mut start = 0;
@@ -155,29 +155,29 @@ async fn watch_once<K: ApiResource>(
             if line.is_empty() {
                 continue;
             }
-            match read::<K>(line) {
+            match parse_event::<K>(line) {
                 Some((change, next)) => {
                     if let Some(change) = change
                         && changes.send(change).await.is_err()
                     {
-                        return Ok(Ended::Unwanted);
+                        return Ok(WatchOutcome::Stop);
                     }
                     if let Some(next) = next {
                         version = next;
                     }
                 }
-                None => return Ok(Ended::Relist),
+                None => return Ok(WatchOutcome::Relist),
             }
         }
         buffer.drain(..start);
         if buffer.len() > options.max_event {
-            return Ok(Ended::Relist);
+            return Ok(WatchOutcome::Relist);
         }
     }
 }
 
-/// One event: the change that it means, if any, and its version. `None` when the watch is broken.
-fn read<K: ApiResource>(line: &[u8]) -> Option<(Option<Change<K>>, Option<String>)> {
+/// Parses an event into its change and resource version. Returns `None` for errors and malformed events.
+fn parse_event<K: ApiResource>(line: &[u8]) -> Option<(Option<Change<K>>, Option<String>)> {
     let event: Event<'_> = serde_json::from_slice(line).ok()?;
     let text = event.object.get();
     if event.kind == "BOOKMARK" {
@@ -189,25 +189,27 @@ fn read<K: ApiResource>(line: &[u8]) -> Option<(Option<Change<K>>, Option<String
         _ => return None,
     };
     let version = object.metadata().resource_version.clone();
-    Some((Some(if event.kind == "DELETED" { Change::Gone(object) } else { Change::Now(object) }), version))
+    Some((Some(if event.kind == "DELETED" { Change::Deleted(object) } else { Change::Applied(object) }), version))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Change, read};
+    use super::{Change, parse_event};
     use k8s_openapi::api::core::v1::Pod;
 
     #[test]
-    fn events_are_changes_bookmarks_and_the_end() {
+    fn watch_events_are_parsed() {
         let line = |kind: &str| {
             format!(
                 r#"{{"type":"{kind}","object":{{"apiVersion":"v1","kind":"Pod","metadata":{{"name":"a","resourceVersion":"7"}}}}}}"#
             )
         };
-        assert!(matches!(read::<Pod>(line("ADDED").as_bytes()), Some((Some(Change::Now(_)), Some(v))) if v == "7"));
-        assert!(matches!(read::<Pod>(line("DELETED").as_bytes()), Some((Some(Change::Gone(_)), Some(_)))));
-        assert!(matches!(read::<Pod>(line("BOOKMARK").as_bytes()), Some((None, Some(v))) if v == "7"));
-        assert!(read::<Pod>(line("ERROR").as_bytes()).is_none());
-        assert!(read::<Pod>(b"{").is_none());
+        assert!(
+            matches!(parse_event::<Pod>(line("ADDED").as_bytes()), Some((Some(Change::Applied(_)), Some(v))) if v == "7")
+        );
+        assert!(matches!(parse_event::<Pod>(line("DELETED").as_bytes()), Some((Some(Change::Deleted(_)), Some(_)))));
+        assert!(matches!(parse_event::<Pod>(line("BOOKMARK").as_bytes()), Some((None, Some(v))) if v == "7"));
+        assert!(parse_event::<Pod>(line("ERROR").as_bytes()).is_none());
+        assert!(parse_event::<Pod>(b"{").is_none());
     }
 }

@@ -1,7 +1,6 @@
-//! Real containers: this program is its own shim, so it has no test harness around it.
+//! Runs real containers. This executable is also the shim, so it does not use the standard test harness.
 //!
-//! Making containers takes root and a cgroup v2 file system. When the machine has mounted another
-//! there, the test runs again in a mount namespace of its own with the right one.
+//! The test needs root and cgroup v2. On a cgroup v1 host it re-executes itself in a mount namespace with cgroup v2.
 
 #![allow(clippy::unwrap_used, reason = "a test")]
 
@@ -21,10 +20,10 @@ use node::image::{ImageOptions, Images, PreparedImage};
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const CGROUP: &str = "/sys/fs/cgroup";
-/// Set in the mount namespace, so that a failure there is not tried again.
-const INSIDE: &str = "CONTAINERS_TEST_INSIDE";
+/// Set in the re-executed process to prevent endless recursion.
+const REEXEC_ENV: &str = "CONTAINERS_TEST_INSIDE";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -40,23 +39,23 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     if !Path::new(CGROUP).join("cgroup.controllers").exists() {
-        assert!(std::env::var_os(INSIDE).is_none(), "no cgroup v2 after mounting it");
-        return inside();
+        assert!(std::env::var_os(REEXEC_ENV).is_none(), "no cgroup v2 after mounting it");
+        return reexec_with_cgroup_v2();
     }
     let threads = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    threads.block_on(all());
+    threads.block_on(run_all());
     ExitCode::SUCCESS
 }
 
 /// Runs this program again where cgroup v2 is mounted.
-fn inside() -> ExitCode {
+fn reexec_with_cgroup_v2() -> ExitCode {
     let script = format!("mount -t cgroup2 cgroup2 {CGROUP} && exec \"$0\"");
     let this = std::env::current_exe().unwrap();
-    let status = Command::new("unshare").args(["--mount", "sh", "-c", &script]).arg(this).env(INSIDE, "1").status();
+    let status = Command::new("unshare").args(["--mount", "sh", "-c", &script]).arg(this).env(REEXEC_ENV, "1").status();
     ExitCode::from(if status.unwrap().success() { 0 } else { 1 })
 }
 
-async fn all() {
+async fn run_all() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::new(directory.path()).await;
     let finished = tokio::time::timeout(Duration::from_secs(300), async {
@@ -70,7 +69,7 @@ async fn all() {
         signals(&node).await;
         shared_processes(&node).await;
         file_systems(&node).await;
-        walls(&node).await;
+        confinement(&node).await;
         volumes(&node).await;
         system_call_filter(&node).await;
         failures(&node).await;
@@ -138,21 +137,21 @@ impl Node {
 
     async fn log(&self, spec: &ContainerSpec, stream: Option<Stream>) -> String {
         let options = LogOptions { stream, ..LogOptions::default() };
-        let mut pieces = self.runtime.logs(&spec.log_path, None, options).await.unwrap();
+        let mut chunks = self.runtime.logs(&spec.log_path, None, options).await.unwrap();
         let mut text = Vec::new();
-        while let Some(piece) = pieces.next().await {
-            text.extend_from_slice(&piece.unwrap());
+        while let Some(chunk) = chunks.next().await {
+            text.extend_from_slice(&chunk.unwrap());
         }
         String::from_utf8(text).unwrap()
     }
 
-    /// Runs to the end; the status and everything written.
+    /// Runs a container to completion and returns its status and output.
     async fn run(&self, spec: &ContainerSpec) -> (ExitStatus, String) {
         // An earlier run of the same name wrote to the same log.
         let _ = std::fs::remove_file(&spec.log_path);
         let id = self.start(spec).await;
         let status = self.wait(&id).await;
-        // Their order between streams is anybody's guess.
+        // The order between the two streams is not deterministic.
         let mut log = self.log(spec, Some(Stream::Stdout)).await;
         log.push_str(&self.log(spec, Some(Stream::Stderr)).await);
         self.runtime.remove(&id).await.unwrap();
@@ -160,7 +159,7 @@ impl Node {
     }
 
     async fn wait(&self, id: &str) -> ExitStatus {
-        tokio::time::timeout(PATIENCE, self.runtime.wait(id)).await.expect("the container ends").unwrap()
+        tokio::time::timeout(TIMEOUT, self.runtime.wait(id)).await.expect("the container ends").unwrap()
     }
 
     async fn exec(&self, id: &str, script: &str) -> (i32, String, String) {
@@ -169,31 +168,30 @@ impl Node {
         let (mut out, mut err) = (String::new(), String::new());
         session.stdout.take().unwrap().read_to_string(&mut out).await.unwrap();
         session.stderr.take().unwrap().read_to_string(&mut err).await.unwrap();
-        (end(&session).await.code, out, err)
+        (wait_for_exit(&session).await.code, out, err)
     }
 }
 
-async fn end(session: &Session) -> ExitStatus {
-    tokio::time::timeout(PATIENCE, session.control().wait()).await.expect("the process ends").unwrap()
+async fn wait_for_exit(session: &Session) -> ExitStatus {
+    tokio::time::timeout(TIMEOUT, session.control().wait()).await.expect("the process ends").unwrap()
 }
 
-/// Reads until the text has come.
+/// Reads until the output contains `text`.
 async fn expect(reader: &mut (impl AsyncReadExt + Unpin), text: &str) {
     let mut seen = String::new();
     while !seen.contains(text) {
-        let mut piece = [0; 256];
-        let count = tokio::time::timeout(PATIENCE, reader.read(&mut piece)).await;
-        let count = count.unwrap_or_else(|_| panic!("{text:?} did not come, only {seen:?}")).unwrap();
+        let mut chunk = [0; 256];
+        let count = tokio::time::timeout(TIMEOUT, reader.read(&mut chunk)).await;
+        let count = count.unwrap_or_else(|_| panic!("{text:?} timed out; received {seen:?}")).unwrap();
         assert!(count > 0, "ended after {seen:?} without {text:?}");
-        seen.push_str(&String::from_utf8_lossy(&piece[..count]));
+        seen.push_str(&String::from_utf8_lossy(&chunk[..count]));
     }
 }
 
-/// The cgroup above the containers of a Pod is there before the shim runs: shims that make it
-/// together fail.
+/// The Pod's cgroup must exist before the shim runs, because concurrent shims would race to create it.
 async fn cgroup_of_a_pod(node: &Node) {
     let root = &node.runtime.options().cgroup_root;
-    assert!(!root.exists(), "nothing has made it yet");
+    assert!(!root.exists(), "the cgroup root does not exist yet");
     let (shim, seen) = (node.directory.join("shim"), node.directory.join("seen"));
     let script = format!("#!/bin/sh\ntest -d {}/podfirst && : > {}\nexit 1\n", root.display(), seen.display());
     std::fs::write(&shim, script).unwrap();
@@ -245,7 +243,7 @@ async fn users(node: &Node) {
     let (_, log) = node.run(&spec).await;
     assert!(log.contains("33\n50\n"), "{log}");
     spec.image.config.user = "nobody".into();
-    // However quickly the shim ends, it is heard.
+    // The error must arrive even if the shim exits immediately.
     for _ in 0..40 {
         let error = node.runtime.create_and_start(&spec).await.unwrap_err().to_string();
         assert_eq!(error, "unable to find user nobody: no matching entries in passwd file");
@@ -258,7 +256,7 @@ async fn exec(node: &Node) {
     let (code, out, err) =
         node.exec(&id, "cat /proc/sys/kernel/hostname; cat /proc/1/comm; echo $GREETING; echo e >&2; exit 3").await;
     assert_eq!((code, out.as_str(), err.as_str()), (3, "pod\nsleep\nhello\n", "e\n"));
-    // A stdin that ends.
+    // Closing stdin delivers EOF.
     let cat = ExecSpec { command: vec!["cat".into()], tty: false, stdin: true };
     let mut session = node.runtime.exec(&id, &cat).await.unwrap();
     let big = vec![b'x'; 300_000];
@@ -270,16 +268,16 @@ async fn exec(node: &Node) {
     let mut copy = Vec::new();
     let (_, read) = tokio::join!(write, session.stdout.as_mut().unwrap().read_to_end(&mut copy));
     assert_eq!(read.unwrap(), big.len());
-    assert_eq!(end(&session).await.code, 0);
-    // A process that must be ended.
+    assert_eq!(wait_for_exit(&session).await.code, 0);
+    // An exec process can be killed.
     let sleep = ExecSpec { command: vec!["sleep".into(), "1000".into()], ..ExecSpec::default() };
     let session = node.runtime.exec(&id, &sleep).await.unwrap();
     session.control().signal(Signal::KILL).unwrap();
-    assert_eq!(end(&session).await.code, 137);
+    assert_eq!(wait_for_exit(&session).await.code, 137);
     let missing = ExecSpec { command: vec!["nothing".into()], ..ExecSpec::default() };
     let error = node.runtime.exec(&id, &missing).await.err().unwrap().to_string();
     assert_eq!(error, "exec: \"nothing\": executable file not found in $PATH");
-    // Many at a time.
+    // Concurrent execs.
     let many = [0, 1, 2, 3].map(|number| {
         let id = &id;
         async move { node.exec(id, &format!("echo {number}")).await.1 }
@@ -292,9 +290,9 @@ async fn exec(node: &Node) {
 async fn shared_processes(node: &Node) {
     let log = node.directory.join("log").join("pause.log");
     let mut pause = pause_container(node.runtime.options(), "test".into(), None, log);
-    // It takes a privilege that root has not everywhere.
+    // Lowering the score needs CAP_SYS_RESOURCE, which root may lack here.
     pause.resources.oom_score_adj = None;
-    // A node's program needs no libraries, this one does.
+    // Unlike the node agent, this executable is dynamically linked.
     for libraries in ["/lib", "/lib64", "/usr/lib"].map(PathBuf::from).into_iter().filter(|path| path.is_dir()) {
         let (source, target) = (libraries.clone(), libraries);
         pause.mounts.push(BindMount { source, sub_path: PathBuf::new(), target, read_only: true });
@@ -303,13 +301,13 @@ async fn shared_processes(node: &Node) {
     let mut spec = node.spec("first", "exec sleep 1234");
     spec.pid_namespace = Some(node.runtime.namespace(&pause, "pid").unwrap());
     let first = node.start(&spec).await;
-    let look = "(sleep 0 &); sleep 1; cat /proc/*/cmdline /proc/*/stat; cat /proc/1/environ";
+    let script = "(sleep 0 &); sleep 1; cat /proc/*/cmdline /proc/*/stat; cat /proc/1/environ";
     let (_, seen) =
-        node.run(&ContainerSpec { pid_namespace: spec.pid_namespace.clone(), ..node.spec("second", look) }).await;
-    assert!(seen.contains("pause\0") && seen.contains("sleep\x001234"), "all see all: {seen:?}");
-    assert!(!seen.contains(") Z "), "nothing that has ended stays: {seen:?}");
-    assert!(seen.contains("/proc/1/environ: Permission denied"), "nobody looks into the first process: {seen:?}");
-    // The end of one is not the end of the others.
+        node.run(&ContainerSpec { pid_namespace: spec.pid_namespace.clone(), ..node.spec("second", script) }).await;
+    assert!(seen.contains("pause\0") && seen.contains("sleep\x001234"), "all processes are visible: {seen:?}");
+    assert!(!seen.contains(") Z "), "orphans are reaped: {seen:?}");
+    assert!(seen.contains("/proc/1/environ: Permission denied"), "PID 1 cannot be inspected: {seen:?}");
+    // The other containers survive the exit of one.
     assert!(node.runtime.running(&first) && node.runtime.running(&pause));
     node.runtime.remove(&first).await.unwrap();
     node.runtime.remove(&pause).await.unwrap();
@@ -321,17 +319,17 @@ async fn terminal(node: &Node) {
     let id = node.start(&spec).await;
     let mut session = node.runtime.attach(&id, true).unwrap();
     assert!(session.stderr.is_none());
-    // A terminal in a running container, with a size of its own.
+    // An exec session has its own terminal and window size.
     let shell = ExecSpec { command: vec!["sh".into()], tty: true, stdin: true };
     let mut second = node.runtime.exec(&id, &shell).await.unwrap();
     second.control().resize(100, 30).unwrap();
     second.stdin.as_mut().unwrap().write_all(b"stty size; exit 6\n").await.unwrap();
     expect(second.stdout.as_mut().unwrap(), "30 100").await;
-    assert_eq!(end(&second).await.code, 6);
+    assert_eq!(wait_for_exit(&second).await.code, 6);
     session.stdin.as_mut().unwrap().write_all(b"word\n").await.unwrap();
     expect(session.stdout.as_mut().unwrap(), "got word").await;
     assert_eq!(node.wait(&id).await.code, 4);
-    assert_eq!(end(&session).await.code, 4);
+    assert_eq!(wait_for_exit(&session).await.code, 4);
     let log = node.log(&spec, None).await;
     assert!(log.starts_with("/dev/pts/0\r\n") && log.contains("got word"), "{log}");
     node.runtime.remove(&id).await.unwrap();
@@ -350,7 +348,7 @@ async fn attach(node: &Node) {
     expect(session.stdout.as_mut().unwrap(), "out 1\n").await;
     expect(session.stderr.as_mut().unwrap(), "err 1\n").await;
     drop(stdin);
-    // Everybody attached sees the end.
+    // All attached clients receive the final output.
     expect(watcher.stdout.as_mut().unwrap(), "out 1\nover\n").await;
     let mut rest = String::new();
     session.stdout.take().unwrap().read_to_string(&mut rest).await.unwrap();
@@ -364,12 +362,12 @@ async fn signals(node: &Node) {
     let id = node.start(&spec).await;
     let options = LogOptions { follow: true, ..LogOptions::default() };
     let mut log = node.runtime.logs(&spec.log_path, Some(&id), options).await.unwrap();
-    let first = tokio::time::timeout(PATIENCE, log.next()).await.unwrap().unwrap().unwrap();
+    let first = tokio::time::timeout(TIMEOUT, log.next()).await.unwrap().unwrap().unwrap();
     assert_eq!(&first[..], b"ready\n");
     node.runtime.signal(&id, Signal::TERM).unwrap();
     assert_eq!(node.wait(&id).await.code, 5);
     // Following ends with the container.
-    assert!(tokio::time::timeout(PATIENCE, log.next()).await.unwrap().is_none());
+    assert!(tokio::time::timeout(TIMEOUT, log.next()).await.unwrap().is_none());
     node.runtime.remove(&id).await.unwrap();
 
     let id = node.start(&node.spec("killed", "sleep 1000 & sleep 1000")).await;
@@ -377,7 +375,7 @@ async fn signals(node: &Node) {
     let status = node.wait(&id).await;
     assert_eq!((status.code, status.signal, status.oom_killed), (137, Some(9), false));
     node.runtime.remove(&id).await.unwrap();
-    // Removal alone ends it too.
+    // Removing a running container kills it.
     let id = node.start(&node.spec("removed", "sleep 1000")).await;
     node.runtime.remove(&id).await.unwrap();
 }
@@ -386,7 +384,7 @@ async fn file_systems(node: &Node) {
     let data = node.directory.join("data");
     std::fs::create_dir_all(data.join("in")).unwrap();
     std::fs::write(data.join("in/file"), "content\n").unwrap();
-    let mount = |target: &str, read_only| lent(data.join("in"), target, read_only);
+    let mount = |target: &str, read_only| bind_mount(data.join("in"), target, read_only);
     let mut spec = node.spec(
         "mounts",
         "cat /data/file; echo new > /data/made; echo x > /fixed/made; echo x > /root-file && cat /root-file",
@@ -399,20 +397,20 @@ async fn file_systems(node: &Node) {
     spec.read_only_root = true;
     let (_, log) = node.run(&spec).await;
     assert_eq!(log.matches("Read-only file system").count(), 2, "{log}");
-    // The image is as it was.
-    assert!(!self_contains(&node.image, "root-file"));
+    // The image is unchanged.
+    assert!(!image_contains(&node.image, "root-file"));
 }
 
-/// What keeps a container in its place.
-async fn walls(node: &Node) {
+/// Checks capabilities, masked paths and confinement to the root directory.
+async fn confinement(node: &Node) {
     let status = "cat /proc/self/status; cat /proc/self/mounts; echo null > /dev/null";
-    let mut spec = node.spec("walls", status);
+    let mut spec = node.spec("confinement", status);
     let (_, log) = node.run(&spec).await;
     // The 13 default capabilities, for root.
     assert!(log.contains("CapInh:\t0000000000000000\nCapPrm:\t00000000a00425fb\nCapEff:\t00000000a00425fb"), "{log}");
     assert!(log.contains("CapBnd:\t00000000a00425fb\nCapAmb:\t0000000000000000\nNoNewPrivs:\t0"), "{log}");
     assert!(log.contains("tmpfs /sys/firmware tmpfs ro,") && log.contains("proc /proc/sys proc ro,"), "{log}");
-    // Its own root first, and nothing of the node's.
+    // The root is the overlay, and the node's mounts are not visible.
     assert!(log.contains("overlay / overlay") && !log.contains(" /run ") && !log.contains("/dev/null: "), "{log}");
     spec.command = ["sh", "-c", "cat /proc/self/status; echo again > /dev/stdout"].map(str::to_owned).into();
     spec.user.uid = Some(33);
@@ -420,17 +418,17 @@ async fn walls(node: &Node) {
     assert!(log.contains("CapPrm:\t0000000000000000\nCapEff:\t0000000000000000\nCapBnd:\t00000000a00425fb"), "{log}");
     assert!(log.contains("\nagain\n"), "{log}");
 
-    // Links of the image that lead out of it, or nowhere.
-    let data = node.directory.join("lent");
-    std::fs::write(&data, "lent\n").unwrap();
-    let mut spec = node.spec("links", "cat /nowhere; cat /missing/place; cat /etc/lent");
-    let mount = |target: &str| lent(data.clone(), target, true);
-    spec.mounts = vec![mount("/nowhere"), mount("/out/etc/lent")];
+    // Dangling and escaping symlinks in the image resolve within the root.
+    let data = node.directory.join("bound");
+    std::fs::write(&data, "bound\n").unwrap();
+    let mut spec = node.spec("links", "cat /nowhere; cat /missing/place; cat /etc/bound");
+    let mount = |target: &str| bind_mount(data.clone(), target, true);
+    spec.mounts = vec![mount("/nowhere"), mount("/out/etc/bound")];
     let (_, log) = node.run(&spec).await;
-    assert_eq!(log, "lent\nlent\nlent\n");
-    assert!(!Path::new("/etc/lent").exists());
+    assert_eq!(log, "bound\nbound\nbound\n");
+    assert!(!Path::new("/etc/bound").exists());
 
-    // No descriptor of the node's leads out either.
+    // An inherited descriptor cannot be used as the working directory.
     for number in 3..10 {
         let mut spec = node.spec("way-out", "pwd; ls");
         spec.working_dir = Some(format!("/proc/self/fd/{number}").into());
@@ -439,28 +437,28 @@ async fn walls(node: &Node) {
     }
 }
 
-fn lent(source: PathBuf, target: &str, read_only: bool) -> BindMount {
+fn bind_mount(source: PathBuf, target: &str, read_only: bool) -> BindMount {
     BindMount { source, sub_path: PathBuf::new(), target: target.into(), read_only }
 }
 
-/// What others write into a volume leads nowhere, and devices of a container's own are dead.
+/// Symlinks cannot escape a volume, and an unprivileged container cannot open the device nodes that it creates.
 async fn volumes(node: &Node) {
     let volume = node.directory.join("volume");
     std::fs::create_dir(&volume).unwrap();
     std::os::unix::fs::symlink("/", volume.join("out")).unwrap();
     std::fs::write(volume.join("file"), "in the volume\n").unwrap();
     let mut spec = node.spec("volumes", "cat /seen/file; : > /seen/made; pwd");
-    spec.mounts = vec![lent(volume.clone(), "/seen", false)];
+    spec.mounts = vec![bind_mount(volume.clone(), "/seen", false)];
     spec.mounts[0].sub_path = "out".into();
     spec.working_dir = Some("/seen/new/place".into());
     let (_, log) = node.run(&spec).await;
     assert_eq!(log, "in the volume\n/seen/new/place\n");
     assert!(volume.join("made").exists() && volume.join("new/place").exists() && !Path::new("/made").exists());
 
-    // What is made for a mount can be written by whoever can write the volume.
+    // A new subPath inherits the volume's permissions.
     std::fs::set_permissions(&volume, std::os::unix::fs::PermissionsExt::from_mode(0o2777)).unwrap();
     let mut spec = node.spec("made", "echo written > /made/by/file && cat /made/by/file");
-    spec.mounts = vec![lent(volume.clone(), "/made/by", false)];
+    spec.mounts = vec![bind_mount(volume.clone(), "/made/by", false)];
     spec.mounts[0].sub_path = "a/b".into();
     spec.user.uid = Some(33);
     assert_eq!(node.run(&spec).await.1, "written\n");
@@ -474,7 +472,7 @@ async fn volumes(node: &Node) {
     assert_eq!(log, "0\n");
 }
 
-fn self_contains(image: &PreparedImage, path: &str) -> bool {
+fn image_contains(image: &PreparedImage, path: &str) -> bool {
     image.layers.iter().any(|layer| layer.join(path).exists())
 }
 
@@ -515,7 +513,7 @@ async fn memory_limit(node: &Node) {
     assert_eq!(status.code, 137);
 }
 
-/// An image of programs of this machine and the libraries they need, as `docker save` writes it.
+/// Builds a `docker save` archive from programs of this host and their libraries.
 fn archive(programs: &[&str]) -> std::fs::File {
     let mut layer = tar::Builder::new(Vec::new());
     let mut done = std::collections::BTreeSet::new();

@@ -1,4 +1,4 @@
-//! The node agent's program.
+//! The node agent's executable.
 
 fn main() -> std::process::ExitCode {
     node::main()

@@ -1,28 +1,28 @@
-//! What the machine's console says to the host, word for word.
+//! Status lines on the serial console. The host parses them, so their text must not change.
 
 use std::io::Write;
 
-/// The Node is registered.
+/// Reports that the Node is registered.
 pub(crate) fn ready() {
-    say("socialweb-node: ready");
+    print_line("socialweb-node: ready");
 }
 
-/// The machine is a template that can be copied.
+/// Reports that the machine is ready to be snapshotted.
 pub(crate) fn waiting() {
-    say("socialweb-node: waiting");
+    print_line("socialweb-node: waiting");
 }
 
-/// The agent cannot go on. One line, whatever the reason holds.
-pub(crate) fn fatal(why: &str) {
-    say(&format!("socialweb-node: fatal: {}", one_line(why)));
+/// Reports a fatal error on a single line.
+pub(crate) fn fatal(reason: &str) {
+    print_line(&format!("socialweb-node: fatal: {}", one_line(reason)));
 }
 
-/// Line breaks and other controls as spaces, so that a message stays one line.
+/// Replaces line breaks and other control characters with spaces.
 pub(crate) fn one_line(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-fn say(line: &str) {
+fn print_line(line: &str) {
     let mut out = std::io::stdout().lock();
     // The boot firmware may have left the cursor in the middle of a line.
     let _ = writeln!(out, "\n{line}");

@@ -1,4 +1,4 @@
-//! The machine's drives by serial number, and what is read from them.
+//! Finds the machine's drives by serial number, and reads the boot configuration and join secret.
 
 use super::iso;
 use node_api::{BootConfig, JoinSecret, USER_DATA_HEADER, join_drive};
@@ -8,8 +8,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Largest boot configuration, bytes.
-const MAX_DOCUMENT: usize = 256 * 1024;
+/// Maximum size of the boot configuration.
+const MAX_CONFIG_BYTES: usize = 256 * 1024;
 
 /// Block devices by serial number.
 pub(crate) fn by_serial(sys_block: &Path, dev: &Path) -> io::Result<BTreeMap<String, PathBuf>> {
@@ -26,9 +26,9 @@ pub(crate) fn by_serial(sys_block: &Path, dev: &Path) -> io::Result<BTreeMap<Str
     Ok(drives)
 }
 
-/// Waits until the seed drive is there, then returns every drive.
-pub(crate) fn wait(limit: Duration) -> io::Result<BTreeMap<String, PathBuf>> {
-    let deadline = Instant::now() + limit;
+/// Waits for the seed drive to appear, then returns all drives.
+pub(crate) fn wait(timeout: Duration) -> io::Result<BTreeMap<String, PathBuf>> {
+    let deadline = Instant::now() + timeout;
     loop {
         let drives = by_serial(Path::new("/sys/block"), Path::new("/dev"))?;
         if drives.contains_key("cidata") || Instant::now() >= deadline {
@@ -41,23 +41,23 @@ pub(crate) fn wait(limit: Duration) -> io::Result<BTreeMap<String, PathBuf>> {
 /// The boot configuration on a NoCloud seed.
 pub(crate) fn boot_config(seed: &Path) -> io::Result<BootConfig> {
     let mut image = File::open(seed)?;
-    let data = iso::read_root_file(&mut image, "user-data", MAX_DOCUMENT)?;
+    let data = iso::read_root_file(&mut image, "user-data", MAX_CONFIG_BYTES)?;
     parse_user_data(&data)
 }
 
 /// The boot configuration in the text of `user-data`.
 pub(crate) fn parse_user_data(data: &[u8]) -> io::Result<BootConfig> {
-    let bad = |why: String| io::Error::new(io::ErrorKind::InvalidData, format!("user-data: {why}"));
-    let text = std::str::from_utf8(data).map_err(|error| bad(error.to_string()))?;
+    let invalid = |reason: String| io::Error::new(io::ErrorKind::InvalidData, format!("user-data: {reason}"));
+    let text = std::str::from_utf8(data).map_err(|error| invalid(error.to_string()))?;
     let body = text
         .split_once('\n')
         .filter(|(first, _)| first.trim_end() == USER_DATA_HEADER)
         .map(|(_, body)| body)
-        .ok_or_else(|| bad(format!("the first line is not {USER_DATA_HEADER}")))?;
-    serde_json::from_str(body).map_err(|error| bad(error.to_string()))
+        .ok_or_else(|| invalid(format!("the first line is not {USER_DATA_HEADER}")))?;
+    serde_json::from_str(body).map_err(|error| invalid(error.to_string()))
 }
 
-/// Random bytes of the host and the join secret; `None` on a template's drive.
+/// Reads the host's entropy and the join secret. Returns `None` in a template VM, whose drive is blank.
 pub(crate) fn join_secret(drive: &Path) -> io::Result<Option<([u8; join_drive::ENTROPY], JoinSecret)>> {
     let mut data = [0; join_drive::SIZE];
     File::open(drive)?.read_exact(&mut data)?;

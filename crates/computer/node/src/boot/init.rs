@@ -1,4 +1,4 @@
-//! Process 1: mounts, then an agent process, then orphans until it ends, then power off.
+//! PID 1: mounts the file systems, starts the agent, reaps orphans, and powers off when the agent exits.
 
 use super::{console, drives, modules::Modules};
 use rustix::mount::{MountFlags, mount, mount_bind, mount_bind_recursive, mount_move};
@@ -12,7 +12,7 @@ use std::process::Command;
 /// The directory of layers, `emptyDir` volumes and logs: the node's disk, or memory if the machine has none.
 pub(crate) const STATE: &str = "/var/lib/socialweb-node";
 
-/// This program, as the agent and the shims of containers are started.
+/// The path from which this executable is run as the agent and as container shims.
 const AGENT: &str = "/run/socialweb-node";
 
 /// Runs the machine; returns only when power-off failed.
@@ -28,8 +28,7 @@ pub(crate) fn run() -> io::Error {
 }
 
 fn prepare() -> io::Result<()> {
-    // The initial file system cannot be pivoted away from. Mounted over itself it can, so that
-    // containers get a root of their own in the usual way.
+    // Containers need pivot_root(2), which fails on the initial rootfs. A bind mount over itself avoids that.
     fs::create_dir_all("/.root")?;
     mount_bind_recursive("/", "/.root")?;
     std::env::set_current_dir("/.root")?;
@@ -49,19 +48,19 @@ fn prepare() -> io::Result<()> {
         ("cgroup2", "/sys/fs/cgroup", "cgroup2", strict, c"nsdelegate"),
     ];
     for (source, target, kind, flags, data) in mounts {
-        // The kernel makes some of the directories itself.
+        // The kernel creates some of these directories.
         let _ = fs::create_dir_all(target);
         mount(source, target, kind, flags, data).map_err(|error| {
             io::Error::new(io::Error::from(error).kind(), format!("cannot mount {target}: {error}"))
         })?;
     }
-    // Containers are confined by controllers that every group has to hand down.
+    // Container limits need these controllers enabled in every ancestor cgroup.
     let _ = fs::write("/sys/fs/cgroup/cgroup.subtree_control", "+cpu +memory +pids +io");
-    // What the kernel gives is too little for databases in containers, and for the agent of many.
+    // The default descriptor limit is too low for databases, and for an agent with many containers.
     let descriptors = Some(fs::read_to_string("/proc/sys/fs/nr_open")?.trim().parse().map_err(io::Error::other)?);
     let limit = Rlimit { current: descriptors, maximum: descriptors };
     rustix::process::setrlimit(Resource::Nofile, limit)?;
-    // A container can have this program run within it, and so reach its file: through this mount nobody changes that.
+    // A container can reach this executable through /proc/self/exe. A read-only mount prevents overwriting it.
     fs::write(AGENT, b"")?;
     mount_bind("/proc/self/exe", AGENT)?;
     os_linux::isolation::set_read_only(Path::new(AGENT), true)?;
@@ -82,7 +81,7 @@ fn mount_state() -> io::Result<()> {
     Ok(())
 }
 
-/// Starts the agent and reaps whatever is orphaned, until the agent ends.
+/// Starts the agent and reaps orphaned processes until the agent exits.
 fn supervise() -> io::Result<()> {
     let mut agent = Command::new(AGENT);
     agent.arg0("socialweb-node").arg("agent");
@@ -97,7 +96,7 @@ fn supervise() -> io::Result<()> {
             continue;
         }
         return match status.exit_status() {
-            // It has said why on the console.
+            // The agent has already reported the cause on the console.
             Some(crate::EXIT_FATAL | 0) => Ok(()),
             _ => Err(io::Error::other(format!("the agent ended unexpectedly ({status:?})"))),
         };

@@ -1,13 +1,12 @@
-//! Reads one file from the root directory of an ISO 9660 image: Joliet names, else Rock Ridge
-//! names, else plain ones. Nothing that the image says is trusted beyond a bound.
+//! Reads a file from the root directory of an ISO 9660 image. Joliet names take precedence over Rock Ridge names and
+//! plain names. All sizes in the image are bounds-checked.
 
 use std::io::{self, Read, Seek, SeekFrom};
 
 const SECTOR: u64 = 2048;
-/// Volume descriptors looked at.
+/// Maximum number of volume descriptors to scan.
 const MAX_DESCRIPTORS: u64 = 32;
-/// Largest root directory, bytes.
-const MAX_DIRECTORY: u32 = 256 * 1024;
+const MAX_DIRECTORY_BYTES: u32 = 256 * 1024;
 
 struct Volume {
     joliet: bool,
@@ -18,24 +17,25 @@ struct Volume {
 /// Reads the file `name` of the root directory, up to `limit` bytes; a larger file is an error.
 pub(crate) fn read_root_file<R: Read + Seek>(image: &mut R, name: &str, limit: usize) -> io::Result<Vec<u8>> {
     let volume = volume(image)?;
-    if volume.size > MAX_DIRECTORY {
-        return Err(bad("the root directory is too large"));
+    if volume.size > MAX_DIRECTORY_BYTES {
+        return Err(invalid_data("the root directory is too large"));
     }
     let directory = read_at(image, volume.extent, volume.size as usize)?;
-    let mut at = 0;
-    while at < directory.len() {
-        let length = usize::from(directory[at]);
+    let mut offset = 0;
+    while offset < directory.len() {
+        let length = usize::from(directory[offset]);
         if length == 0 {
             // Records do not cross sectors; the rest of this one is padding.
-            at = (at / SECTOR as usize + 1) * SECTOR as usize;
+            offset = (offset / SECTOR as usize + 1) * SECTOR as usize;
             continue;
         }
-        let record = directory.get(at..at + length).ok_or_else(|| bad("a directory record is cut off"))?;
-        at += length;
+        let record =
+            directory.get(offset..offset + length).ok_or_else(|| invalid_data("a directory record is truncated"))?;
+        offset += length;
         let Some(entry) = entry(record, volume.joliet) else { continue };
         if !entry.directory && entry.name.eq_ignore_ascii_case(name) {
             if entry.size as usize > limit {
-                return Err(bad("the file is larger than allowed"));
+                return Err(invalid_data("the file is larger than allowed"));
             }
             return read_at(image, entry.extent, entry.size as usize);
         }
@@ -48,7 +48,7 @@ fn volume<R: Read + Seek>(image: &mut R) -> io::Result<Volume> {
     for index in 0..MAX_DESCRIPTORS {
         let sector = read_at(image, u32::try_from(16 + index).unwrap_or(u32::MAX), SECTOR as usize)?;
         if &sector[1..6] != b"CD001" {
-            return Err(bad("not an ISO 9660 image"));
+            return Err(invalid_data("not an ISO 9660 image"));
         }
         let root = &sector[156..190];
         let found = |joliet| Volume { joliet, extent: le32(&root[2..6]), size: le32(&root[10..14]) };
@@ -59,7 +59,7 @@ fn volume<R: Read + Seek>(image: &mut R) -> io::Result<Volume> {
             _ => {}
         }
     }
-    primary.ok_or_else(|| bad("no primary volume descriptor"))
+    primary.ok_or_else(|| invalid_data("no primary volume descriptor"))
 }
 
 struct Entry {
@@ -110,6 +110,6 @@ fn le32(bytes: &[u8]) -> u32 {
     bytes.try_into().map_or(0, u32::from_le_bytes)
 }
 
-fn bad(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why)
+fn invalid_data(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason)
 }

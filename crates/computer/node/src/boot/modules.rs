@@ -1,4 +1,4 @@
-//! Kernel modules, loaded in the order that the image lists and only when they are needed.
+//! Loads kernel modules from the initramfs on demand.
 
 use std::collections::HashSet;
 use std::fs::{self, File};
@@ -14,19 +14,17 @@ pub(crate) struct Modules {
 }
 
 impl Modules {
-    /// Modules below `dir`, none loaded yet.
     pub(crate) fn new(dir: impl Into<PathBuf>) -> Self {
         Self { dir: dir.into(), loaded: Mutex::default() }
     }
 
-    /// The running kernel's.
+    /// Returns the modules of the running kernel.
     pub(crate) fn system() -> &'static Self {
         static SYSTEM: OnceLock<Modules> = OnceLock::new();
         SYSTEM.get_or_init(|| Self::new("/modules"))
     }
 
-    /// The files of a set, in load order. A set that the image does not have is empty: then the
-    /// kernel has it built in.
+    /// Returns the files of a set in load order. A missing set is assumed to be built into the kernel.
     pub(crate) fn files(&self, set: &str) -> io::Result<Vec<PathBuf>> {
         match fs::read_to_string(self.dir.join(format!("order-{set}"))) {
             Ok(list) => Ok(list
@@ -40,7 +38,7 @@ impl Modules {
         }
     }
 
-    /// Loads a set, once. Modules that the kernel has already are skipped.
+    /// Loads a set once. Skips modules that are already loaded.
     pub(crate) fn load(&self, set: &str) -> io::Result<()> {
         let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
         if loaded.contains(set) {

@@ -1,5 +1,5 @@
-//! A machine without a join secret is a template. The host copies it while it waits, and each copy finds a secret of
-//! its own on the drive.
+//! The guest side of VM snapshots. A machine without a join secret is a template: the host snapshots it while it waits,
+//! and each restored VM finds its own secret on the join drive.
 
 use super::modules::Modules;
 use super::{clock, console, drives};
@@ -8,20 +8,20 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-/// How often the drive is read.
-const PAUSE: Duration = Duration::from_millis(5);
+/// How often the join drive is read.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Says that the machine can be copied, and waits in the copy for its secret. The time and the random numbers are the
-/// copy's own from then on.
-pub(crate) async fn become_a_copy(drive: &Path) -> io::Result<JoinSecret> {
-    // What a copy needs is tried here, since a machine that cannot be a template boots instead.
+/// Reports that the VM can be snapshotted, and waits for a join secret. After the restore, resets the clock and reseeds
+/// the random number generator.
+pub(crate) async fn wait_for_restore(drive: &Path) -> io::Result<JoinSecret> {
+    // Try the post-restore steps now. If one fails, the host falls back to booting each machine.
     clock::set_from_hardware()?;
     os_linux::randomness::reseed(&[0; join_drive::ENTROPY])?;
     Modules::system().load("disk")?;
     rustix::fs::sync();
     console::waiting();
     let (entropy, secret) = loop {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         if let Some(found) = drives::join_secret(drive)? {
             break found;
         }

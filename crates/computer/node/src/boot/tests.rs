@@ -1,9 +1,9 @@
-//! Drives, seeds and module lists without a machine.
+//! Tests of seed images, drive discovery and module lists.
 
 use super::drives::{images, parse_user_data};
 use super::iso::read_root_file;
 use super::modules::Modules;
-use std::io::Cursor;
+use std::io::{Cursor, ErrorKind};
 
 /// A minimal image: descriptors at 16.., root directory at 20, file at 21.
 fn image(joliet: bool, name: &[u8], rock_ridge: &[u8], content: &[u8]) -> Vec<u8> {
@@ -61,12 +61,14 @@ fn a_file_is_found_by_each_kind_of_name() {
 #[test]
 fn broken_images_are_errors() {
     let good = image(false, b"USER-DATA.;1", b"", b"hello");
-    assert!(read_root_file(&mut Cursor::new(good.clone()), "user-data", 4).is_err(), "over the limit");
-    assert!(read_root_file(&mut Cursor::new(good.clone()), "meta-data", 4).is_err(), "absent");
+    let error_kind =
+        |image: &[u8], name, limit| read_root_file(&mut Cursor::new(image), name, limit).unwrap_err().kind();
+    assert_eq!(error_kind(&good, "user-data", 4), ErrorKind::InvalidData, "over the limit");
+    assert_eq!(error_kind(&good, "meta-data", 4), ErrorKind::NotFound);
     for cut in [0, 100, 16 * 2048, 20 * 2048, 21 * 2048 + 2] {
-        assert!(read_root_file(&mut Cursor::new(&good[..cut]), "user-data", 10).is_err(), "cut at {cut}");
+        assert_eq!(error_kind(&good[..cut], "user-data", 10), ErrorKind::UnexpectedEof, "cut at {cut}");
     }
-    // Any single byte may be wrong: an error or an answer, never a panic.
+    // A corrupt byte must never cause a panic.
     for at in (16 * 2048..20 * 2048 + 100).step_by(7) {
         for value in [0, 1, 127, 255] {
             let mut broken = good.clone();
@@ -85,8 +87,8 @@ fn user_data_needs_its_header() {
     });
     let good = format!("#socialweb-node\n{config}");
     assert_eq!(parse_user_data(good.as_bytes()).unwrap().node_name, "n");
-    assert!(parse_user_data(config.to_string().as_bytes()).is_err());
-    assert!(parse_user_data(b"#cloud-config\n{}").is_err());
+    assert!(parse_user_data(config.to_string().as_bytes()).unwrap_err().to_string().contains("the first line is not"));
+    assert!(parse_user_data(b"#cloud-config\n{}").unwrap_err().to_string().contains("the first line is not"));
 }
 
 #[test]
@@ -103,5 +105,5 @@ fn module_sets_are_lists_of_files() {
     assert_eq!(modules.files("pod").unwrap(), [dir.path().join("a.ko"), dir.path().join("sub/b.ko")]);
     assert!(modules.files("absent").unwrap().is_empty());
     assert!(modules.load("absent").is_ok());
-    assert!(modules.load("pod").is_err(), "the files do not exist");
+    assert_eq!(modules.load("pod").unwrap_err().kind(), ErrorKind::NotFound, "the files do not exist");
 }

@@ -1,4 +1,4 @@
-//! One container: the tasks that carry its output and await its end, and sessions with it.
+//! The state of one container, its output and supervisor tasks, and its exec and attach sessions.
 
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
@@ -19,13 +19,13 @@ use super::session::{Control, Reader, Session, Writer};
 use super::shim::Message;
 use super::{Error, ExitStatus, RuntimeOptions};
 
-/// A piece of output.
-pub(super) type Piece = (Stream, Bytes);
+/// A chunk of output and the stream that it came from.
+pub(super) type Chunk = (Stream, Bytes);
 
-/// Bytes read from a process at once.
-const PIECE: usize = 16 << 10;
+/// Size of a read buffer.
+const CHUNK_BYTES: usize = 16 << 10;
 
-/// A container that was not removed.
+/// A running or exited container.
 pub(super) struct Container {
     pub(super) id: String,
     pub(super) directory: PathBuf,
@@ -36,10 +36,10 @@ pub(super) struct Container {
     pub(super) terminal: Option<Arc<OwnedFd>>,
     pub(super) stdin: Arc<tokio::sync::Mutex<Option<Writer>>>,
     pub(super) stdin_once: bool,
-    /// `None` after the end, so that attached sessions see the end of the output.
-    pub(super) output: Mutex<Option<broadcast::Sender<Piece>>>,
+    /// Dropped on exit, so that attached sessions see EOF.
+    pub(super) output: Mutex<Option<broadcast::Sender<Chunk>>>,
     pub(super) exit: watch::Receiver<Option<ExitStatus>>,
-    /// True when the last line is in the log.
+    /// Becomes true after the last line has been logged.
     pub(super) ended: watch::Receiver<bool>,
     pub(super) sessions: Arc<Semaphore>,
     pub(super) tty: bool,
@@ -48,26 +48,25 @@ pub(super) struct Container {
 }
 
 impl Container {
-    /// Room for one more session.
+    /// Acquires a permit for an exec or attach session.
     pub(super) fn session(&self, options: &RuntimeOptions) -> Result<OwnedSemaphorePermit, Error> {
         let permit = self.sessions.clone().try_acquire_owned();
         permit.map_err(|_| Error::Limit { what: "sessions with one container", limit: options.max_sessions })
     }
 }
 
-/// Who is told of the end.
-pub(super) struct Ended {
+/// The channels that announce a container's exit.
+pub(super) struct ExitSenders {
     pub(super) exit: watch::Sender<Option<ExitStatus>>,
     pub(super) ended: watch::Sender<bool>,
 }
 
-/// Copies the output to the log and to whoever is attached, until it ends, or until told to `stop`;
-/// what was written before that is still copied.
+/// Copies output to the log and to attached clients until EOF or `stop`. Output written before `stop` is still copied.
 pub(super) async fn pump(
     stdout: Option<Reader>,
     stderr: Option<Reader>,
     log: LogWriter,
-    output: broadcast::Sender<Piece>,
+    output: broadcast::Sender<Chunk>,
     stop: oneshot::Receiver<()>,
 ) {
     let mut pump = Pump { stdout, stderr, log, output };
@@ -76,8 +75,7 @@ pub(super) async fn pump(
         _ = stop => true,
     };
     if stopped {
-        // Then one turn, which ends when there is nothing to read or the turn of a task is over; within
-        // that it takes more than a pipe holds.
+        // Poll once more with a fresh cooperative budget, which is enough to drain a full pipe.
         tokio::task::yield_now().await;
         let _ = pump.run().now_or_never();
     }
@@ -90,67 +88,67 @@ struct Pump {
     stdout: Option<Reader>,
     stderr: Option<Reader>,
     log: LogWriter,
-    output: broadcast::Sender<Piece>,
+    output: broadcast::Sender<Chunk>,
 }
 
 impl Pump {
-    /// Copies until the end of both streams. Nothing that was read is lost when this is dropped.
+    /// Copies until both streams reach EOF. Cancel safe.
     async fn run(&mut self) {
-        let (mut stdout_piece, mut stderr_piece) = (vec![0; PIECE], vec![0; PIECE]);
+        let (mut stdout_chunk, mut stderr_chunk) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
         while self.stdout.is_some() || self.stderr.is_some() {
-            let (stream, piece) = tokio::select! {
-                count = read(&mut self.stdout, &mut stdout_piece) => (Stream::Stdout, &stdout_piece[..count]),
-                count = read(&mut self.stderr, &mut stderr_piece) => (Stream::Stderr, &stderr_piece[..count]),
+            let (stream, chunk) = tokio::select! {
+                count = read(&mut self.stdout, &mut stdout_chunk) => (Stream::Stdout, &stdout_chunk[..count]),
+                count = read(&mut self.stderr, &mut stderr_chunk) => (Stream::Stderr, &stderr_chunk[..count]),
             };
-            if piece.is_empty() {
+            if chunk.is_empty() {
                 continue;
             }
-            // The page cache takes it at once; a thread for each line would cost more.
-            if let Err(error) = self.log.write(stream, piece) {
+            // This blocking write only reaches the page cache, so it is cheaper than a thread handoff.
+            if let Err(error) = self.log.write(stream, chunk) {
                 tracing::warn!(%error, "cannot write a container's log");
             }
             if self.output.receiver_count() > 0 {
-                let _ = self.output.send((stream, Bytes::copy_from_slice(piece)));
+                let _ = self.output.send((stream, Bytes::copy_from_slice(chunk)));
             }
         }
     }
 }
 
-/// Reads a piece; at the end the reader becomes `None` and never finishes again.
-async fn read(reader: &mut Option<Reader>, piece: &mut [u8]) -> usize {
+/// Reads a chunk. At EOF, sets `reader` to `None`; later calls stay pending.
+async fn read(reader: &mut Option<Reader>, chunk: &mut [u8]) -> usize {
     let Some(open) = reader else { return std::future::pending().await };
-    let count = open.read(piece).await.unwrap_or(0);
+    let count = open.read(chunk).await.unwrap_or(0);
     if count == 0 {
         *reader = None;
     }
     count
 }
 
-/// Awaits the end of the container's first process, then ends what it left behind.
+/// Waits for the container's init process to exit, then kills its remaining processes.
 pub(super) async fn supervise(
     container: Arc<Container>,
     mut control: Connection,
     mut pump: JoinHandle<()>,
     stop: oneshot::Sender<()>,
     options: RuntimeOptions,
-    ended: Ended,
+    ended: ExitSenders,
 ) {
     let message = control.next().await;
     let finished_at = Timestamp::now();
     let (code, signal) = match message {
         Some(Message::Exited { code, signal }) => (code, signal),
         _ => {
-            tracing::warn!(container = container.id, "the container shim ended before the container");
+            tracing::warn!(container = container.id, "the container shim exited before the container");
             (255, None)
         }
     };
     let oom_killed = code != 0 && cgroup::oom_kills(&container.cgroup) > 0;
     if let Err(error) = cgroup::kill(&container.cgroup) {
-        tracing::warn!(%error, container = container.id, "cannot kill what the container left behind");
+        tracing::warn!(%error, container = container.id, "cannot kill the container's remaining processes");
     }
     if tokio::time::timeout(options.drain_timeout, &mut pump).await.is_err() {
-        tracing::warn!(container = container.id, "the container's output has not ended with it");
-        // The pump may be what is late, on a node that stalls: it must not lose the last words.
+        tracing::warn!(container = container.id, "the container's output is still open after its exit");
+        // On a stalled node the copy task may just be behind. Let it drain, so that no output is lost.
         let _ = stop.send(());
         let _ = pump.await;
     }
@@ -163,7 +161,7 @@ pub(super) async fn supervise(
     ended.exit.send_replace(Some(ExitStatus { code, signal, oom_killed, finished_at }));
 }
 
-/// The session of a process that was started for it. The permit is held until the process ends.
+/// Creates the session of an exec process. The permit is held until the process exits.
 pub(super) fn exec_session(launched: Launched, permit: OwnedSemaphorePermit) -> Session {
     let (sender, exit) = watch::channel(None);
     let mut control = launched.control;
@@ -183,7 +181,7 @@ pub(super) fn exec_session(launched: Launched, permit: OwnedSemaphorePermit) -> 
     }
 }
 
-/// A session with the first process; `None` if its output has ended.
+/// Attaches to the init process. Returns `None` if its output is closed.
 pub(super) fn attach(
     container: &Arc<Container>,
     stdin: bool,
@@ -214,26 +212,26 @@ pub(super) fn attach(
 }
 
 async fn copy_output(
-    mut output: broadcast::Receiver<Piece>,
+    mut output: broadcast::Receiver<Chunk>,
     mut stdout: DuplexStream,
     mut stderr: Option<DuplexStream>,
     _permit: OwnedSemaphorePermit,
 ) {
-    // Nothing is ever written to these; reading them tells that the client is gone.
+    // The client never writes to this stream, so a read completes only when it disconnects.
     let mut unused = [0; 1];
     loop {
-        let piece = tokio::select! {
-            piece = output.recv() => piece,
+        let chunk = tokio::select! {
+            chunk = output.recv() => chunk,
             _ = stdout.read(&mut unused) => return,
         };
-        let written = match piece {
+        let written = match chunk {
             Ok((Stream::Stdout, bytes)) => stdout.write_all(&bytes).await,
             Ok((Stream::Stderr, bytes)) => match &mut stderr {
                 Some(stderr) => stderr.write_all(&bytes).await,
                 None => Ok(()),
             },
-            Err(broadcast::error::RecvError::Lagged(pieces)) => {
-                tracing::debug!(pieces, "an attached client is too slow and lost output");
+            Err(broadcast::error::RecvError::Lagged(chunks)) => {
+                tracing::debug!(chunks, "an attached client is too slow and lost output");
                 Ok(())
             }
             Err(broadcast::error::RecvError::Closed) => return,
@@ -245,11 +243,11 @@ async fn copy_output(
 }
 
 async fn copy_input(container: Arc<Container>, mut input: DuplexStream) {
-    let mut piece = vec![0; PIECE];
+    let mut chunk = vec![0; CHUNK_BYTES];
     let mut exit = container.exit.clone();
     loop {
         let count = tokio::select! {
-            count = input.read(&mut piece) => count.unwrap_or(0),
+            count = input.read(&mut chunk) => count.unwrap_or(0),
             _ = exit.wait_for(Option::is_some) => return,
         };
         if count == 0 {
@@ -258,7 +256,7 @@ async fn copy_input(container: Arc<Container>, mut input: DuplexStream) {
         let mut stdin = container.stdin.lock().await;
         let Some(open) = stdin.as_mut() else { return };
         let written = tokio::select! {
-            written = open.write_all(&piece[..count]) => written,
+            written = open.write_all(&chunk[..count]) => written,
             _ = exit.wait_for(Option::is_some) => return,
         };
         if written.is_err() {

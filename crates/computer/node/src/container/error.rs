@@ -1,48 +1,48 @@
-//! Why a container could not be created, found or talked to.
+//! Errors of the container runtime.
 
 use std::io;
 use std::path::PathBuf;
 
-/// Why an operation of the [`super::Runtime`] failed.
+/// An error of a [`super::Runtime`] operation.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// No container of this id.
+    /// No container has this ID.
     #[error("no container {0}")]
     NotFound(String),
-    /// The container has ended.
+    /// The container has exited.
     #[error("container {0} is not running")]
     NotRunning(String),
-    /// The container's specification cannot be run, e.g. it names no command or an unknown user.
+    /// The container spec is invalid; for example, it has no command.
     #[error("{0}")]
     Invalid(String),
-    /// The container or process could not be started, as the shim tells.
+    /// The shim could not start the process.
     #[error("{0}")]
     Start(String),
-    /// A bound of the runtime's options was reached.
+    /// A configured limit was reached.
     #[error("too many {what} (limit {limit})")]
     Limit {
-        /// What there are too many of.
+        /// The limited resource.
         what: &'static str,
-        /// How many are allowed.
+        /// The maximum.
         limit: usize,
     },
-    /// It took longer than the options allow.
+    /// An operation timed out.
     #[error("timed out while {0}")]
     Timeout(&'static str),
-    /// The operating system refused.
+    /// A system call failed.
     #[error("{what} {}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation.
         what: &'static str,
-        /// With which path.
+        /// The path that it accessed.
         path: PathBuf,
-        /// Why it failed.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// Adds what was tried, and with which path, to an I/O error.
+/// Adds the operation and path to an I/O error.
 pub(super) trait IoContext<T> {
     /// Turns the error into [`Error::Io`].
     fn context(self, what: &'static str, path: impl Into<PathBuf>) -> Result<T, Error>;

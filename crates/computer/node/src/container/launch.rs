@@ -1,4 +1,4 @@
-//! Starts a shim and gets the streams of the process that it made.
+//! Starts a shim and connects to the standard streams of its child process.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -17,7 +17,7 @@ use tokio::net::{UnixListener, UnixStream};
 use super::error::IoContext;
 use super::pty;
 use super::session::{Reader, Writer};
-use super::shim::{self, Files, MAX_MESSAGE, Message, SHIM_COMMAND};
+use super::shim::{self, Files, MAX_MESSAGE_BYTES, Message, SHIM_COMMAND};
 use super::{Error, RuntimeOptions};
 
 /// Which streams the process gets.
@@ -27,7 +27,7 @@ pub(super) struct Streams {
     pub(super) stdin: bool,
 }
 
-/// A process that a shim made and waits for.
+/// A process that a shim has started and supervises.
 pub(super) struct Launched {
     pub(super) pid: i32,
     pub(super) process: Arc<OwnedFd>,
@@ -42,16 +42,15 @@ pub(super) struct Launched {
 pub(super) struct Connection(BufReader<UnixStream>);
 
 impl Connection {
-    /// The next message; `None` when the shim is gone.
+    /// Reads the next message. Returns `None` if the shim has exited.
     pub(super) async fn next(&mut self) -> Option<Message> {
         let mut line = Vec::new();
-        (&mut self.0).take(MAX_MESSAGE).read_until(b'\n', &mut line).await.ok()?;
+        (&mut self.0).take(MAX_MESSAGE_BYTES).read_until(b'\n', &mut line).await.ok()?;
         shim::parse(&line)
     }
 }
 
-/// Runs a shim with `<job>.json` of the directory as its request. The sockets and the request are
-/// removed when the process runs or has failed to.
+/// Runs a shim with the request in `<directory>/<job>.json`. Removes the request and the sockets before returning.
 pub(super) async fn launch(
     options: &RuntimeOptions,
     directory: &Path,
@@ -71,7 +70,7 @@ pub(super) async fn launch(
     let ChildStreams { stdin, stdout, stderr } = child_streams;
     command.stdin(stdin).stdout(stdout).stderr(stderr);
     let mut child = command.spawn().context("run", &options.shim)?;
-    // The command holds the process' ends of the pipes.
+    // Close this process's copies of the child's pipe ends.
     drop(command);
     let started = tokio::time::timeout(options.start_timeout, start(&mut child, &control, console.as_ref())).await;
     let (pid, process, connection, terminal) = match started {
@@ -85,8 +84,7 @@ pub(super) async fn launch(
             }));
         }
     };
-    // Whoever collects the shim, here or the first process of the node: what it had to tell comes
-    // over the socket.
+    // Only reap the shim. It reports the exit status over the socket.
     runtime::spawn(async move {
         let _ = child.wait().await;
     });
@@ -108,10 +106,10 @@ async fn start(
 ) -> Result<(i32, Arc<OwnedFd>, Connection, Option<OwnedFd>), Error> {
     let stream = tokio::select! {
         accepted = control.accept() => accepted.context("accept", "shim")?.0,
-        // One that failed quickly has said why before it ended.
-        _ = child.wait() => match waiting(control).context("accept", "shim")? {
+        // A shim that failed quickly may have sent its error before exiting.
+        _ = child.wait() => match try_accept(control).context("accept", "shim")? {
             Some(stream) => stream,
-            None => return Err(Error::Start("the container shim ended at once".to_owned())),
+            None => return Err(Error::Start("the container shim exited before connecting".to_owned())),
         },
     };
     let mut connection = Connection(BufReader::new(stream));
@@ -126,14 +124,16 @@ async fn start(
     let message = loop {
         tokio::select! {
             message = connection.next() => break message,
-            // Without a terminal the shim has more to say.
+            // If no terminal arrives, the shim's next message has the cause.
             result = &mut receive, if received.is_none() => received = Some(result),
         }
     };
     let pid = match message {
         Some(Message::Started { pid }) => pid,
         Some(Message::Failed { message }) => return Err(Error::Start(message)),
-        Some(Message::Exited { .. }) | None => return Err(Error::Start("the container shim ended early".to_owned())),
+        Some(Message::Exited { .. }) | None => {
+            return Err(Error::Start("the container shim exited before starting the process".to_owned()));
+        }
     };
     let terminal = match received {
         Some(result) => result,
@@ -148,8 +148,8 @@ async fn start(
     Ok((pid, Arc::new(process), connection, terminal))
 }
 
-/// The connection that waits to be accepted, if there is one.
-pub(super) fn waiting(control: &UnixListener) -> io::Result<Option<UnixStream>> {
+/// Accepts a pending connection without blocking.
+pub(super) fn try_accept(control: &UnixListener) -> io::Result<Option<UnixStream>> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     match rustix::net::accept_with(control, flags) {
         Ok(stream) => UnixStream::from_std(stream.into()).map(Some),
@@ -178,14 +178,14 @@ fn pipes(streams: Streams) -> Result<(ChildStreams, AgentStreams), Error> {
     };
     let (stdin, writer) = match streams.stdin {
         true => {
-            let (read, write) = pipe_with(PipeFlags::CLOEXEC).context("make", "pipe")?;
+            let (read, write) = pipe_with(PipeFlags::CLOEXEC).context("create", "pipe")?;
             let writer = pipe::Sender::from_owned_fd(write).context("use", "pipe")?;
             (Stdio::from(read), Some(Box::new(writer) as Writer))
         }
         false => (Stdio::null(), None),
     };
-    let (stdout, stdout_reader) = output().context("make", "pipe")?;
-    let (stderr, stderr_reader) = output().context("make", "pipe")?;
+    let (stdout, stdout_reader) = output().context("create", "pipe")?;
+    let (stderr, stderr_reader) = output().context("create", "pipe")?;
     Ok((ChildStreams { stdin, stdout, stderr }, (writer, stdout_reader, stderr_reader)))
 }
 

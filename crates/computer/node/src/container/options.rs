@@ -1,12 +1,12 @@
-//! Where the runtime keeps things, and its bounds.
+//! Configuration of the container runtime.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How the runtime works.
+/// Paths, limits and timeouts of the runtime.
 #[derive(Debug, Clone)]
 pub struct RuntimeOptions {
-    /// Directory of bundles, writable layers and sockets; mode 0700. Short, because of the sockets.
+    /// Directory for bundles, writable layers and sockets, with mode 0700. Must be short enough for socket paths.
     pub root: PathBuf,
     /// Directory of the containers' logs, see [`super::logs::path`].
     pub log_root: PathBuf,
@@ -24,24 +24,24 @@ pub struct RuntimeOptions {
     pub max_sessions: usize,
     /// How long a container or process may take to start.
     pub start_timeout: Duration,
-    /// How long to wait, after the end of a process, for its output to end.
+    /// How long to wait for EOF on a process's output after it exits.
     pub drain_timeout: Duration,
     /// How long the removal of a cgroup may take.
     pub remove_timeout: Duration,
-    /// Size of a log file at which a new one is begun.
+    /// Size at which a log file is rotated.
     pub log_max_bytes: u64,
-    /// How many log files a container has at most.
+    /// Maximum number of log files per container.
     pub log_max_files: usize,
     /// Bytes buffered between a process and a session's client.
     pub session_buffer: usize,
-    /// Pieces of output an attached client may lag behind before it loses some.
+    /// Number of output chunks buffered for an attached client. A slower client loses output.
     pub attach_backlog: usize,
-    /// How often a followed log is looked at.
+    /// How often a followed log is polled.
     pub follow_interval: Duration,
 }
 
 impl RuntimeOptions {
-    /// The defaults of a node.
+    /// Creates options with the default limits.
     pub fn new(root: impl Into<PathBuf>, log_root: impl Into<PathBuf>, cgroup_root: impl Into<PathBuf>) -> Self {
         Self {
             root: root.into(),

@@ -1,5 +1,6 @@
-//! Process 1 of Pods whose containers see each other's processes. It does nothing but stay: a PID namespace ends with its
-//! process 1, and none of the Pod's containers may end the others.
+//! The pause process: PID 1 of a Pod with `shareProcessNamespace`.
+//!
+//! A PID namespace is destroyed when its PID 1 exits, so none of the Pod's own containers can have that role.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,20 +11,20 @@ use super::shim::SHIM_COMMAND;
 use super::{BindMount, ContainerSpec, Resources, RuntimeOptions, Seccomp, Security, UserSpec};
 use crate::image::PreparedImage;
 
-/// Argument of the program after [`SHIM_COMMAND`] when it is to be that process.
+/// The argument after [`SHIM_COMMAND`] that runs the pause process.
 pub(super) const PAUSE: &str = "pause";
 
-/// Where the program is in its container.
+/// The path of this executable in the pause container.
 const PROGRAM: &str = "/pause";
 
-/// Whoever that is; it has no privilege.
+/// An arbitrary unprivileged uid and gid.
 const USER: u32 = 65_535;
 
-/// The kernel ends everything else before it when memory is short.
-const LAST_TO_END: i32 = -998;
+/// Makes the OOM killer choose the Pod's other processes first.
+const PAUSE_OOM_SCORE_ADJ: i32 = -998;
 
-/// The container of that process, which has no file but the program. It has the network of the Pod, as the others may look
-/// into it.
+/// Returns the spec of a pause container, whose only file is this executable. It joins the Pod's network namespace,
+/// because the other containers can inspect it through `/proc`.
 pub fn pause_container(
     options: &RuntimeOptions,
     pod_uid: String,
@@ -34,7 +35,7 @@ pub fn pause_container(
     command.extend(options.shim_arguments.iter().cloned());
     command.extend([SHIM_COMMAND.to_owned(), PAUSE.to_owned()]);
     let program = BindMount {
-        // By its name: another mount namespace has no part of a mount that this process runs from.
+        // Resolve the path: /proc/self/exe refers to a mount that the new mount namespace does not contain.
         source: options.shim.canonicalize().unwrap_or_else(|_| options.shim.clone()),
         sub_path: PathBuf::new(),
         target: Path::new(PROGRAM).to_owned(),
@@ -55,7 +56,7 @@ pub fn pause_container(
         ipc_namespace: None,
         pid_namespace: None,
         mounts: vec![program],
-        resources: Resources { oom_score_adj: Some(LAST_TO_END), ..Resources::default() },
+        resources: Resources { oom_score_adj: Some(PAUSE_OOM_SCORE_ADJ), ..Resources::default() },
         security: Security {
             drop_capabilities: vec!["ALL".to_owned()],
             no_new_privileges: true,
@@ -71,11 +72,11 @@ pub fn pause_container(
     }
 }
 
-/// Stays, and has the kernel forget what ends in the namespace and is nobody else's child.
+/// Sleeps forever, while the kernel reaps the namespace's orphaned processes.
 pub(super) fn pause() -> ! {
-    // The rest of the Pod has nothing to look for in it.
+    // Prevent the other containers from tracing this process.
     let _ = rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable);
-    os_linux::child::forget();
+    os_linux::child::reap_automatically();
     loop {
         std::thread::park();
     }

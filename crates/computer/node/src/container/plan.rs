@@ -1,4 +1,4 @@
-//! What the shim is to make of a container: a pure function of what was asked for.
+//! Validates a container spec and converts it to the shim's configuration. Does no I/O.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::spec::{BindMount, ContainerSpec, NODE_NAMESPACES, Seccomp, Security};
 use super::{Error, RuntimeOptions};
 
-/// The capabilities that containers have by default. Other runtimes also give `MKNOD` and guard devices by cgroup; here
-/// there is no such guard, so it is left out.
+/// The default capabilities. Other runtimes add `MKNOD` and restrict devices by cgroup. This runtime has no device
+/// cgroup, so it omits `MKNOD`.
 const DEFAULT_CAPABILITIES: CapabilitySet = CapabilitySet::AUDIT_WRITE
     .union(CapabilitySet::CHOWN)
     .union(CapabilitySet::DAC_OVERRIDE)
@@ -27,44 +27,44 @@ const DEFAULT_CAPABILITIES: CapabilitySet = CapabilitySet::AUDIT_WRITE
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// A container as the shim makes it.
+/// The configuration from which the shim creates a container.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Plan {
     pub(super) hostname: String,
-    /// The directory of its cgroup, which exists.
+    /// The directory of the container's cgroup, which must exist.
     pub(super) cgroup: PathBuf,
-    /// Namespaces to join. Without one there is a new one; without a network it is the node's.
+    /// Namespaces to join. `None` selects the node's network namespace, or a new IPC or PID namespace.
     pub(super) network: Option<PathBuf>,
     pub(super) ipc: Option<PathBuf>,
     pub(super) pid: Option<PathBuf>,
-    /// Parents before what is mounted below them.
+    /// Sorted so that parents are mounted before their children.
     pub(super) binds: Vec<BindMount>,
     pub(super) read_only_root: bool,
     /// Directories that the image declares as volumes and that no other mount covers.
     pub(super) image_volumes: Vec<PathBuf>,
-    /// It may use every device of the node and write `/sys`.
+    /// Whether the container may use all devices and write to `/sys`.
     pub(super) privileged: bool,
-    /// Files of the kernel that tell or change too much are hidden or read-only.
+    /// Whether sensitive paths in `/proc` and `/sys` are masked or read-only.
     pub(super) masked: bool,
     pub(super) sysctls: BTreeMap<String, String>,
     pub(super) process: Process,
 }
 
-/// A process in a container, the first or another.
+/// A container's init process or an exec process.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Process {
     pub(super) arguments: Vec<String>,
     pub(super) environment: BTreeMap<String, String>,
     pub(super) working_directory: PathBuf,
     pub(super) terminal: bool,
-    /// What root can keep; the bits of a [`CapabilitySet`].
+    /// The bounding set, as the bits of a [`CapabilitySet`].
     pub(super) capabilities: u64,
     pub(super) no_new_privileges: bool,
     pub(super) seccomp: Seccomp,
     pub(super) oom_score_adj: i32,
 }
 
-/// Everything but the user, which takes the files of the image to know.
+/// Builds the plan. The shim resolves the user later, because that needs the image's files.
 pub(super) fn plan(spec: &ContainerSpec, options: &RuntimeOptions, id: &str) -> Result<Plan, Error> {
     let security = &spec.security;
     Ok(Plan {
@@ -142,8 +142,8 @@ fn capabilities(security: &Security) -> Result<CapabilitySet, Error> {
     if security.privileged {
         return Ok(CapabilitySet::all());
     }
-    let (add_all, add) = named(&security.add_capabilities)?;
-    let (drop_all, drop) = named(&security.drop_capabilities)?;
+    let (add_all, add) = parse_capabilities(&security.add_capabilities)?;
+    let (drop_all, drop) = parse_capabilities(&security.drop_capabilities)?;
     let base = match (drop_all, add_all) {
         (true, _) => CapabilitySet::empty(),
         (false, true) => CapabilitySet::all(),
@@ -152,8 +152,8 @@ fn capabilities(security: &Security) -> Result<CapabilitySet, Error> {
     Ok((base | add) - drop)
 }
 
-/// Whether `ALL` is among the names, and what the others name.
-fn named(names: &[String]) -> Result<(bool, CapabilitySet), Error> {
+/// Returns whether the list contains `ALL`, and the set of the other capabilities.
+fn parse_capabilities(names: &[String]) -> Result<(bool, CapabilitySet), Error> {
     let (mut all, mut set) = (false, CapabilitySet::empty());
     for name in names {
         let upper = name.to_ascii_uppercase();
@@ -180,32 +180,31 @@ const IPC_PARAMETERS: &[&str] = &[
     "kernel.shm_rmid_forced",
 ];
 
-/// Kernel parameters, none of which may be the node's.
+/// Normalizes the sysctls, and rejects those that would affect the node.
 fn sysctls(spec: &ContainerSpec) -> Result<BTreeMap<String, String>, Error> {
     let sysctls: BTreeMap<_, _> = spec.sysctls.iter().map(|(name, value)| (dotted(name), value.clone())).collect();
-    let own_messages = spec.ipc_namespace.as_deref() != Some(&Path::new(NODE_NAMESPACES).join("ipc"));
+    let has_private_ipc = spec.ipc_namespace.as_deref() != Some(&Path::new(NODE_NAMESPACES).join("ipc"));
     for name in sysctls.keys() {
-        let of_messages = IPC_PARAMETERS.contains(&name.as_str()) || name.starts_with("fs.mqueue.");
-        let own = of_messages && own_messages || name.starts_with("net.") && spec.network_namespace.is_some();
-        let file = swapped(name);
-        if !own || !Path::new(&file).components().all(|part| matches!(part, Component::Normal(_))) {
+        let is_ipc = IPC_PARAMETERS.contains(&name.as_str()) || name.starts_with("fs.mqueue.");
+        let is_namespaced = is_ipc && has_private_ipc || name.starts_with("net.") && spec.network_namespace.is_some();
+        let file = swap_separators(name);
+        if !is_namespaced || !Path::new(&file).components().all(|part| matches!(part, Component::Normal(_))) {
             return Err(Error::Invalid(format!("sysctl {name:?} is not in a separate kernel namespace")));
         }
     }
     Ok(sysctls)
 }
 
-/// A parameter's name with dots between its parts, which may also be written with slashes: then a dot is part of a name, as
-/// sysctl(8) has it.
+/// Converts a sysctl name to its dotted form. In the slash form, dots are part of a component; see sysctl(8).
 fn dotted(name: &str) -> String {
     match name.find(['.', '/']).map(|first| name.as_bytes()[first]) {
-        Some(b'/') => swapped(name),
+        Some(b'/') => swap_separators(name),
         _ => name.to_owned(),
     }
 }
 
-/// The other way to write a parameter's name: dots for slashes, and slashes for dots.
-pub(super) fn swapped(name: &str) -> String {
+/// Swaps the dots and slashes in a sysctl name.
+pub(super) fn swap_separators(name: &str) -> String {
     let other = |character| match character {
         '.' => '/',
         '/' => '.',

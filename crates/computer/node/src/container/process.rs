@@ -1,4 +1,4 @@
-//! The last steps of a process that becomes a program in a container: streams, user, privileges.
+//! Sets up the streams, user and privileges of a container process, and executes its program.
 
 use std::convert::Infallible;
 use std::fs;
@@ -19,20 +19,20 @@ use super::spec::Seccomp;
 use super::user::ResolvedUser;
 use super::{pty, seccomp};
 
-/// How many descriptors a program may have before it asks for more.
-const DESCRIPTORS: u64 = 1024;
+/// The soft limit on open files.
+const NOFILE_SOFT_LIMIT: u64 = 1024;
 
-/// Becomes the program, or says why not. The process sees the container's files only. It takes a terminal of the container
-/// if there is somebody to send the other end to.
-pub(super) fn become_program(
+/// Executes the program; returns only on error. The caller must already be in the container's root. If `terminal` is
+/// set, allocates a pseudoterminal and sends its master over that socket.
+pub(super) fn exec_program(
     process: &Process,
     user: &ResolvedUser,
     terminal: Option<&UnixStream>,
 ) -> Result<Infallible, BoxError> {
     rustix::process::setsid()?;
     match terminal {
-        Some(receiver) => take_terminal(receiver, user).map_err(|error| format!("make a terminal: {error}"))?,
-        None => give_streams(user)?,
+        Some(receiver) => set_up_terminal(receiver, user).map_err(|error| format!("allocate a terminal: {error}"))?,
+        None => chown_stdio(user)?,
     }
     os_linux::process::close_others_on_exec()?;
     enter_directory(&process.working_directory)
@@ -47,9 +47,9 @@ pub(super) fn become_program(
     if process.no_new_privileges {
         rustix::thread::set_no_new_privs(true)?;
     }
-    // It takes a privilege that is given up next. What follows is let through.
+    // Installing a filter needs CAP_SYS_ADMIN, which is dropped next. The filters allow the remaining calls.
     for filter in &filters {
-        os_linux::isolation::filter_system_calls(filter.iter().map(|one| (one.code, one.jt, one.jf, one.k)))?;
+        os_linux::isolation::filter_system_calls(filter.iter().map(|op| (op.code, op.jt, op.jf, op.k)))?;
     }
     os_linux::isolation::become_user(user.uid, user.gid, &user.groups, capabilities)?;
     let (name, arguments) = process.arguments.split_first().ok_or("no command specified")?;
@@ -58,21 +58,21 @@ pub(super) fn become_program(
     Err(format!("exec: {name:?}: {error}").into())
 }
 
-fn take_terminal(receiver: &UnixStream, user: &ResolvedUser) -> io::Result<()> {
+fn set_up_terminal(receiver: &UnixStream, user: &ResolvedUser) -> io::Result<()> {
     let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
-    let outer = rustix::pty::openpt(flags)?;
-    rustix::pty::unlockpt(&outer)?;
-    let terminal = rustix::pty::ioctl_tiocgptpeer(&outer, flags)?;
+    let master = rustix::pty::openpt(flags)?;
+    rustix::pty::unlockpt(&master)?;
+    let terminal = rustix::pty::ioctl_tiocgptpeer(&master, flags)?;
     rustix::fs::fchown(&terminal, Some(Uid::from_raw(user.uid)), None)?;
     rustix::process::ioctl_tiocsctty(&terminal)?;
     rustix::stdio::dup2_stdin(&terminal)?;
     rustix::stdio::dup2_stdout(&terminal)?;
     rustix::stdio::dup2_stderr(&terminal)?;
-    pty::send(receiver, &outer)
+    pty::send(receiver, &master)
 }
 
-/// Opening `/dev/stdout` by its name takes a pipe that belongs to the user.
-fn give_streams(user: &ResolvedUser) -> io::Result<()> {
+/// Makes the user the owner of the stdio pipes, which is required to open `/dev/stdout`.
+fn chown_stdio(user: &ResolvedUser) -> io::Result<()> {
     for stream in [rustix::stdio::stdin(), rustix::stdio::stdout(), rustix::stdio::stderr()] {
         if FileType::from_raw_mode(rustix::fs::fstat(stream)?.st_mode) == FileType::Fifo {
             rustix::fs::fchown(stream, Some(Uid::from_raw(user.uid)), None)?;
@@ -81,23 +81,24 @@ fn give_streams(user: &ResolvedUser) -> io::Result<()> {
     Ok(())
 }
 
-/// Old programs cannot use more, and some clear them all; others raise the limit, as far as the node allows.
+/// Lowers the soft limit, because some programs use select(2) or close every possible descriptor. Programs that need
+/// more can raise it.
 fn limit_descriptors() -> io::Result<()> {
     let limit = rustix::process::getrlimit(Resource::Nofile);
-    let current = limit.maximum.map_or(DESCRIPTORS, |maximum| maximum.min(DESCRIPTORS));
+    let current = limit.maximum.map_or(NOFILE_SOFT_LIMIT, |maximum| maximum.min(NOFILE_SOFT_LIMIT));
     Ok(rustix::process::setrlimit(Resource::Nofile, Rlimit { current: Some(current), ..limit })?)
 }
 
 fn enter_directory(path: &Path) -> io::Result<()> {
     std::env::set_current_dir(path)?;
-    // The kernel says so of a directory that is not below the root, where a link in /proc may lead.
+    // A link in /proc can lead outside the root. getcwd(2) then returns a path without a leading slash.
     match rustix::process::getcwd(Vec::new())?.as_bytes().first() {
         Some(b'/') => Ok(()),
         _ => Err(io::Error::other("it is outside of the container")),
     }
 }
 
-/// Where the program is; if nowhere, this is said in the words that users of containers know.
+/// Finds the executable. The error messages match those of other container runtimes.
 fn find_program(program: &str, search: &str) -> Result<PathBuf, String> {
     let executable = |path: &Path| {
         path.is_file() && rustix::fs::accessat(rustix::fs::CWD, path, Access::EXEC_OK, AtFlags::EACCESS).is_ok()

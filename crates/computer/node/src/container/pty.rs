@@ -1,4 +1,4 @@
-//! The agent's end of a terminal, and how it gets there from the process that made it.
+//! Passes a pseudoterminal master from a container process to the agent, and wraps it for async I/O.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -20,7 +20,7 @@ pub(super) fn send(stream: &std::os::unix::net::UnixStream, terminal: &OwnedFd) 
     let mut ancillary = SendAncillaryBuffer::new(&mut space);
     let descriptors = [terminal.as_fd()];
     ancillary.push(SendAncillaryMessage::ScmRights(&descriptors));
-    // It takes a byte to carry it.
+    // Ancillary data needs at least one byte of payload.
     rustix::net::sendmsg(stream, &[io::IoSlice::new(&[0])], &mut ancillary, SendFlags::empty())?;
     Ok(())
 }
@@ -53,7 +53,7 @@ fn descriptor(stream: &UnixStream) -> io::Result<OwnedFd> {
     Err(io::Error::new(io::ErrorKind::InvalidData, "the shim sent no terminal"))
 }
 
-/// A terminal as the reader and the writer of a pipe, which wait for it in the same way.
+/// Wraps a terminal in tokio's pipe types, which work with any pollable descriptor.
 pub(super) fn streams(terminal: &OwnedFd) -> io::Result<(PtyReader, pipe::Sender)> {
     rustix::io::ioctl_fionbio(terminal, true)?;
     let reader = pipe::Receiver::from_owned_fd_unchecked(terminal.try_clone()?)?;
@@ -61,7 +61,7 @@ pub(super) fn streams(terminal: &OwnedFd) -> io::Result<(PtyReader, pipe::Sender
     Ok((PtyReader(reader), writer))
 }
 
-/// Reads what the processes of a terminal write.
+/// Reads the output of a terminal.
 pub(super) struct PtyReader(pipe::Receiver);
 
 impl AsyncRead for PtyReader {
@@ -71,7 +71,7 @@ impl AsyncRead for PtyReader {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match ready!(Pin::new(&mut self.0).poll_read(context, buffer)) {
-            // What a terminal says when its last process is gone.
+            // EIO means that the last process has closed the terminal, so treat it as EOF.
             Err(error) if error.raw_os_error() == Some(Errno::IO.raw_os_error()) => Poll::Ready(Ok(())),
             result => Poll::Ready(result),
         }

@@ -1,4 +1,4 @@
-//! The containers of the node: their start, their end, and everything between.
+//! Starts, tracks and removes the node's containers.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::DirBuilder;
@@ -15,7 +15,7 @@ use rustix::process::Signal;
 use tokio::sync::{Semaphore, broadcast, oneshot, watch};
 
 use super::cgroup::{self, Usage};
-use super::container::{self, Container, Ended};
+use super::container::{self, Container, ExitSenders};
 use super::error::IoContext;
 use super::launch::{Streams, launch};
 use super::logs::{self, LogOptions, LogStream, LogWriter};
@@ -23,7 +23,7 @@ use super::shim::{self, ExecRequest, Files, RunRequest};
 use super::user::UserRequest;
 use super::{ContainerSpec, Error, ExecSpec, ExitStatus, RuntimeOptions, Session, Started, plan};
 
-/// Runs containers. Cheap to clone; all clones are one runtime.
+/// The container runtime. Clones are cheap and share state.
 #[derive(Clone)]
 pub struct Runtime {
     inner: Arc<Inner>,
@@ -37,16 +37,16 @@ struct Inner {
 }
 
 impl Runtime {
-    /// Makes the directories. Containers do not outlive the node's machine, so there are none yet.
+    /// Creates the runtime's directories. Containers do not survive a reboot, so there are none to recover.
     pub fn open(options: RuntimeOptions) -> Result<Self, Error> {
-        make_directory(&options.root)?;
-        std::fs::create_dir_all(&options.log_root).context("make directory", &options.log_root)?;
+        create_directory(&options.root)?;
+        std::fs::create_dir_all(&options.log_root).context("create directory", &options.log_root)?;
         let slots = Arc::new(Semaphore::new(options.max_containers));
         let inner = Inner { options, containers: Mutex::default(), slots, jobs: AtomicU64::new(0) };
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Creates and starts a container. After a failure nothing of it is left but its log.
+    /// Creates and starts a container. On failure, removes everything except its log.
     pub async fn create_and_start(&self, spec: &ContainerSpec) -> Result<Started, Error> {
         let options = &self.inner.options;
         let slot = self.inner.slots.clone().try_acquire_owned();
@@ -71,7 +71,7 @@ impl Runtime {
         };
         let directory = options.root.join(&id);
         let started = async {
-            cgroup::make(&options.cgroup_mount, &cgroup, &spec.resources)?;
+            cgroup::create(&options.cgroup_mount, &cgroup, &spec.resources)?;
             prepare(&directory, &request)?;
             launch(options, &directory, "run", Streams { tty: spec.tty, stdin: spec.stdin }).await
         };
@@ -109,34 +109,34 @@ impl Runtime {
         self.containers().insert(id, container.clone());
         let (stop, stopped) = oneshot::channel();
         let pump = runtime::spawn(container::pump(launched.stdout, launched.stderr, log, output, stopped));
-        let ended = Ended { exit: exit_sender, ended: ended_sender };
+        let ended = ExitSenders { exit: exit_sender, ended: ended_sender };
         runtime::spawn(container::supervise(container, launched.control, pump, stop, options.clone(), ended));
         Ok(started)
     }
 
-    /// The directory with what a container has written to its own file system.
-    pub(crate) fn written(&self, id: &str) -> PathBuf {
+    /// Returns the directory of a container's writable layer.
+    pub(crate) fn writable_layer(&self, id: &str) -> PathBuf {
         self.inner.options.root.join(id).join("upper")
     }
 
-    /// Waits for a container's end; one that has ended is still known until it is removed.
+    /// Waits for a container to exit. The status stays available until the container is removed.
     pub async fn wait(&self, id: &str) -> Result<ExitStatus, Error> {
         let mut exit = self.get(id)?.exit.clone();
         let status = exit.wait_for(Option::is_some).await.map_err(|_| Error::NotFound(id.to_owned()))?.clone();
         status.ok_or_else(|| Error::NotFound(id.to_owned()))
     }
 
-    /// How the container ended; `None` while it runs.
+    /// Returns the exit status, or `None` if the container is running.
     pub fn exit_status(&self, id: &str) -> Result<Option<ExitStatus>, Error> {
         Ok(self.get(id)?.exit.borrow().clone())
     }
 
-    /// Sends a signal to the container's first process. One that has ended is no error.
+    /// Signals the container's init process. Succeeds if it has already exited.
     pub fn signal(&self, id: &str, signal: Signal) -> Result<(), Error> {
         super::session::send(&self.get(id)?.process, signal)
     }
 
-    /// Asks the container's first process to end, by the signal that its image names. One that has ended is no error.
+    /// Sends the image's stop signal to the init process. Succeeds if it has already exited.
     pub fn stop(&self, id: &str) -> Result<(), Error> {
         self.signal(id, self.get(id)?.stop_signal)
     }
@@ -148,7 +148,7 @@ impl Runtime {
         cgroup::kill(&container.cgroup).context("kill", &container.cgroup)
     }
 
-    /// Kills the container if it runs, and removes everything but its log. An unknown one is no error.
+    /// Kills the container and removes everything except its log. Succeeds if the ID is unknown.
     pub async fn remove(&self, id: &str) -> Result<(), Error> {
         let Ok(container) = self.get(id) else { return Ok(()) };
         if container.exit.borrow().is_none() {
@@ -183,8 +183,7 @@ impl Runtime {
         Ok(container::exec_session(launched, permit))
     }
 
-    /// Connects to the streams of the container's first process: its output from now on, and its
-    /// stdin if it has one and `stdin` asks for it.
+    /// Attaches to the output of the container's init process, and to its stdin if `stdin` is true.
     pub fn attach(&self, id: &str, stdin: bool) -> Result<Session, Error> {
         let container = self.running_container(id)?;
         let permit = container.session(&self.inner.options)?;
@@ -206,8 +205,7 @@ impl Runtime {
         self.running_container(id).is_ok()
     }
 
-    /// The file of a namespace of a running container, for another one to join; `kind` is as in
-    /// `/proc/<pid>/ns`.
+    /// Returns the path `/proc/<pid>/ns/<kind>` of a running container.
     pub fn namespace(&self, id: &str, kind: &str) -> Result<PathBuf, Error> {
         let container = self.running_container(id)?;
         Ok(format!("/proc/{}/ns/{kind}", container.pid).into())
@@ -223,18 +221,18 @@ impl Runtime {
         self.containers().values().flat_map(|container| container.layers.clone()).collect()
     }
 
-    /// What the container uses now.
+    /// Returns the container's current resource usage.
     pub fn usage(&self, id: &str) -> Result<Usage, Error> {
         Ok(cgroup::usage(&self.get(id)?.cgroup))
     }
 
-    /// The options it was opened with.
+    /// Returns the runtime's options.
     pub fn options(&self) -> &RuntimeOptions {
         &self.inner.options
     }
 
     fn containers(&self) -> MutexGuard<'_, HashMap<String, Arc<Container>>> {
-        // Every change of the map is one call, so a panic elsewhere leaves it whole.
+        // Each update is a single call, so the map is consistent after a panic.
         self.inner.containers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -257,7 +255,7 @@ impl Runtime {
         let removal = runtime::spawn_blocking(move || {
             let root = directory.join(shim::ROOT);
             match rustix::mount::unmount(&root, UnmountFlags::DETACH) {
-                // Not mounted; without privileges it never was.
+                // Not mounted. EPERM means that this process could not have mounted it either.
                 Ok(()) | Err(Errno::INVAL | Errno::NOENT | Errno::PERM) => {}
                 Err(error) => return Err(error).context("unmount", root),
             }
@@ -270,7 +268,7 @@ impl Runtime {
     }
 }
 
-/// The signal of an image's `StopSignal`, a name or a number; `TERM` if it has none that is known.
+/// Parses an image's `StopSignal`, which is a name or a number. Defaults to `TERM`.
 pub(super) fn stop_signal(name: &str) -> Signal {
     let named = match name.strip_prefix("SIG").unwrap_or(name) {
         "HUP" => Some(Signal::HUP),
@@ -288,7 +286,7 @@ pub(super) fn stop_signal(name: &str) -> Signal {
     named.unwrap_or(Signal::TERM)
 }
 
-/// `RTMIN+3` or `RTMAX-1`, as systemd has it.
+/// Parses a real-time signal name such as `RTMIN+3`, which systemd images use.
 fn real_time_number(name: &str) -> Option<i32> {
     let offset = |text: &str| if text.is_empty() { Some(0) } else { text.parse().ok() };
     match name.strip_prefix("RTMIN") {
@@ -297,19 +295,19 @@ fn real_time_number(name: &str) -> Option<i32> {
     }
 }
 
-fn make_directory(path: &Path) -> Result<(), Error> {
-    DirBuilder::new().mode(0o700).recursive(true).create(path).context("make directory", path)
+fn create_directory(path: &Path) -> Result<(), Error> {
+    DirBuilder::new().mode(0o700).recursive(true).create(path).context("create directory", path)
 }
 
 fn prepare(directory: &Path, request: &RunRequest) -> Result<(), Error> {
-    make_directory(directory)?;
-    make_directory(&directory.join("work"))?;
-    // These two show as the root directory of the container.
+    create_directory(directory)?;
+    create_directory(&directory.join("work"))?;
+    // The container's root directory takes its mode from these two.
     for part in [shim::ROOT, "upper"] {
         let path = directory.join(part);
-        DirBuilder::new().mode(0o755).create(&path).context("make directory", &path)?;
+        DirBuilder::new().mode(0o755).create(&path).context("create directory", &path)?;
         std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o755))
-            .context("make directory", &path)?;
+            .context("create directory", &path)?;
     }
     write_request(&Files::new(directory, "run").request, request)
 }
@@ -322,7 +320,7 @@ fn write_request(path: &Path, request: &impl serde::Serialize) -> Result<(), Err
     file.and_then(|mut file| file.write_all(&content)).context("write", path)
 }
 
-/// The directory of the layers and their names in it.
+/// Splits layer paths into their common parent and their names.
 fn layers(paths: &[PathBuf]) -> Result<(PathBuf, Vec<String>), Error> {
     let root = paths.first().and_then(|path| path.parent()).unwrap_or(Path::new("/"));
     let name = |path: &PathBuf| match (path.parent(), path.file_name().and_then(|name| name.to_str())) {
@@ -336,7 +334,7 @@ fn new_id() -> Result<String, Error> {
     use std::fmt::Write;
     let mut bytes = [0; 32];
     ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes)
-        .map_err(|_| io::Error::other("no random numbers"))
+        .map_err(|_| io::Error::other("the random number generator failed"))
         .context("read", "random numbers")?;
     Ok(bytes.iter().fold(String::new(), |mut id, byte| {
         let _ = write!(id, "{byte:02x}");

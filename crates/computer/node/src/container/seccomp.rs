@@ -1,5 +1,5 @@
-//! The default system call filter. It refuses what containers have no business with, such as
-//! mounting, loading modules or making namespaces, unless a capability of theirs is for that.
+//! The default seccomp profile. It denies system calls that mount, load modules, create namespaces and the like, unless
+//! the container has the matching capability.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +11,9 @@ use seccompiler::{
 const EPERM: u32 = 1;
 const ENOSYS: u32 = 38;
 
-/// x86-64 numbers of system calls that need a capability; without one they are never let through.
+/// x86-64 system call numbers, by the capability that allows them. An empty set means always denied.
 #[rustfmt::skip]
-const REFUSED: &[(CapabilitySet, &[i64])] = &[
+const DENIED: &[(CapabilitySet, &[i64])] = &[
     // mount, umount2, pivot_root, setns, unshare, quotactl, name_to_handle_at, lookup_dcookie,
     // fanotify_init, bpf, fsopen, fsconfig, fsmount, fspick, open_tree, move_mount, mount_setattr,
     // sethostname, setdomainname, perf_event_open, quotactl_fd
@@ -52,10 +52,10 @@ const NAMESPACE_FLAGS: &[u64] =
 
 /// Programs for a process with these capabilities, to be installed in order.
 pub(super) fn programs(capabilities: CapabilitySet) -> Result<Vec<BpfProgram>, seccompiler::BackendError> {
-    let mut refused: BTreeMap<i64, Vec<SeccompRule>> = BTreeMap::new();
-    for (capability, calls) in REFUSED {
+    let mut denied: BTreeMap<i64, Vec<SeccompRule>> = BTreeMap::new();
+    for (capability, calls) in DENIED {
         if !capabilities.intersects(*capability) {
-            refused.extend(calls.iter().map(|call| (*call, Vec::new())));
+            denied.extend(calls.iter().map(|call| (*call, Vec::new())));
         }
     }
     let mut programs = Vec::new();
@@ -66,11 +66,11 @@ pub(super) fn programs(capabilities: CapabilitySet) -> Result<Vec<BpfProgram>, s
             let condition = SeccompCondition::new(0, SeccompCmpArgLen::Qword, operator, *flag)?;
             rules.push(SeccompRule::new(vec![condition])?);
         }
-        refused.insert(CLONE, rules);
-        // Its flags are in memory where a filter cannot look; C libraries fall back to clone.
+        denied.insert(CLONE, rules);
+        // A filter cannot read the flags of clone3, which are in memory. On ENOSYS, libc falls back to clone.
         programs.push(program(BTreeMap::from([(CLONE3, Vec::new())]), ENOSYS)?);
     }
-    programs.push(program(refused, EPERM)?);
+    programs.push(program(denied, EPERM)?);
     Ok(programs)
 }
 

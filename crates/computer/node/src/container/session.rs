@@ -1,4 +1,4 @@
-//! A client's end of a process in a container: an exec, or an attachment to the first process.
+//! The client side of an exec or attach session.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ pub type Writer = Box<dyn AsyncWrite + Send + Unpin>;
 /// A stream to read from.
 pub type Reader = Box<dyn AsyncRead + Send + Unpin>;
 
-/// Streams and end of one process. Dropping it does not end the process.
+/// The streams and control handle of a process. Dropping it does not kill the process.
 pub struct Session {
-    /// Where to write what the process reads; dropping it closes the process' stdin.
+    /// Standard input. Dropping it closes the stream.
     pub stdin: Option<Writer>,
-    /// What the process writes; with a terminal also what it writes to stderr.
+    /// Standard output. With a terminal, it includes standard error.
     pub stdout: Option<Reader>,
-    /// What the process writes to stderr; `None` with a terminal.
+    /// Standard error, or `None` with a terminal.
     pub stderr: Option<Reader>,
     pub(super) control: Control,
 }
@@ -53,19 +53,19 @@ impl Control {
         })
     }
 
-    /// Sends a signal to the process; one that has ended is no error.
+    /// Signals the process. Succeeds if it has already exited.
     pub fn signal(&self, signal: Signal) -> Result<(), Error> {
         send(&self.process, signal)
     }
 
-    /// Waits for the end of the process. `None`: it was lost track of.
+    /// Waits for the process to exit. Returns `None` if the status is unavailable.
     pub async fn wait(&self) -> Option<ExitStatus> {
         let mut exit = self.exit.clone();
         exit.wait_for(Option::is_some).await.ok()?.clone()
     }
 }
 
-/// Sends a signal through a pidfd, which never hits another process that got the same number.
+/// Sends a signal through a pidfd, which is safe against PID reuse.
 pub(super) fn send(process: &OwnedFd, signal: Signal) -> Result<(), Error> {
     match rustix::process::pidfd_send_signal(process, signal) {
         Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),

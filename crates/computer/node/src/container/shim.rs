@@ -1,9 +1,10 @@
-//! The process between the node agent and a container's process. The agent has threads and cannot
-//! fork; so it runs its own program again as this shim, which has one thread, makes the container or
-//! joins it, waits for its process, and tells the agent over a socket.
+//! The shim: the parent of each container process.
 //!
-//! What to do is read from files in a private directory: arguments may hold secrets, and everybody
-//! on the node can read a process' argument list.
+//! The agent is multithreaded and cannot fork safely, so it re-executes itself as a single-threaded shim. The shim
+//! creates or joins a container, waits for the process, and reports to the agent over a socket.
+//!
+//! Requests are passed as files in a private directory, because they may contain secrets and command lines are
+//! world-readable.
 
 use std::convert::Infallible;
 use std::ffi::CString;
@@ -23,27 +24,27 @@ use serde::{Deserialize, Serialize};
 
 use super::pause::{PAUSE, pause};
 use super::plan::{Plan, Process};
-use super::process::become_program;
+use super::process::exec_program;
 use super::user::{self, ResolvedUser, UserRequest};
 use super::{cgroup, file_systems};
 use crate::rootdir::RootDir;
 
-/// First argument of the program when it is to be the shim.
+/// The first argument that makes this executable run as the shim.
 pub const SHIM_COMMAND: &str = "container-shim";
 
-/// File in the container's directory that says how its first process runs, and as whom, for those that join it.
-const MEMBER: &str = "member.json";
+/// The file that stores the init process's configuration and user, which exec processes inherit.
+const PROCESS_CONFIG_FILE: &str = "member.json";
 
-/// Where in the container's directory its layers are mounted.
+/// The mount point of the root file system in the container's directory.
 pub(super) const ROOT: &str = "root";
 
-/// Bytes of a message on the socket.
-pub(super) const MAX_MESSAGE: u64 = 64 << 10;
+/// Maximum size of a message on the socket.
+pub(super) const MAX_MESSAGE_BYTES: u64 = 64 << 10;
 
-/// Characters of an error's text; fits a message however they are escaped.
-const MAX_TEXT: usize = 4096;
+/// Errors are truncated to this length, so that they fit in a message after escaping.
+const MAX_ERROR_CHARS: usize = 4096;
 
-/// Asks for a new container; the file is `run.json` in the container's directory.
+/// A request to create a container, stored as `run.json` in the container's directory.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct RunRequest {
     /// Directory that holds all layers.
@@ -54,26 +55,26 @@ pub(super) struct RunRequest {
     pub(super) user: UserRequest,
 }
 
-/// Asks for a process in the container; the file is `<number>.json`.
+/// A request to run a process in an existing container, stored as `<number>.json`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ExecRequest {
     pub(super) command: Vec<String>,
     pub(super) tty: bool,
-    /// The container's first process.
+    /// The PID of the container's init process.
     pub(super) first: i32,
     pub(super) cgroup: PathBuf,
 }
 
-/// What the shim tells, one JSON document per line.
+/// A message from the shim to the agent, sent as one line of JSON.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Message {
-    /// The process runs; the shim goes on after one byte from the agent, so that until then the
-    /// process' number cannot be given to another.
+    /// The process is running. The shim reaps it only after a one-byte acknowledgement, so that the PID cannot be
+    /// reused before the agent has opened a pidfd.
     Started { pid: i32 },
-    /// The process ended.
+    /// The process has exited.
     Exited { code: i32, signal: Option<i32> },
-    /// There will be no process.
+    /// The process could not be started.
     Failed { message: String },
 }
 
@@ -91,8 +92,8 @@ impl Files {
     }
 }
 
-/// The shim's whole life; `arguments` are those after [`SHIM_COMMAND`]. To be called before the
-/// process has a second thread. Returns the exit code of the process.
+/// Runs the shim with the arguments after [`SHIM_COMMAND`], and returns its exit code. The process must be
+/// single-threaded.
 pub fn shim_main(arguments: &[String]) -> i32 {
     let [directory, job] = match arguments {
         [command] if command == PAUSE => pause(),
@@ -102,31 +103,31 @@ pub fn shim_main(arguments: &[String]) -> i32 {
     let directory = Path::new(directory);
     let files = Files::new(directory, job);
     let Ok(mut control) = UnixStream::connect(&files.control) else { return 3 };
-    match work(directory, job, &files, &mut control) {
+    match run_job(directory, job, &files, &mut control) {
         Ok(()) => 0,
         Err(error) => {
-            let message = error_chain(&*error).chars().take(MAX_TEXT).collect();
-            let _ = tell(&mut control, &Message::Failed { message });
+            let message = error_chain(&*error).chars().take(MAX_ERROR_CHARS).collect();
+            let _ = send(&mut control, &Message::Failed { message });
             1
         }
     }
 }
 
-fn work(directory: &Path, job: &str, files: &Files, control: &mut UnixStream) -> Result<(), BoxError> {
+fn run_job(directory: &Path, job: &str, files: &Files, control: &mut UnixStream) -> Result<(), BoxError> {
     let request = fs::read(&files.request)?;
-    // Where the shim may be when it needs it, this is somebody else's.
+    // Open this now: later the path resolves inside the container.
     let null = fs::OpenOptions::new().read(true).write(true).open("/dev/null")?;
     let pid = if job == "run" {
         run(directory, files, serde_json::from_slice(&request)?)?
     } else {
         exec(directory, files, serde_json::from_slice(&request)?)?
     };
-    // The streams are the process' alone now, so that their end is seen.
+    // Close the shim's copies of the pipes, so that the agent sees EOF when the process exits.
     rustix::stdio::dup2_stdin(&null)?;
     rustix::stdio::dup2_stdout(&null)?;
     rustix::stdio::dup2_stderr(&null)?;
     drop(null);
-    tell(control, &Message::Started { pid: pid.as_raw_nonzero().get() })?;
+    send(control, &Message::Started { pid: pid.as_raw_nonzero().get() })?;
     control.read_exact(&mut [0])?;
     let status = loop {
         match rustix::process::waitpid(Some(pid), WaitOptions::empty()) {
@@ -137,16 +138,16 @@ fn work(directory: &Path, job: &str, files: &Files, control: &mut UnixStream) ->
     };
     let signal = status.terminating_signal();
     let code = status.exit_status().unwrap_or_else(|| signal.map_or(255, |signal| 128 + signal));
-    Ok(tell(control, &Message::Exited { code, signal })?)
+    Ok(send(control, &Message::Exited { code, signal })?)
 }
 
-fn tell(control: &mut UnixStream, message: &Message) -> io::Result<()> {
+fn send(control: &mut UnixStream, message: &Message) -> io::Result<()> {
     let mut line = serde_json::to_vec(message)?;
     line.push(b'\n');
     control.write_all(&line)
 }
 
-/// Reads a message; `None` at the end.
+/// Parses a message. Returns `None` if the line is empty or malformed.
 pub(super) fn parse(line: &[u8]) -> Option<Message> {
     serde_json::from_slice(line).ok()
 }
@@ -156,16 +157,16 @@ fn run(directory: &Path, files: &Files, request: RunRequest) -> Result<Pid, BoxE
     mount_root(directory, &root, &request)?;
     let mut plan = request.plan;
     let user = user::resolve_in(&RootDir::open(&root)?, &request.user)?;
-    // A program in a container has no name service to look it up.
+    // A container may have no name service in which to look up the home directory.
     if plan.process.environment.get("HOME").is_none_or(String::is_empty) {
         plan.process.environment.insert("HOME".to_owned(), user.home.clone());
     }
-    write_private(&directory.join(MEMBER), &serde_json::to_vec(&(&plan.process, &user))?)?;
+    write_private(&directory.join(PROCESS_CONFIG_FILE), &serde_json::to_vec(&(&plan.process, &user))?)?;
     let terminal = terminal(files, plan.process.terminal)?;
-    begin(&plan.process)?;
-    let mut cgroup = enter(&plan.cgroup)?;
+    set_process_attributes(&plan.process)?;
+    let mut cgroup = open_cgroup(&plan.cgroup)?;
     let mut new = UnshareFlags::NEWNS | UnshareFlags::NEWUTS;
-    // Of this one only the children are.
+    // A new PID namespace applies only to children.
     match &plan.pid {
         Some(path) => join(path, LinkNameSpaceType::ProcessID)?,
         None => new |= UnshareFlags::NEWPID,
@@ -179,28 +180,29 @@ fn run(directory: &Path, files: &Files, request: RunRequest) -> Result<Pid, BoxE
     }
     unshare(new)?;
     rustix::system::sethostname(plan.hostname.as_bytes())?;
-    // Before there is a process that others in the container see: it must see nothing of the node.
-    let entered = file_systems::enter(&root, &plan)?;
+    // Pivot before forking: other processes in the PID namespace must not reach the node's files through the child.
+    let pending_mounts = file_systems::enter(&root, &plan)?;
     start(|| {
         cgroup.write_all(b"0")?;
         unshare(UnshareFlags::NEWCGROUP)?;
-        entered.complete(&plan)?;
-        become_program(&plan.process, &user, terminal.as_ref())
+        pending_mounts.complete(&plan)?;
+        exec_program(&plan.process, &user, terminal.as_ref())
     })
 }
 
 fn exec(directory: &Path, files: &Files, request: ExecRequest) -> Result<Pid, BoxError> {
-    let (mut process, user): (Process, ResolvedUser) = serde_json::from_slice(&fs::read(directory.join(MEMBER))?)?;
+    let (mut process, user): (Process, ResolvedUser) =
+        serde_json::from_slice(&fs::read(directory.join(PROCESS_CONFIG_FILE))?)?;
     process.arguments = request.command;
     if request.tty {
         process.environment.entry("TERM".to_owned()).or_insert_with(|| "xterm".to_owned());
     }
     let first = Pid::from_raw(request.first).ok_or("the container has no process")?;
     let first = rustix::process::pidfd_open(first, PidfdFlags::empty())?;
-    // Its number may have been another's when it was taken hold of.
-    let cgroup = cgroup::place(&request.cgroup, request.first).ok_or("the container has ended")?;
-    let (terminal, mut cgroup) = (terminal(files, request.tty)?, enter(&cgroup)?);
-    begin(&process)?;
+    // Checking the cgroup also detects whether the PID was reused before the pidfd was opened.
+    let cgroup = cgroup::of_process(&request.cgroup, request.first).ok_or("the container has exited")?;
+    let (terminal, mut cgroup) = (terminal(files, request.tty)?, open_cgroup(&cgroup)?);
+    set_process_attributes(&process)?;
     let all = ThreadNameSpaceType::PROCESS_ID
         | ThreadNameSpaceType::MOUNT
         | ThreadNameSpaceType::HOST_NAME_AND_NIS_DOMAIN_NAME
@@ -210,34 +212,34 @@ fn exec(directory: &Path, files: &Files, request: ExecRequest) -> Result<Pid, Bo
     rustix::thread::move_into_thread_name_spaces(first.as_fd(), all)?;
     start(|| {
         cgroup.write_all(b"0")?;
-        become_program(&process, &user, terminal.as_ref())
+        exec_program(&process, &user, terminal.as_ref())
     })
 }
 
-/// Makes a process that becomes a program, and waits until it has or has said why not.
-fn start(become_program: impl FnOnce() -> Result<Infallible, BoxError>) -> Result<Pid, BoxError> {
+/// Forks a child that calls `exec_program`, and waits until it has executed its program or reported an error.
+fn start(exec_program: impl FnOnce() -> Result<Infallible, BoxError>) -> Result<Pid, BoxError> {
     let (read, write) = pipe_with(PipeFlags::CLOEXEC)?;
     match fork()? {
         Fork::Child => {
             drop(read);
-            let Err(error) = become_program();
-            // Nobody else can be told.
+            let Err(error) = exec_program();
+            // There is no other channel on which to report a failed write.
             let _ = fs::File::from(write).write_all(error_chain(&*error).as_bytes());
             std::process::exit(1)
         }
         Fork::Parent(pid) => {
             drop(write);
-            let mut why = String::new();
-            fs::File::from(read).read_to_string(&mut why)?;
-            // One that was killed meanwhile has said nothing; how it ended is told like any end.
-            if why.is_empty() { Ok(pid) } else { Err(why.into()) }
+            let mut message = String::new();
+            fs::File::from(read).read_to_string(&mut message)?;
+            // A child that was killed writes nothing. Its status is reported like any other exit.
+            if message.is_empty() { Ok(pid) } else { Err(message.into()) }
         }
     }
 }
 
-/// Prepares this process, and those that it makes, for a container.
-fn begin(process: &Process) -> Result<(), BoxError> {
-    // Others in the container must not look into it before it is a program of theirs.
+/// Sets the process attributes that the container's process inherits.
+fn set_process_attributes(process: &Process) -> Result<(), BoxError> {
+    // Prevent the container's processes from tracing the child before it calls exec.
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     rustix::process::umask(Mode::empty());
     fs::write("/proc/self/oom_score_adj", process.oom_score_adj.to_string())
@@ -245,8 +247,8 @@ fn begin(process: &Process) -> Result<(), BoxError> {
     Ok(())
 }
 
-fn enter(cgroup: &Path) -> Result<fs::File, BoxError> {
-    Ok(cgroup::entrance(cgroup).map_err(|error| format!("enter the cgroup {}: {error}", cgroup.display()))?)
+fn open_cgroup(cgroup: &Path) -> Result<fs::File, BoxError> {
+    Ok(cgroup::open_procs(cgroup).map_err(|error| format!("enter the cgroup {}: {error}", cgroup.display()))?)
 }
 
 fn join(path: &Path, kind: LinkNameSpaceType) -> Result<(), BoxError> {
@@ -255,13 +257,13 @@ fn join(path: &Path, kind: LinkNameSpaceType) -> Result<(), BoxError> {
     Ok(joined.map_err(|error| format!("join the namespace {}: {error}", path.display()))?)
 }
 
-/// The connection that takes a terminal to the agent, if there is to be one.
+/// Connects to the socket on which the agent receives the terminal, if one is requested.
 fn terminal(files: &Files, wanted: bool) -> io::Result<Option<UnixStream>> {
     wanted.then(|| UnixStream::connect(&files.console)).transpose()
 }
 
-/// Mounts the layers and a writable one above them. The layers are named relative to the current
-/// directory, because the kernel takes no more than a page of options.
+/// Mounts the overlay root. Layer paths are relative to the current directory, because mount options are limited to one
+/// page.
 fn mount_root(directory: &Path, root: &Path, request: &RunRequest) -> Result<(), BoxError> {
     let (upper, work) = (directory.join("upper"), directory.join("work"));
     let empty = directory.join("empty");
@@ -275,15 +277,15 @@ fn mount_root(directory: &Path, root: &Path, request: &RunRequest) -> Result<(),
     let (upper, work) = (upper.to_str().ok_or("path is not UTF-8")?, work.to_str().ok_or("path is not UTF-8")?);
     let options = CString::new(format!("lowerdir={lower},upperdir={upper},workdir={work}"))?;
     rustix::mount::mount("overlay", root, "overlay", rustix::mount::MountFlags::empty(), options.as_c_str())
-        .map_err(cannot_mount)?;
+        .map_err(describe_mount_error)?;
     std::env::set_current_dir("/")?;
     Ok(())
 }
 
-/// Why the root file system could not be mounted, and what to do about it.
-fn cannot_mount(error: rustix::io::Errno) -> String {
+/// Describes a failure to mount the root file system, with a suggested fix.
+fn describe_mount_error(error: rustix::io::Errno) -> String {
     let advice = match error {
-        // As mount(2) says of a file system that is not configured in the kernel.
+        // mount(2) returns ENODEV if the kernel lacks the file system type.
         rustix::io::Errno::NODEV => {
             ": the kernel has no overlay file system; load the module \"overlay\" (modprobe overlay), or use a kernel \
              with CONFIG_OVERLAY_FS"
@@ -300,14 +302,13 @@ fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    //! What a failure says.
 
     use super::*;
 
     #[test]
-    fn a_kernel_without_overlay_is_told_what_to_do() {
-        let said = cannot_mount(rustix::io::Errno::NODEV);
-        assert!(said.contains("modprobe overlay") && said.contains("CONFIG_OVERLAY_FS"), "{said}");
-        assert!(!cannot_mount(rustix::io::Errno::INVAL).contains("overlay"));
+    fn missing_overlayfs_error_suggests_a_fix() {
+        let message = describe_mount_error(rustix::io::Errno::NODEV);
+        assert!(message.contains("modprobe overlay") && message.contains("CONFIG_OVERLAY_FS"), "{message}");
+        assert!(!describe_mount_error(rustix::io::Errno::INVAL).contains("overlay"));
     }
 }

@@ -1,4 +1,4 @@
-//! What the pod worker asks of the runtime, and what it gets back.
+//! The inputs and results of the container runtime.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::image::PreparedImage;
 
-/// Where the shim finds the node's own namespaces, for a container that is to join them.
+/// The directory in which the shim finds the node's namespaces.
 pub const NODE_NAMESPACES: &str = "/proc/self/ns";
 
 /// Everything needed to create and start one container.
@@ -29,7 +29,7 @@ pub struct ContainerSpec {
     pub env: Vec<(String, String)>,
     /// Replaces the working directory of the image.
     pub working_dir: Option<PathBuf>,
-    /// Who the process runs as.
+    /// The user and groups of the process.
     pub user: UserSpec,
     /// Host name within the container.
     pub hostname: String,
@@ -39,15 +39,15 @@ pub struct ContainerSpec {
     pub ipc_namespace: Option<PathBuf>,
     /// Path of the PID namespace to join; `None` makes a new one.
     pub pid_namespace: Option<PathBuf>,
-    /// Directories and files of the node that are seen in the container.
+    /// Bind mounts from the node.
     pub mounts: Vec<BindMount>,
     /// Limits.
     pub resources: Resources,
-    /// What the process may do.
+    /// Privileges of the process.
     pub security: Security,
     /// Mount the root file system read-only.
     pub read_only_root: bool,
-    /// Give the process a terminal; stderr then does not exist apart.
+    /// Allocate a terminal, which merges stderr into stdout.
     pub tty: bool,
     /// Keep stdin open for [`super::Runtime::attach`]; otherwise it is `/dev/null`.
     pub stdin: bool,
@@ -59,7 +59,7 @@ pub struct ContainerSpec {
     pub sysctls: BTreeMap<String, String>,
 }
 
-/// Who a process runs as, as far as the pod says; the image says the rest.
+/// The user settings of a Pod. Unset fields default to the image's.
 #[derive(Debug, Clone, Default)]
 pub struct UserSpec {
     /// `runAsUser`.
@@ -77,7 +77,7 @@ pub struct UserSpec {
 pub struct BindMount {
     /// Path on the node.
     pub source: PathBuf,
-    /// What of it appears, found within it whatever links it has, and made if it does not exist; empty is all.
+    /// The part of `source` to mount, or empty for all. Symlinks resolve within `source`. Created if missing.
     pub sub_path: PathBuf,
     /// Absolute path in the container; made if it does not exist.
     pub target: PathBuf,
@@ -100,7 +100,7 @@ pub struct Resources {
     pub oom_score_adj: Option<i32>,
 }
 
-/// What a container's processes may do.
+/// The privileges of a container's processes.
 #[derive(Debug, Clone, Default)]
 pub struct Security {
     /// Capabilities beyond the default ones, without `CAP_`; `ALL` is all of them.
@@ -113,24 +113,24 @@ pub struct Security {
     pub privileged: bool,
     /// Paths of `/proc` and `/sys` stay visible (`procMount: Unmasked`).
     pub unmasked: bool,
-    /// Which system calls are let through.
+    /// The seccomp profile.
     pub seccomp: Seccomp,
 }
 
-/// Which system calls are let through.
+/// A seccomp profile.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Seccomp {
-    /// All of them.
+    /// Allows all system calls.
     #[default]
     Unconfined,
-    /// Those that containers need; see [`super::seccomp`].
+    /// The default profile; see [`super::seccomp`].
     RuntimeDefault,
 }
 
-/// A container that runs.
+/// A started container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Started {
-    /// Names the container in every other call.
+    /// The container ID.
     pub id: String,
     /// Its first process, in the node's PID namespace.
     pub pid: i32,
@@ -145,7 +145,7 @@ pub struct ExitStatus {
     pub signal: Option<i32>,
     /// The kernel killed it because the memory limit was reached.
     pub oom_killed: bool,
-    /// When it was seen to have ended.
+    /// When the exit was observed.
     pub finished_at: jiff::Timestamp,
 }
 

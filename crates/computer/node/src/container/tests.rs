@@ -1,4 +1,4 @@
-//! Decisions about containers that need no container; the integration test runs real ones.
+//! Unit tests of the runtime. `tests/containers.rs` runs real containers.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use rustix::thread::CapabilitySet;
 
 use super::cgroup::limits;
 use super::container::pump;
-use super::launch::waiting;
+use super::launch::try_accept;
 use super::logs::LogWriter;
 use super::plan::{Plan, plan};
 use super::runtime::stop_signal;
@@ -59,7 +59,7 @@ fn planned(spec: &ContainerSpec) -> Plan {
     plan(spec, &RuntimeOptions::new("/run/c", "/log", "/sys/fs/cgroup/pods"), "id").unwrap()
 }
 
-fn refused(spec: &ContainerSpec) -> String {
+fn plan_error(spec: &ContainerSpec) -> String {
     let options = RuntimeOptions::new("/run/c", "/log", "/sys/fs/cgroup/pods");
     match plan(spec, &options, "id") {
         Err(Error::Invalid(message)) => message,
@@ -67,7 +67,7 @@ fn refused(spec: &ContainerSpec) -> String {
     }
 }
 
-fn changed(change: impl FnOnce(&mut ContainerSpec)) -> ContainerSpec {
+fn spec_with(change: impl FnOnce(&mut ContainerSpec)) -> ContainerSpec {
     let mut spec = spec();
     change(&mut spec);
     spec
@@ -77,15 +77,15 @@ fn changed(change: impl FnOnce(&mut ContainerSpec)) -> ContainerSpec {
 fn command_and_args_replace_entrypoint_and_cmd() {
     let args = |command: &[&str], args: &[&str]| {
         let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
-        let spec = changed(|spec| (spec.command, spec.args) = (owned(command), owned(args)));
+        let spec = spec_with(|spec| (spec.command, spec.args) = (owned(command), owned(args)));
         planned(&spec).process.arguments
     };
     assert_eq!(args(&[], &[]), ["/entry", "-e", "default", "args"]);
     assert_eq!(args(&[], &["a"]), ["/entry", "-e", "a"]);
     assert_eq!(args(&["c"], &[]), ["c"]);
     assert_eq!(args(&["c"], &["a"]), ["c", "a"]);
-    let nothing = changed(|spec| spec.image.config = ImageConfig::default());
-    assert_eq!(refused(&nothing), "no command specified");
+    let no_command = spec_with(|spec| spec.image.config = ImageConfig::default());
+    assert_eq!(plan_error(&no_command), "no command specified");
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn the_pods_environment_wins_over_the_images() {
     };
     let expected = [("A", "image"), ("B", "pod"), ("C", "x=y"), ("HOSTNAME", "web"), ("PATH", "/image")];
     assert_eq!(planned(&spec()).process.environment, environment(&expected));
-    let bare = changed(|spec| spec.image.config.env.clear());
+    let bare = spec_with(|spec| spec.image.config.env.clear());
     assert!(planned(&bare).process.environment["PATH"].starts_with("/usr/local/sbin:"));
 }
 
@@ -103,16 +103,16 @@ fn the_pods_environment_wins_over_the_images() {
 fn the_working_directory_is_the_pods_the_images_or_the_root() {
     let directory = |spec: &ContainerSpec| planned(spec).process.working_directory;
     assert_eq!(directory(&spec()), PathBuf::from("/srv"));
-    assert_eq!(directory(&changed(|spec| spec.working_dir = Some("/pod".into()))), PathBuf::from("/pod"));
-    assert_eq!(directory(&changed(|spec| spec.image.config.working_dir.clear())), PathBuf::from("/"));
-    refused(&changed(|spec| spec.working_dir = Some("pod".into())));
+    assert_eq!(directory(&spec_with(|spec| spec.working_dir = Some("/pod".into()))), PathBuf::from("/pod"));
+    assert_eq!(directory(&spec_with(|spec| spec.image.config.working_dir.clear())), PathBuf::from("/"));
+    plan_error(&spec_with(|spec| spec.working_dir = Some("pod".into())));
 }
 
 #[test]
 fn capabilities_are_added_then_dropped() {
     let capabilities = |add: &[&str], drop: &[&str], privileged| {
         let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
-        let spec = changed(|spec| {
+        let spec = spec_with(|spec| {
             spec.security.add_capabilities = owned(add);
             spec.security.drop_capabilities = owned(drop);
             spec.security.privileged = privileged;
@@ -128,26 +128,26 @@ fn capabilities_are_added_then_dropped() {
     assert_eq!(capabilities(&["ALL"], &["CHOWN"], false), CapabilitySet::all() - CapabilitySet::CHOWN);
     assert_eq!(capabilities(&[], &["ALL"], false), CapabilitySet::empty());
     assert_eq!(capabilities(&[], &["ALL"], true), CapabilitySet::all());
-    refused(&changed(|spec| spec.security.add_capabilities = vec!["FLY".into()]));
+    plan_error(&spec_with(|spec| spec.security.add_capabilities = vec!["FLY".into()]));
 }
 
 #[test]
-fn what_is_mounted_comes_after_its_parents() {
+fn mounts_are_sorted_parents_first() {
     let mount = |target: &str| BindMount {
         source: "/node".into(),
         sub_path: PathBuf::new(),
         target: target.into(),
         read_only: false,
     };
-    let spec = changed(|spec| spec.mounts = vec![mount("/data/inner/most"), mount("/data"), mount("/data/inner")]);
+    let spec = spec_with(|spec| spec.mounts = vec![mount("/data/inner/most"), mount("/data"), mount("/data/inner")]);
     let targets: Vec<_> = planned(&spec).binds.into_iter().map(|bind| bind.target).collect();
     assert_eq!(targets, ["/data", "/data/inner", "/data/inner/most"].map(PathBuf::from));
-    refused(&changed(|spec| spec.mounts = vec![mount("relative")]));
-    refused(&changed(|spec| spec.mounts = vec![mount("/")]));
+    plan_error(&spec_with(|spec| spec.mounts = vec![mount("relative")]));
+    plan_error(&spec_with(|spec| spec.mounts = vec![mount("/")]));
 }
 
 #[test]
-fn limits_are_told_to_the_kernel() {
+fn resources_map_to_cgroup_files() {
     let resources = Resources {
         cpu_shares: Some(1024),
         cpu_quota: Some(50_000),
@@ -165,27 +165,27 @@ fn limits_are_told_to_the_kernel() {
     ];
     assert_eq!(limits(&resources), expected.map(|(file, value)| (file, value.to_owned())));
     assert!(limits(&Resources::default()).is_empty());
-    let spec = changed(|spec| spec.resources = resources);
+    let spec = spec_with(|spec| spec.resources = resources);
     assert_eq!(planned(&spec).process.oom_score_adj, 1000);
 }
 
 #[test]
-fn a_pod_cannot_name_a_cgroup_elsewhere() {
+fn pod_uid_cannot_escape_the_cgroup_root() {
     for uid in ["", "..", "a/../../b"] {
-        refused(&changed(|spec| spec.pod_uid = uid.into()));
+        plan_error(&spec_with(|spec| spec.pod_uid = uid.into()));
     }
     assert_eq!(planned(&spec()).cgroup, PathBuf::from("/sys/fs/cgroup/pods/pod1-2/id"));
     let elsewhere = RuntimeOptions::new("/run/c", "/log", "/other");
-    assert!(plan(&spec(), &elsewhere, "id").is_err());
+    assert!(plan(&spec(), &elsewhere, "id").unwrap_err().to_string().contains("not in the cgroup file system"));
 }
 
 #[test]
-fn nothing_is_hidden_from_a_privileged_container() {
+fn privileged_containers_are_unmasked() {
     let plain = planned(&spec());
     assert!(plain.masked && !plain.privileged);
-    let unmasked = planned(&changed(|spec| spec.security.unmasked = true));
+    let unmasked = planned(&spec_with(|spec| spec.security.unmasked = true));
     assert!(!unmasked.masked && !unmasked.privileged);
-    let privileged = planned(&changed(|spec| spec.security.privileged = true));
+    let privileged = planned(&spec_with(|spec| spec.security.privileged = true));
     assert!(!privileged.masked && privileged.privileged);
 }
 
@@ -213,53 +213,53 @@ fn users_come_from_the_pod_then_the_image_and_its_files() {
     // The pod's user does not take the image's group.
     assert_eq!(resolved("web:www", Some(1000), None, &[]), Ok(user(1000, 0, &[0], "/")));
     assert_eq!(resolved("web", Some(33), Some(5), &[]), Ok(user(33, 5, &[5, 50], "/srv/web")));
-    // Nobody can be called by a number that another has.
+    // A numeric user is a uid, even if a user has that name.
     assert_eq!(resolved("100", None, None, &[]), Ok(user(100, 0, &[0], "/")));
     assert_eq!(
         resolved("nobody", None, None, &[]),
         Err("unable to find user nobody: no matching entries in passwd file".into())
     );
-    assert!(resolved("web:none", None, None, &[]).is_err());
+    assert!(resolved("web:none", None, None, &[]).unwrap_err().contains("unable to find group none"));
 }
 
 #[test]
-fn nobody_becomes_root_in_disguise() {
-    // To the kernel this is "as before".
+fn ids_that_resolve_to_root_are_rejected() {
+    // setresuid(2) treats this value as "unchanged".
     let range = Err("uids and gids must be in range 0-2147483647".to_owned());
     assert_eq!(resolved("4294967295", None, None, &[]), range);
     assert_eq!(resolved("", Some(u32::MAX), None, &[]), range);
     assert_eq!(resolved("web", None, None, &[u32::MAX]), range);
     for image in ["", "root", "00", "+0"] {
         let request = UserRequest { image: image.into(), non_root: true, ..UserRequest::default() };
-        let refused = resolve(&request, PASSWD, GROUP).unwrap_err().to_string();
-        assert_eq!(refused, "container has runAsNonRoot and image will run as root", "{image}");
+        let plan_error = resolve(&request, PASSWD, GROUP).unwrap_err().to_string();
+        assert_eq!(plan_error, "container has runAsNonRoot and image will run as root", "{image}");
     }
 }
 
 #[test]
-fn kernel_parameters_of_the_node_are_not_a_containers() {
-    let with = |name: &str| changed(|spec| spec.sysctls = [(name.to_owned(), "1".to_owned())].into());
-    for own in ["kernel.sem", "net.core.somaxconn", "fs.mqueue.msg_max"] {
-        assert!(planned(&with(own)).sysctls.contains_key(own), "{own}");
+fn only_namespaced_sysctls_are_accepted() {
+    let with = |name: &str| spec_with(|spec| spec.sysctls = [(name.to_owned(), "1".to_owned())].into());
+    for namespaced in ["kernel.sem", "net.core.somaxconn", "fs.mqueue.msg_max"] {
+        assert!(planned(&with(namespaced)).sysctls.contains_key(namespaced), "{namespaced}");
     }
-    // Another way to write it, in which dots are part of a name.
+    // In the slash form, dots are part of a component.
     assert!(planned(&with("net/ipv4/conf/eth0.1/rp_filter")).sysctls.contains_key("net.ipv4.conf.eth0/1.rp_filter"));
-    for way_out in ["net/../kernel/core_pattern", "net.//.kernel.core_pattern"] {
-        refused(&with(way_out));
+    for traversal in ["net/../kernel/core_pattern", "net.//.kernel.core_pattern"] {
+        plan_error(&with(traversal));
     }
     for other in ["vm.max_map_count", "kernel.core_pattern", "kernel.sem/../core_pattern"] {
-        assert_eq!(refused(&with(other)), format!("sysctl {other:?} is not in a separate kernel namespace"));
+        assert_eq!(plan_error(&with(other)), format!("sysctl {other:?} is not in a separate kernel namespace"));
     }
-    let mut of_the_node = with("net.core.somaxconn");
-    of_the_node.network_namespace = None;
-    refused(&of_the_node);
-    let mut of_the_node = with("kernel.sem");
-    of_the_node.ipc_namespace = Some("/proc/self/ns/ipc".into());
-    refused(&of_the_node);
+    let mut host_namespace = with("net.core.somaxconn");
+    host_namespace.network_namespace = None;
+    plan_error(&host_namespace);
+    let mut host_namespace = with("kernel.sem");
+    host_namespace.ipc_namespace = Some("/proc/self/ns/ipc".into());
+    plan_error(&host_namespace);
 }
 
 #[test]
-fn images_name_the_signal_that_ends_them() {
+fn stop_signals_are_parsed() {
     use rustix::process::Signal;
     for (name, signal) in [("SIGQUIT", Signal::QUIT), ("INT", Signal::INT), ("28", Signal::WINCH), ("", Signal::TERM)] {
         assert_eq!(stop_signal(name), signal, "{name}");
@@ -282,7 +282,7 @@ fn the_system_call_filter_follows_the_capabilities() {
 }
 
 #[tokio::test]
-async fn a_failed_start_leaves_nothing_and_unknown_containers_are_told() {
+async fn failed_start_is_cleaned_up_and_unknown_ids_are_not_found() {
     let directory = tempfile::tempdir().unwrap();
     let mut options = RuntimeOptions::new(
         directory.path().join("run"),
@@ -292,7 +292,7 @@ async fn a_failed_start_leaves_nothing_and_unknown_containers_are_told() {
     options.cgroup_mount = directory.path().join("cgroup");
     options.shim = "/bin/false".into();
     let runtime = super::Runtime::open(options).unwrap();
-    let spec = changed(|spec| spec.log_path = directory.path().join("log/0.log"));
+    let spec = spec_with(|spec| spec.log_path = directory.path().join("log/0.log"));
     let error = runtime.create_and_start(&spec).await.unwrap_err();
     assert!(matches!(error, Error::Start(_)), "{error:?}");
     assert_eq!(std::fs::read_dir(directory.path().join("run")).unwrap().count(), 0);
@@ -312,9 +312,9 @@ async fn the_number_of_containers_is_bounded() {
     assert!(matches!(error, Error::Limit { limit: 0, .. }), "{error:?}");
 }
 
-/// Output that nobody ends, in a pipe that a pump has not looked at before it is told to stop.
+/// The pipe stays open, and the stop signal arrives before the first read.
 #[tokio::test]
-async fn a_pump_that_is_stopped_still_takes_the_last_words() {
+async fn stopped_pump_drains_buffered_output() {
     use tokio::io::AsyncWriteExt;
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("0.log");
@@ -334,16 +334,16 @@ async fn a_pump_that_is_stopped_still_takes_the_last_words() {
 }
 
 #[tokio::test]
-async fn a_shim_that_is_gone_already_is_heard() {
+async fn message_of_an_exited_shim_is_received() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("sock");
     let control = tokio::net::UnixListener::bind(&path).unwrap();
-    assert!(waiting(&control).unwrap().is_none());
+    assert!(try_accept(&control).unwrap().is_none());
     let mut shim = std::os::unix::net::UnixStream::connect(&path).unwrap();
-    std::io::Write::write_all(&mut shim, b"why").unwrap();
+    std::io::Write::write_all(&mut shim, b"error").unwrap();
     drop(shim);
-    let mut said = String::new();
-    let mut stream = waiting(&control).unwrap().expect("it waits");
-    tokio::io::AsyncReadExt::read_to_string(&mut stream, &mut said).await.unwrap();
-    assert_eq!(said, "why");
+    let mut message = String::new();
+    let mut stream = try_accept(&control).unwrap().expect("a connection is pending");
+    tokio::io::AsyncReadExt::read_to_string(&mut stream, &mut message).await.unwrap();
+    assert_eq!(message, "error");
 }

@@ -1,4 +1,4 @@
-//! Who a container's process runs as, from what the pod and the image say and the image's files.
+//! Resolves a container's user and groups from the Pod spec, the image configuration and the image's files.
 
 use std::io;
 use std::path::Path;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::rootdir::RootDir;
 
-/// What is known before the root file system is mounted.
+/// The user settings that are known before the root file system is mounted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct UserRequest {
     /// The image's `User`: `user`, `uid`, `user:group`, ...
@@ -18,7 +18,7 @@ pub(super) struct UserRequest {
     pub(super) non_root: bool,
 }
 
-/// The numbers the kernel wants.
+/// Numeric IDs and the home directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ResolvedUser {
     pub(super) uid: u32,
@@ -41,16 +41,16 @@ pub(super) enum UserError {
     Read(#[from] io::Error),
 }
 
-/// To the kernel the largest number means that nothing is to change, and it knows no negative ones.
+/// Excludes IDs that are negative as `i32`. The kernel treats -1 as "unchanged".
 const MAX_ID: u32 = i32::MAX.cast_unsigned();
 
-/// Larger files of users are read up to here.
-const MAX_FILE: u64 = 1 << 20;
+/// `/etc/passwd` and `/etc/group` are truncated to this size.
+const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// Resolves with `/etc/passwd` and `/etc/group` of a root file system.
 pub(super) fn resolve_in(root: &RootDir, request: &UserRequest) -> Result<ResolvedUser, UserError> {
     let read = |path| -> io::Result<String> {
-        Ok(String::from_utf8_lossy(&root.read(Path::new(path), MAX_FILE)?.unwrap_or_default()).into_owned())
+        Ok(String::from_utf8_lossy(&root.read(Path::new(path), MAX_FILE_BYTES)?.unwrap_or_default()).into_owned())
     };
     resolve(request, &read("/etc/passwd")?, &read("/etc/group")?)
 }
@@ -65,7 +65,7 @@ pub(super) fn resolve(request: &UserRequest, passwd: &str, group: &str) -> Resul
     let (uid, entry) = match request.uid {
         Some(uid) => (uid, by_uid(uid)),
         None if image_user.is_empty() => (0, by_uid(0)),
-        // A number is one, whoever is called so.
+        // A numeric user is a uid, even if a user has that name.
         None => match (image_user.parse(), entries(passwd).find(|entry| entry.name == image_user)) {
             (Ok(uid), _) => (uid, by_uid(uid)),
             (Err(_), Some(entry)) => (entry.uid, Some(entry)),
@@ -74,7 +74,7 @@ pub(super) fn resolve(request: &UserRequest, passwd: &str, group: &str) -> Resul
     };
     let gid = match (request.gid, image_group) {
         (Some(gid), _) => gid,
-        // The image's group goes with the image's user.
+        // The image's group applies only if the image's user does.
         (None, Some(name)) if request.uid.is_none() => {
             match (name.parse(), groups(group).find(|entry| entry.0 == name)) {
                 (Ok(gid), _) | (Err(_), Some((_, gid, _))) => gid,

@@ -26,7 +26,7 @@ pub(super) fn is_in_cluster(config: &BootConfig, registry: &str) -> bool {
 /// Combines the boot configuration with the settings that the host sent for a pull from `registry`.
 pub(super) fn options(config: &BootConfig, registry: &str, settings: DirectPull) -> ImageOptions {
     let DirectPull { mut mirrors, authorities, proxy, .. } = settings;
-    // An entry that only gives an endpoint's address as the node sees it is no mirror: it must get the credentials.
+    // An entry that only translates a loopback address is an alias, not a mirror, so it gets the credentials.
     let (aliases, boot_mirrors): (BTreeMap<_, _>, BTreeMap<_, _>) =
         config.registry_mirrors.clone().into_iter().partition(|(name, other)| from_node(name) == *other);
     let registry_addresses =

@@ -1,5 +1,5 @@
-//! Unpacks a layer into a directory that the kernel's overlay understands: removals become its
-//! whiteouts. Every path is resolved within the directory by the kernel, see [`crate::rootdir`].
+//! Unpacks a layer into an overlayfs lower directory, and converts OCI whiteouts to overlayfs whiteouts. The kernel
+//! resolves all paths within that directory; see [`crate::rootdir`].
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -15,8 +15,8 @@ use rustix::io::Errno;
 
 use crate::rootdir::{NewEntry, RootDir, open_no_follow, remove_entry};
 
-/// Unpacks an archive, compressed or not, into an empty directory. `lower` are the layers below, the
-/// lowest first: directories that the archive leaves out get owner and mode from there.
+/// Unpacks an optionally compressed archive into an empty directory. Implied parent directories inherit their owner and
+/// mode from the `lower` layers, which are ordered lowest first.
 pub(super) fn unpack(
     mut blob: impl Read,
     directory: &Path,
@@ -34,9 +34,9 @@ pub(super) fn unpack(
 
 struct Unpacker {
     root: RootDir,
-    /// The highest first.
+    /// Ordered highest first.
     lower: Vec<RootDir>,
-    /// The directory used last; entries of one directory mostly follow each other.
+    /// Caches the last parent directory, because its entries are usually consecutive.
     parent: Option<(PathBuf, OwnedFd)>,
 }
 
@@ -51,39 +51,39 @@ impl Unpacker {
         let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
             // The root directory itself.
             let root = self.root.open_at(Path::new("."), OFlags::RDONLY | OFlags::DIRECTORY);
-            return apply(&root.context("open a layer's directory")?, &metadata).context("unpack a layer");
+            return set_owner_and_mode(&root.context("open a layer's directory")?, &metadata).context("unpack a layer");
         };
         let name = name.to_owned();
-        let parent = self.parent(parent).context("make a layer's directory")?;
+        let parent = self.parent(parent).context("create a layer's directory")?;
         if let Some(hidden) = name.as_bytes().strip_prefix(WHITEOUT_PREFIX) {
             return whiteout(&parent, &name, OsStr::from_bytes(hidden)).context("remove a file in a layer");
         }
         match kind {
             Kind::Directory => {
                 directory(&parent, &name, &metadata).context("unpack a directory")?;
-                // It may have taken the place of something else.
+                // The directory may have replaced a component of the cached path.
                 self.parent = None;
             }
             Kind::File(_) => {
-                replace(&parent, &name).context("unpack a file")?;
+                remove_existing(&parent, &name).context("unpack a file")?;
                 file(&parent, &name, &metadata, content).context("unpack a file")?;
             }
             Kind::Symlink(target) => {
-                replace(&parent, &name).context("unpack a link")?;
+                remove_existing(&parent, &name).context("unpack a link")?;
                 rustix::fs::symlinkat(OsStr::from_bytes(&target), &parent, &name).context("unpack a link")?;
-                own(&parent, &name, &metadata).context("unpack a link")?;
+                set_owner(&parent, &name, &metadata).context("unpack a link")?;
                 self.parent = None;
             }
             Kind::HardLink(target) => {
                 let target = PathBuf::from(OsString::from_vec(target));
-                replace(&parent, &name).context("unpack a hard link")?;
+                remove_existing(&parent, &name).context("unpack a hard link")?;
                 self.hard_link(&target, &parent, &name).context("unpack a hard link")?;
             }
             Kind::Fifo => {
-                replace(&parent, &name).context("unpack a pipe")?;
+                remove_existing(&parent, &name).context("unpack a pipe")?;
                 let mode = Mode::from_raw_mode(metadata.mode);
                 rustix::fs::mknodat(&parent, &name, FileType::Fifo, mode, 0).context("unpack a pipe")?;
-                own(&parent, &name, &metadata).context("unpack a pipe")?;
+                set_owner(&parent, &name, &metadata).context("unpack a pipe")?;
             }
             // Root file systems are mounted without devices.
             Kind::CharDevice(..) | Kind::BlockDevice(..) => {}
@@ -98,8 +98,8 @@ impl Unpacker {
             return directory.try_clone();
         }
         let lower = &self.lower;
-        let found = self.root.make_directory(path, &|missing| describe(lower, missing))?;
-        // One that can also be written attributes to.
+        let found = self.root.create_directory(path, &|missing| lower_entry(lower, missing))?;
+        // Reopen without O_PATH, so that attributes can be set.
         let found =
             rustix::fs::openat(&found, ".", OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
         self.parent = Some((path.to_owned(), found.try_clone()?));
@@ -115,8 +115,8 @@ impl Unpacker {
     }
 }
 
-/// What the layers below have at a path that this layer lacks.
-fn describe(lower: &[RootDir], path: &Path) -> Option<NewEntry> {
+/// Returns the directory or symlink that the lower layers have at `path`.
+fn lower_entry(lower: &[RootDir], path: &Path) -> Option<NewEntry> {
     for root in lower {
         let Ok(stat) = root.stat(path) else { continue };
         return match FileType::from_raw_mode(stat.st_mode) {
@@ -141,7 +141,7 @@ fn whiteout(parent: &OwnedFd, name: &OsStr, hidden: &OsStr) -> io::Result<()> {
         return Ok(());
     }
     match rustix::fs::mknodat(parent, hidden, FileType::CharacterDevice, Mode::empty(), 0) {
-        // It is removed and comes back in the same layer; a directory then hides the one below.
+        // The same layer deletes and recreates the entry. A directory then becomes opaque.
         Err(Errno::EXIST) => match open_no_follow(parent, hidden, OFlags::RDONLY | OFlags::DIRECTORY) {
             Ok(directory) => Ok(rustix::fs::fsetxattr(directory, OPAQUE, b"y", XattrFlags::empty())?),
             Err(_) => Ok(()),
@@ -150,8 +150,8 @@ fn whiteout(parent: &OwnedFd, name: &OsStr, hidden: &OsStr) -> io::Result<()> {
     }
 }
 
-/// Makes room for an entry that comes a second time.
-fn replace(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
+/// Removes an earlier entry with the same name.
+fn remove_existing(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     remove_entry(parent, name)
 }
 
@@ -162,21 +162,21 @@ fn directory(parent: &OwnedFd, name: &OsStr, metadata: &Metadata) -> io::Result<
         Err(error) => return Err(error.into()),
     };
     if existing != Some(FileType::Directory) {
-        replace(parent, name)?;
+        remove_existing(parent, name)?;
         rustix::fs::mkdirat(parent, name, Mode::from_raw_mode(0o700))?;
     }
-    let made = open_no_follow(parent, name, OFlags::RDONLY | OFlags::DIRECTORY)?;
+    let created = open_no_follow(parent, name, OFlags::RDONLY | OFlags::DIRECTORY)?;
     if existing == Some(FileType::CharacterDevice) {
-        rustix::fs::fsetxattr(&made, OPAQUE, b"y", XattrFlags::empty())?;
+        rustix::fs::fsetxattr(&created, OPAQUE, b"y", XattrFlags::empty())?;
     }
-    apply(&made, metadata)
+    set_owner_and_mode(&created, metadata)
 }
 
 fn file(parent: &OwnedFd, name: &OsStr, metadata: &Metadata, content: &mut dyn Read) -> io::Result<()> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let mut file = File::from(rustix::fs::openat(parent, name, flags, Mode::from_raw_mode(0o600))?);
     io::copy(content, &mut file)?;
-    apply(&file, metadata)?;
+    set_owner_and_mode(&file, metadata)?;
     for (name, value) in &metadata.xattrs {
         match rustix::fs::fsetxattr(&file, OsStr::from_bytes(name), value, XattrFlags::empty()) {
             Ok(()) | Err(Errno::OPNOTSUPP) => {}
@@ -187,12 +187,12 @@ fn file(parent: &OwnedFd, name: &OsStr, metadata: &Metadata, content: &mut dyn R
     Ok(rustix::fs::futimens(&file, &Timestamps { last_access: time, last_modification: time })?)
 }
 
-fn apply(file: impl std::os::fd::AsFd, metadata: &Metadata) -> io::Result<()> {
+fn set_owner_and_mode(file: impl std::os::fd::AsFd, metadata: &Metadata) -> io::Result<()> {
     rustix::fs::fchown(&file, Some(Uid::from_raw(metadata.uid)), Some(Gid::from_raw(metadata.gid)))?;
     Ok(rustix::fs::fchmod(&file, Mode::from_raw_mode(metadata.mode))?)
 }
 
-fn own(parent: &OwnedFd, name: &OsStr, metadata: &Metadata) -> io::Result<()> {
+fn set_owner(parent: &OwnedFd, name: &OsStr, metadata: &Metadata) -> io::Result<()> {
     let (uid, gid) = (Uid::from_raw(metadata.uid), Gid::from_raw(metadata.gid));
     Ok(rustix::fs::chownat(parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?)
 }

@@ -30,10 +30,10 @@ pub struct ImageSummary {
     pub size: u64,
 }
 
-/// When to ask the registry.
+/// When to pull an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PullPolicy {
-    /// Each time.
+    /// On every container start.
     Always,
     /// When the store has no such image.
     IfNotPresent,

@@ -1,4 +1,4 @@
-//! The images of this node.
+//! Stores the images that the node unpacks itself.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fs::{self, File};
@@ -16,7 +16,7 @@ use super::layer;
 use super::model::{ImageSummary, PreparedImage, PullPolicy};
 use super::registry::Http;
 
-/// The store. Cheap to clone; all clones are one store.
+/// The image store. Clones are cheap and share state.
 #[derive(Clone)]
 pub struct Images {
     inner: Arc<Inner>,
@@ -35,7 +35,7 @@ struct Inner {
 #[derive(Default)]
 struct Index {
     images: BTreeMap<Digest, Stored>,
-    /// From every name, with tag or digest, to the image.
+    /// Maps tagged and digest names to image IDs.
     names: BTreeMap<String, Digest>,
     layers: HashMap<Digest, Layer>,
 }
@@ -43,7 +43,7 @@ struct Index {
 struct Stored {
     document: Document,
     repo_digest: Option<String>,
-    /// Each layer together with those below it.
+    /// The chain ID of each layer, lowest first.
     chain: Vec<Digest>,
     /// `None` for an imported image, which cannot be pulled again and is never collected.
     last_used: Option<Instant>,
@@ -56,17 +56,16 @@ struct Layer {
 }
 
 impl Images {
-    /// Opens an empty store. What an earlier one left in the directory is removed: a node's images
-    /// last as long as its machine.
+    /// Opens an empty store and deletes any existing layers. Images do not survive a reboot.
     pub fn open(directory: &Path, options: ImageOptions) -> Result<Self, Error> {
         let layers = directory.join("layers");
         match fs::remove_dir_all(&layers) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).context("clear the image store")?,
             _ => {}
         }
-        fs::create_dir_all(&layers).context("make the image store")?;
+        fs::create_dir_all(&layers).context("create the image store")?;
         fs::set_permissions(directory, std::os::unix::fs::PermissionsExt::from_mode(0o700))
-            .context("make the image store")?;
+            .context("create the image store")?;
         let http = Arc::new(Http::new(options.clone())?);
         let inner = Inner {
             directory: layers,
@@ -78,13 +77,12 @@ impl Images {
         Ok(Self { inner: Arc::new(inner), http })
     }
 
-    /// The same store, which from here on finds registries as these options say.
+    /// Returns a handle to the same store that pulls with different registry options.
     pub fn pulling(self, options: ImageOptions) -> Result<Self, Error> {
         Ok(Self { http: Arc::new(Http::new(options)?), ..self })
     }
 
-    /// Adds every image of an archive: a tar of an OCI layout or what `docker save` writes, in a file
-    /// or on a device that may be longer.
+    /// Imports all images of an OCI layout or `docker save` archive. The file may be a device with trailing padding.
     pub async fn import_archive(&self, file: File) -> Result<Vec<ImageSummary>, Error> {
         let _changes = self.inner.changes.lock().await;
         let images = self.clone();
@@ -101,7 +99,7 @@ impl Images {
         .await
     }
 
-    /// The image of this name, pulled if the policy says so.
+    /// Returns an image, pulling it if the policy requires.
     pub async fn ensure(
         &self,
         reference: &str,
@@ -143,7 +141,7 @@ impl Images {
         index.images.keys().filter_map(|id| index.summary(id)).collect()
     }
 
-    /// Removes an image and the layers that no other has. No container may use it.
+    /// Removes an image and its unshared layers. No container may be using it.
     pub async fn remove(&self, id: &str) -> Result<(), Error> {
         let _changes = self.inner.changes.lock().await;
         let id = Digest::try_from(id.to_owned())?;
@@ -260,7 +258,7 @@ impl Images {
         Ok(())
     }
 
-    /// Unpacks a layer above others, checks that it is what it should be, and adds it.
+    /// Unpacks a layer on top of `below`, verifies its digests and adds it to the index.
     fn unpack(
         &self,
         blob: impl Read,
@@ -280,9 +278,9 @@ impl Images {
         let chain = chain_id(below.last(), diff_id);
         let number = self.inner.temporary.fetch_add(1, Ordering::Relaxed);
         let temporary = Temporary(self.inner.directory.join(format!("new-{number}")));
-        fs::create_dir(&temporary.0).context("make a layer's directory")?;
+        fs::create_dir(&temporary.0).context("create a layer's directory")?;
         fs::set_permissions(&temporary.0, std::os::unix::fs::PermissionsExt::from_mode(0o755))
-            .context("make a layer's directory")?;
+            .context("create a layer's directory")?;
         let unpacked = layer::unpack(blob, &temporary.0, &lower, &self.inner.options)?;
         for (expected, found) in [(Some(diff_id), unpacked.diff_id), (digest, unpacked.blob)] {
             if let Some(expected) = expected
@@ -298,12 +296,12 @@ impl Images {
     }
 
     fn index(&self) -> MutexGuard<'_, Index> {
-        // Changes are made in an order that leaves it whole after each.
+        // The index is consistent after each update, and therefore after a panic.
         self.inner.index.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Digits of a layer's name. The names of all layers of an image go to the kernel in one page.
+/// Length of a layer's directory name. All layer names of an image must fit in one page of mount options.
 const NAME_DIGITS: usize = 24;
 
 impl Index {
@@ -340,7 +338,7 @@ impl Index {
     }
 }
 
-/// The identity of a layer together with everything below, as the image specification defines it.
+/// Computes a layer's chain ID, as defined by the OCI image specification.
 fn chain_id(below: Option<&Digest>, diff_id: &Digest) -> Digest {
     match below {
         None => diff_id.clone(),
@@ -348,7 +346,7 @@ fn chain_id(below: Option<&Digest>, diff_id: &Digest) -> Digest {
     }
 }
 
-/// Removed unless it was renamed.
+/// A directory that is removed on drop unless it has been renamed.
 struct Temporary(PathBuf);
 
 impl Drop for Temporary {

@@ -1,4 +1,4 @@
-//! Layers, archives and names, on real directories.
+//! Tests of layer unpacking, archive imports and image references.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -10,7 +10,7 @@ use serde_json::json;
 use super::layer::unpack;
 use super::{Digest, Error, ImageOptions, Images, PullPolicy, Reference};
 
-/// Writes tar archives, also malformed ones.
+/// Builds tar archives, including malformed ones.
 pub(super) struct Tar(tar::Builder<Vec<u8>>);
 
 impl Tar {
@@ -27,13 +27,13 @@ impl Tar {
         let (uid, gid) = Self::owner();
         header.set_uid(uid);
         header.set_gid(gid);
-        // Not `set_path`, which refuses what an attacker would write.
-        let name = &mut header.as_gnu_mut().expect("made as such").name;
+        // Write the name directly, because `set_path` rejects unsafe paths.
+        let name = &mut header.as_gnu_mut().expect("a GNU header").name;
         name[..path.len()].copy_from_slice(path.as_bytes());
         header
     }
 
-    /// Whoever runs the test; only root may give files away.
+    /// Returns the current uid and gid, because only root can chown to other IDs.
     fn owner() -> (u64, u64) {
         let metadata = fs::metadata("/proc/self").unwrap();
         (metadata.uid().into(), metadata.gid().into())
@@ -55,7 +55,7 @@ impl Tar {
 
     pub(super) fn link(mut self, kind: tar::EntryType, path: &str, target: &str) -> Self {
         let mut header = Self::header(kind, path, 0o777, 0);
-        header.as_gnu_mut().expect("made as such").linkname[..target.len()].copy_from_slice(target.as_bytes());
+        header.as_gnu_mut().expect("a GNU header").linkname[..target.len()].copy_from_slice(target.as_bytes());
         header.set_cksum();
         self.0.append(&header, &[][..]).unwrap();
         self
@@ -96,7 +96,7 @@ fn is_root() -> bool {
 }
 
 #[test]
-fn files_links_and_modes_are_unpacked_and_digests_told() {
+fn unpack_preserves_files_links_and_modes() {
     let archive = Tar::new()
         .directory("etc/", 0o711)
         .file("./etc/motd", b"hello")
@@ -133,7 +133,7 @@ fn nothing_is_written_outside_of_the_layer() {
         let error = Layers::new().add(&archive).unwrap_err();
         assert!(matches!(error, Error::Malformed(_)), "{error:?}");
     }
-    // Absolute paths and links are taken within the layer.
+    // Absolute paths and symlinks resolve within the layer.
     let mut layers = Layers::new();
     let archive = Tar::new()
         .file("/absolute", b"x")
@@ -147,7 +147,7 @@ fn nothing_is_written_outside_of_the_layer() {
     assert!(path.join("absolute").exists());
     assert!(path.join("under").exists());
     assert!(path.join(outside_path.trim_start_matches('/')).join("file").exists());
-    // A hard link to a link does not follow it either.
+    // A hard link to a symlink does not follow the symlink.
     fs::write(outside.path().join("secret"), b"s").unwrap();
     let archive = Tar::new()
         .link(tar::EntryType::Symlink, "way", &format!("{outside_path}/secret"))
@@ -155,17 +155,19 @@ fn nothing_is_written_outside_of_the_layer() {
         .done();
     let path = layers.add(&archive).unwrap();
     assert!(fs::symlink_metadata(path.join("stolen")).unwrap().is_symlink());
-    // Links that lead in a circle end.
-    let circle = Tar::new()
+    // A symlink loop is an error.
+    let symlink_loop = Tar::new()
         .link(tar::EntryType::Symlink, "a", "b")
         .link(tar::EntryType::Symlink, "b", "a")
         .file("a/file", b"x")
         .done();
-    assert!(layers.add(&circle).is_err());
+    assert!(
+        matches!(layers.add(&symlink_loop), Err(Error::Io { source, .. }) if source.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error()))
+    );
 }
 
 #[test]
-fn directories_left_out_are_those_of_the_layers_below() {
+fn implied_directories_inherit_from_lower_layers() {
     let mut layers = Layers::new();
     let below = Tar::new()
         .directory("tmp/", 0o1777)
@@ -182,9 +184,9 @@ fn directories_left_out_are_those_of_the_layers_below() {
 }
 
 #[test]
-fn removals_become_the_kernels() {
+fn oci_whiteouts_become_overlayfs_whiteouts() {
     if !is_root() {
-        return; // making them takes root, as on a node
+        return; // Creating whiteouts requires root.
     }
     let mut layers = Layers::new();
     layers.add(&Tar::new().file("a", b"1").file("dir/old", b"1").file("gone/file", b"1").done()).unwrap();
@@ -206,9 +208,9 @@ fn removals_become_the_kernels() {
         assert_eq!(&value[..count], b"y", "{opaque}");
     }
     assert!(!path.join(".wh..wh.plnk").exists());
-    // As the kernel sees it, with one more layer that brings a file back.
+    // Check the merged overlay, with another layer that restores a deleted file.
     layers.add(&Tar::new().file("a", b"3").done()).unwrap();
-    let view = View::mount(&layers);
+    let view = Overlay::mount(&layers);
     assert_eq!(fs::read(view.path().join("a")).unwrap(), b"3");
     let names = |directory: &str| {
         let entries = fs::read_dir(view.path().join(directory)).unwrap();
@@ -218,9 +220,9 @@ fn removals_become_the_kernels() {
     assert_eq!(names("gone"), ["other"]);
 }
 
-struct View(tempfile::TempDir);
+struct Overlay(tempfile::TempDir);
 
-impl View {
+impl Overlay {
     fn mount(layers: &Layers) -> Self {
         let view = tempfile::tempdir().unwrap();
         let lower: Vec<_> = layers.paths.iter().rev().map(|path| path.to_str().unwrap()).collect();
@@ -235,7 +237,7 @@ impl View {
     }
 }
 
-impl Drop for View {
+impl Drop for Overlay {
     fn drop(&mut self) {
         let _ = rustix::mount::unmount(self.0.path(), rustix::mount::UnmountFlags::DETACH);
     }
@@ -256,7 +258,7 @@ fn sizes_and_counts_are_bounded() {
     assert!(matches!(try_with(&bounded(|o| o.max_unpacked_bytes = 4000), &archive), Some(Error::TooLarge(_))));
     assert!(matches!(try_with(&bounded(|o| o.max_layer_entries = 1), &archive), Some(Error::TooLarge(_))));
     assert!(matches!(try_with(&bounded(|o| o.max_layer_bytes = 4000), &archive), Some(Error::Io { .. })));
-    // A small layer that unpacks to much, here of a name alone.
+    // A decompression bomb that consists of a long file name.
     let mut long = tar::Header::new_gnu();
     long.set_entry_type(tar::EntryType::GNULongName);
     long.set_size(64 << 20);
@@ -271,7 +273,7 @@ fn sizes_and_counts_are_bounded() {
 }
 
 #[test]
-fn names_are_completed_and_checked() {
+fn references_are_normalized_and_validated() {
     let full = |text: &str| Reference::parse(text, "docker.io").map(|name| name.to_string()).ok();
     let digest = format!("sha256:{}", "a".repeat(64));
     assert_eq!(full("busybox").as_deref(), Some("docker.io/library/busybox:latest"));
@@ -288,15 +290,15 @@ fn names_are_completed_and_checked() {
 }
 
 #[test]
-fn digests_are_exactly_of_one_form() {
+fn only_lowercase_sha256_digests_are_accepted() {
     let good = Digest::of(b"");
     assert_eq!(good.as_str(), "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855");
     for bad in ["", "sha256:", "md5:00", "sha256:../../../x", &good.as_str().to_uppercase()] {
-        assert!(Digest::try_from(bad.to_owned()).is_err(), "{bad}");
+        assert!(Digest::try_from(bad.to_owned()).unwrap_err().to_string().contains("not a SHA-256 digest"), "{bad}");
     }
 }
 
-/// Documents of an image with these layers, uncompressed: configuration and manifest.
+/// Returns the configuration and manifest of an image with these uncompressed layers.
 pub(super) fn documents(layers: &[Vec<u8>], blobs: &[Vec<u8>]) -> (Vec<u8>, Vec<u8>) {
     let diff_ids: Vec<_> = layers.iter().map(|layer| Digest::of(layer)).collect();
     let config = json!({
@@ -314,7 +316,7 @@ pub(super) fn documents(layers: &[Vec<u8>], blobs: &[Vec<u8>]) -> (Vec<u8>, Vec<
 fn archive_file(archive: &[u8]) -> File {
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(archive).unwrap();
-    // A device is longer than what was written to it.
+    // Simulate the trailing padding of a block device.
     file.write_all(&[0; 8192]).unwrap();
     file
 }
@@ -333,7 +335,7 @@ async fn an_oci_layout_is_imported_with_its_names() {
             "annotations": { "org.opencontainers.image.ref.name": name } })
     };
     let index = json!({ "schemaVersion": 2, "manifests": [entry("example.org/app:1"), entry("example.org/app:2")] });
-    // The index is last, after what it names.
+    // The index comes after the blobs that it references.
     let mut archive = Tar::new().file("oci-layout", b"{}");
     for content in blobs.iter().chain([&config, &manifest]) {
         archive = archive.file(&blob(&Digest::of(content)), content);
@@ -355,7 +357,7 @@ async fn an_oci_layout_is_imported_with_its_names() {
     assert!(images.find(&image.id).is_some() && images.find(&manifest_name).is_some());
     let missing = images.ensure("example.org/app:3", PullPolicy::Never, None).await;
     assert!(matches!(missing, Err(Error::NotPresent(_))));
-    // Once more changes nothing, and removal takes the layers along.
+    // Importing is idempotent, and removing the image deletes its layers.
     images.import_archive(archive_file(&archive)).await.unwrap();
     assert_eq!(fs::read_dir(directory.path().join("layers")).unwrap().count(), 2);
     images.remove(&image.id).await.unwrap();
@@ -387,7 +389,7 @@ async fn a_saved_archive_is_imported_and_shares_layers() {
 }
 
 #[tokio::test]
-async fn an_archive_with_changed_content_is_refused_and_leaves_nothing() {
+async fn corrupt_archive_is_rejected_and_cleaned_up() {
     let layer = Tar::new().file("a", b"1").done();
     let other = Tar::new().file("a", b"2").done();
     let (config, _) = documents(std::slice::from_ref(&layer), &[]);
@@ -411,12 +413,12 @@ async fn an_archive_with_changed_content_is_refused_and_leaves_nothing() {
     let images = Images::open(directory.path(), ImageOptions::default()).unwrap();
     let missing = Tar::new().file(&right, &config).file("manifest.json", saved(&right).as_bytes()).done();
     for archive in [missing, Tar::new().file("x", b"").done(), b"no archive at all".repeat(100)] {
-        assert!(images.import_archive(archive_file(&archive)).await.is_err());
+        assert!(matches!(images.import_archive(archive_file(&archive)).await, Err(Error::Malformed(_))));
     }
 }
 
 #[test]
-fn a_root_directory_is_never_left() {
+fn paths_cannot_escape_the_root_directory() {
     let directory = tempfile::tempdir().unwrap();
     symlink("/etc", directory.path().join("out")).unwrap();
     fs::create_dir(directory.path().join("etc")).unwrap();

@@ -1,4 +1,4 @@
-//! IPv4 ranges, and addresses given out of one.
+//! IPv4 CIDR ranges and address allocation.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -9,7 +9,7 @@ use std::str::FromStr;
 pub(crate) struct Cidr {
     /// First address.
     pub(crate) base: Ipv4Addr,
-    /// Bits of the prefix.
+    /// Prefix length in bits.
     pub(crate) prefix: u8,
 }
 
@@ -32,15 +32,15 @@ impl Cidr {
         u32::MAX.checked_shl(32 - u32::from(self.prefix)).unwrap_or(0)
     }
 
-    /// The address so many after the first; `None` outside the range.
+    /// Returns the address at offset `n`, or `None` if it is out of range.
     pub(crate) fn nth(self, n: u32) -> Option<Ipv4Addr> {
         let last = !self.mask();
         (n <= last).then(|| Ipv4Addr::from(u32::from(self.base).wrapping_add(n)))
     }
 }
 
-/// Gives out the addresses of a range but its first (the network), its second (the gateway) and
-/// its last (broadcast). An address comes back into use as late as possible.
+/// Allocates the addresses of a range, except the network, gateway and broadcast addresses. Allocation is round-robin,
+/// which delays reuse.
 #[derive(Debug)]
 pub(crate) struct Pool {
     range: Cidr,
@@ -49,7 +49,6 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    /// Every address of the range is free.
     pub(crate) fn new(range: Cidr) -> Self {
         Self { range, taken: BTreeSet::new(), next: 2 }
     }
@@ -59,7 +58,7 @@ impl Pool {
         self.range.nth(1)
     }
 
-    /// Takes a free address.
+    /// Allocates a free address.
     pub(crate) fn take(&mut self) -> Option<Ipv4Addr> {
         let last = !self.range.mask();
         let count = last.saturating_sub(2);
@@ -73,7 +72,7 @@ impl Pool {
         None
     }
 
-    /// Gives an address back.
+    /// Releases an address.
     pub(crate) fn free(&mut self, address: Ipv4Addr) {
         self.taken.remove(&u32::from(address).wrapping_sub(u32::from(self.range.base)));
     }

@@ -1,4 +1,4 @@
-//! The network that the nodes of a cluster share, by which Pods reach those on other nodes.
+//! Connects the node to the cluster network, which carries Pod traffic between nodes.
 
 use super::address::Cidr;
 use super::link::{self, Links};
@@ -9,21 +9,21 @@ use std::net::Ipv4Addr;
 /// The link to the other nodes.
 pub(crate) const LINK: &str = "eth1";
 
-/// Joins the network of all Pods with the gateway's address of this node's own.
+/// Configures the cluster link with this node's Pod gateway address.
 ///
-/// Nodes need not know each other: every Pod is on the link, and its node answers for it. This
-/// node's Pods are on the bridge, whose route is the narrower one. Without the link, other nodes'
-/// Pods are unreachable rather than looked for on the host's network.
-pub(crate) fn join(all: Cidr, gateway: Ipv4Addr) -> io::Result<()> {
+/// The whole cluster CIDR is on-link, and each node uses proxy ARP for its Pods, so no per-node routes are needed.
+/// Local Pods match the bridge's more specific route. If the link is missing, the CIDR is marked unreachable, so that
+/// Pod traffic does not leak to the host's network.
+pub(crate) fn join(cluster_cidr: Cidr, gateway: Ipv4Addr) -> io::Result<()> {
     let mut links = Links::open()?;
-    let Ok(link) = link::index(LINK) else { return links.add_unreachable(all) };
+    let Ok(link) = link::index(LINK) else { return links.add_unreachable(cluster_cidr) };
     fs::write(format!("/proc/sys/net/ipv4/conf/{LINK}/proxy_arp"), "1")?;
-    // Nobody else answers for the same address, so there is nobody to wait for.
+    // Only one node replies for each address, so proxy ARP needs no delay.
     fs::write(format!("/proc/sys/net/ipv4/neigh/{LINK}/proxy_delay"), "0")?;
-    // Machines that are copies of one template have the same card. No other has this gateway. The first byte is of a
-    // unicast address that no manufacturer gives out.
+    // VMs restored from one snapshot share a MAC address. Derive a unique, locally administered one from the gateway
+    // address.
     let [a, b, c, d] = gateway.octets();
     links.set_hardware_address(LINK, [2, 0, a, b, c, d])?;
-    links.add_address(link, gateway, all.prefix)?;
+    links.add_address(link, gateway, cluster_cidr.prefix)?;
     links.up(LINK)
 }

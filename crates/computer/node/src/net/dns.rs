@@ -1,9 +1,9 @@
-//! Cluster DNS without I/O: a zone of Services, and the answer to one query.
+//! Resolves cluster DNS queries against a zone of Services. Does no I/O.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-/// Longest answer over UDP when the client does not say otherwise.
+/// Maximum size of a UDP response without EDNS.
 const UDP_LIMIT: usize = 512;
 const TTL: u32 = 5;
 const A: u16 = 1;
@@ -16,9 +16,7 @@ const ANY: u16 = 255;
 /// An endpoint behind a headless Service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Endpoint {
-    /// Its host name, if it has one.
     pub(crate) hostname: Option<String>,
-    /// Its address.
     pub(crate) address: Ipv4Addr,
 }
 
@@ -31,14 +29,14 @@ pub(crate) struct NamedPort {
     pub(crate) port: u16,
 }
 
-/// What a Service's name means.
+/// The target of a Service's DNS name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
-    /// Its cluster address.
+    /// A cluster IP.
     Address(Ipv4Addr),
-    /// Its endpoints.
+    /// The endpoints of a headless Service.
     Headless(Vec<Endpoint>),
-    /// Another name.
+    /// The `externalName` of a Service.
     Name(String),
 }
 
@@ -49,7 +47,7 @@ pub(crate) struct Record {
     pub(crate) ports: Vec<NamedPort>,
 }
 
-/// Everything that the cluster's domain holds.
+/// The records of the cluster domain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Zone {
     /// Such as `cluster.local`, lower case.
@@ -58,19 +56,19 @@ pub(crate) struct Zone {
     pub(crate) services: BTreeMap<(String, String), Record>,
 }
 
-/// What to do with a query.
+/// The result of handling a query.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// Send this.
+    /// Send this response.
     Reply(Vec<u8>),
-    /// It is about a name outside the cluster.
+    /// Forward the query, because the name is outside the cluster domain.
     Forward,
-    /// It is not a query.
+    /// Ignore the message, because it is not a query.
     Drop,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Found {
+enum RecordSet {
     Addresses(Vec<Ipv4Addr>),
     Alias(String),
     /// Port and target names with their addresses.
@@ -80,7 +78,7 @@ enum Found {
 struct Query {
     name: String,
     kind: u16,
-    /// Where the question ends.
+    /// The offset after the question section.
     end: usize,
     udp_limit: usize,
 }
@@ -95,19 +93,19 @@ pub(crate) fn answer(query: &[u8], zone: &Zone, udp: bool) -> Outcome {
     };
     let limit = if udp { question.udp_limit } else { usize::from(u16::MAX) };
     let name = question.name.to_ascii_lowercase();
-    let Some(inner) = within(&name, &zone.domain) else { return Outcome::Forward };
+    let Some(inner) = strip_domain(&name, &zone.domain) else { return Outcome::Forward };
     let Some(found) = zone.find(inner) else {
         return Outcome::Reply(reply(query, question.end, 3, &[], 0, false));
     };
     let mut records = Vec::new();
     match found {
-        Found::Addresses(addresses) if matches!(question.kind, A | ANY) => {
+        RecordSet::Addresses(addresses) if matches!(question.kind, A | ANY) => {
             records.extend(addresses.iter().map(|address| record(&[0xc0, 12], A, &address.octets())));
         }
-        Found::Alias(target) if matches!(question.kind, A | AAAA | CNAME | ANY) => {
+        RecordSet::Alias(target) if matches!(question.kind, A | AAAA | CNAME | ANY) => {
             records.extend(encode_name(&target).map(|target| record(&[0xc0, 12], CNAME, &target)));
         }
-        Found::Ports(ports) if matches!(question.kind, SRV | ANY) => {
+        RecordSet::Ports(ports) if matches!(question.kind, SRV | ANY) => {
             for (port, target, _) in &ports {
                 let weight = u16::try_from(100 / ports.len().max(1)).unwrap_or(1);
                 if let Some(target) = encode_name(target) {
@@ -121,52 +119,52 @@ pub(crate) fn answer(query: &[u8], zone: &Zone, udp: bool) -> Outcome {
         }
         _ => {}
     }
-    let mut fit = Vec::new();
+    let mut answers = Vec::new();
     let mut count = 0u16;
     let mut truncated = false;
     for bytes in records {
-        if question.end + fit.len() + bytes.len() > limit {
+        if question.end + answers.len() + bytes.len() > limit {
             truncated = true;
             break;
         }
-        fit.extend(bytes);
+        answers.extend(bytes);
         count += 1;
     }
-    Outcome::Reply(reply(query, question.end, 0, &fit, count, truncated))
+    Outcome::Reply(reply(query, question.end, 0, &answers, count, truncated))
 }
 
-/// An answer that only says how it went wrong.
+/// Builds an empty response with an error code.
 pub(crate) fn failure(query: &[u8], code: u8) -> Option<Vec<u8>> {
     let question = parse(query)?;
     Some(reply(query, question.end, code, &[], 0, false))
 }
 
 impl Zone {
-    /// What a name means, given without the zone's domain.
-    fn find(&self, name: &str) -> Option<Found> {
+    /// Looks up a name relative to the zone's domain.
+    fn find(&self, name: &str) -> Option<RecordSet> {
         let labels: Vec<&str> = if name.is_empty() { Vec::new() } else { name.split('.').collect() };
         let service = |name: &str, namespace: &str| self.services.get(&(namespace.to_owned(), name.to_owned()));
         match labels.as_slice() {
-            // Names that only have names below them exist, but hold nothing.
-            [] | ["svc" | "pod"] => Some(Found::Addresses(Vec::new())),
+            // Empty non-terminals exist but have no records.
+            [] | ["svc" | "pod"] => Some(RecordSet::Addresses(Vec::new())),
             [namespace, "svc"] => {
                 let exists = self.services.keys().any(|(found, _)| found == namespace);
-                exists.then(|| Found::Addresses(Vec::new()))
+                exists.then(|| RecordSet::Addresses(Vec::new()))
             }
             [address, _, "pod"] => {
-                address.replace('-', ".").parse().ok().map(|address| Found::Addresses(vec![address]))
+                address.replace('-', ".").parse().ok().map(|address| RecordSet::Addresses(vec![address]))
             }
             [name, namespace, "svc"] => Some(match &service(name, namespace)?.target {
-                Target::Address(address) => Found::Addresses(vec![*address]),
-                Target::Headless(endpoints) => Found::Addresses(endpoints.iter().map(|e| e.address).collect()),
-                Target::Name(name) => Found::Alias(name.clone()),
+                Target::Address(address) => RecordSet::Addresses(vec![*address]),
+                Target::Headless(endpoints) => RecordSet::Addresses(endpoints.iter().map(|e| e.address).collect()),
+                Target::Name(name) => RecordSet::Alias(name.clone()),
             }),
             [port, protocol, name, namespace, "svc"] if port.starts_with('_') && protocol.starts_with('_') => {
                 let record = service(name, namespace)?;
                 let port =
                     record.ports.iter().find(|found| found.name == port[1..] && found.protocol == &protocol[1..])?.port;
                 let base = format!("{name}.{namespace}.svc.{}", self.domain);
-                Some(Found::Ports(match &record.target {
+                Some(RecordSet::Ports(match &record.target {
                     Target::Address(address) => vec![(port, base, *address)],
                     Target::Headless(endpoints) => {
                         endpoints.iter().map(|e| (port, format!("{}.{base}", e.label()), e.address)).collect()
@@ -177,7 +175,7 @@ impl Zone {
             [host, name, namespace, "svc"] => match &service(name, namespace)?.target {
                 Target::Headless(endpoints) => {
                     let found: Vec<_> = endpoints.iter().filter(|e| e.label() == *host).map(|e| e.address).collect();
-                    (!found.is_empty()).then_some(Found::Addresses(found))
+                    (!found.is_empty()).then_some(RecordSet::Addresses(found))
                 }
                 _ => None,
             },
@@ -193,13 +191,13 @@ impl Endpoint {
 }
 
 /// The part of a name below a domain; `None` outside it.
-fn within<'a>(name: &'a str, domain: &str) -> Option<&'a str> {
+fn strip_domain<'a>(name: &'a str, domain: &str) -> Option<&'a str> {
     let rest = name.strip_suffix(domain)?;
     if rest.is_empty() { Some(rest) } else { rest.strip_suffix('.') }
 }
 
 fn parse(query: &[u8]) -> Option<Query> {
-    let word = |at: usize| query.get(at..at + 2).map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
+    let word = |offset: usize| query.get(offset..offset + 2).map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
     if word(4)? != 1 {
         return None;
     }
@@ -209,29 +207,29 @@ fn parse(query: &[u8]) -> Option<Query> {
     if query.len() < end {
         return None;
     }
-    // The client's own limit is in a pseudo record right after the question, if anywhere.
+    // An EDNS OPT record after the question gives the client's UDP size limit.
     let extended = word(10)? > 0 && query.get(end) == Some(&0) && word(end + 1) == Some(OPT);
     let udp_limit = if extended { usize::from(word(end + 3)?).clamp(UDP_LIMIT, 4096) } else { UDP_LIMIT };
     Some(Query { name, kind, end, udp_limit })
 }
 
-fn parse_name(message: &[u8], mut at: usize) -> Option<(String, usize)> {
+fn parse_name(message: &[u8], mut offset: usize) -> Option<(String, usize)> {
     let mut name = String::new();
     loop {
-        let length = usize::from(*message.get(at)?);
-        at += 1;
+        let length = usize::from(*message.get(offset)?);
+        offset += 1;
         if length == 0 {
-            return Some((name, at));
+            return Some((name, offset));
         }
-        // A question comes first, so there is nothing that it could point to.
+        // The question has the first name in a message, so it cannot use compression pointers.
         if length > 63 || name.len() + length > 254 {
             return None;
         }
         if !name.is_empty() {
             name.push('.');
         }
-        name.push_str(std::str::from_utf8(message.get(at..at + length)?).ok()?);
-        at += length;
+        name.push_str(std::str::from_utf8(message.get(offset..offset + length)?).ok()?);
+        offset += length;
     }
 }
 
@@ -258,7 +256,7 @@ fn record(name: &[u8], kind: u16, data: &[u8]) -> Vec<u8> {
 
 fn reply(query: &[u8], question_end: usize, code: u8, records: &[u8], count: u16, truncated: bool) -> Vec<u8> {
     let mut bytes = query[..question_end].to_vec();
-    // Answer, authoritative, recursion wanted as asked; recursion available.
+    // Set QR, AA and RA, and copy the opcode and RD from the query.
     bytes[2] = 0x84 | (query[2] & 0x79) | if truncated { 2 } else { 0 };
     bytes[3] = 0x80 | code;
     let questions: u16 = u16::from(question_end > 12);

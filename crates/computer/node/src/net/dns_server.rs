@@ -1,4 +1,4 @@
-//! Answers DNS on UDP and TCP, and passes on what is not the cluster's.
+//! Serves cluster DNS over UDP and TCP, and forwards other queries upstream.
 
 use super::dns::{Outcome, Zone, answer, failure};
 use std::io;
@@ -15,11 +15,11 @@ const NO_SUCH_NAME: u8 = 3;
 /// Limits of the server.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DnsOptions {
-    /// Where names outside the cluster are asked for; without it they do not exist.
+    /// The upstream resolver. Without one, external names get NXDOMAIN.
     pub(crate) resolver: Option<SocketAddr>,
-    /// Longest wait for the resolver, and for a silent TCP client.
+    /// Timeout for upstream queries and idle TCP clients.
     pub(crate) timeout: Duration,
-    /// Queries to the resolver, and TCP clients, at once.
+    /// Maximum number of concurrent upstream queries and TCP clients.
     pub(crate) max_concurrent: usize,
 }
 
@@ -29,23 +29,21 @@ impl Default for DnsOptions {
     }
 }
 
-/// The zone that a server answers from, replaced as a whole.
+/// The served zone, which is replaced atomically.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SharedZone(Arc<RwLock<Arc<Zone>>>);
 
 impl SharedZone {
-    /// The zone now.
     pub(crate) fn get(&self) -> Arc<Zone> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Replaces it.
     pub(crate) fn set(&self, zone: Zone) {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(zone);
     }
 }
 
-/// Serves until an error of the listening sockets.
+/// Serves until a listening socket fails.
 pub(crate) async fn serve(udp: UdpSocket, tcp: TcpListener, zone: SharedZone, options: DnsOptions) -> io::Result<()> {
     let slots = Arc::new(Semaphore::new(options.max_concurrent));
     tokio::try_join!(serve_udp(udp, zone.clone(), options, slots.clone()), serve_tcp(tcp, zone, options, slots))?;
@@ -58,7 +56,7 @@ async fn serve_udp(socket: UdpSocket, zone: SharedZone, options: DnsOptions, slo
     loop {
         let (length, client) = match socket.recv_from(&mut buffer).await {
             Ok(received) => received,
-            // A client that is gone says nothing about the socket.
+            // An ICMP error from an earlier client does not affect the socket.
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => continue,
             Err(error) => return Err(error),
         };
@@ -117,10 +115,10 @@ async fn serve_client(mut stream: TcpStream, zone: &SharedZone, options: &DnsOpt
     }
 }
 
-/// The resolver's answer, or one that says that there is none.
+/// Returns the upstream resolver's response, or an error response.
 async fn forward(query: &[u8], options: &DnsOptions) -> Option<Vec<u8>> {
     let Some(resolver) = options.resolver else { return failure(query, NO_SUCH_NAME) };
-    let ask = async {
+    let exchange = async {
         let socket = UdpSocket::bind((std::net::Ipv4Addr::UNSPECIFIED, 0)).await?;
         socket.connect(resolver).await?;
         socket.send(query).await?;
@@ -133,7 +131,7 @@ async fn forward(query: &[u8], options: &DnsOptions) -> Option<Vec<u8>> {
             }
         }
     };
-    match tokio::time::timeout(options.timeout, ask).await {
+    match tokio::time::timeout(options.timeout, exchange).await {
         Ok(Ok(reply)) => Some(reply),
         _ => failure(query, SERVER_FAILURE),
     }

@@ -1,5 +1,5 @@
-//! Links, namespaces and rules in the real kernel, inside a network of the test's own. Where the
-//! test may not make one, or the kernel has no such parts, it has nothing to check.
+//! Tests links and nftables rules against the kernel, in a private network namespace. Skipped if the process cannot
+//! create one or the kernel lacks a feature.
 
 use super::link::{self, Links};
 use super::nft::{self, Forward, Protocol, Ranges};
@@ -13,11 +13,11 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs on a thread whose network is its own.
+/// Runs `test` on a thread in a new network namespace.
 fn isolated(test: impl FnOnce() + Send) {
     let tested = within_new(Namespace::Network, || {
         Links::open()?.up("lo")?;
-        // A panic is told apart from a refusal.
+        // Distinguish a failed test from a failure to create the namespace.
         Ok(std::panic::catch_unwind(std::panic::AssertUnwindSafe(test)))
     });
     match tested {
@@ -39,7 +39,7 @@ fn a_pod_reaches_a_service() {
             Err(error) => panic!("{error}"),
         };
         assert_eq!(pod.address, Ipv4Addr::new(10, 244, 9, 2));
-        // The gateway's address is not that of a Pod's link, with which it would go.
+        // The bridge has a fixed MAC address, which does not change when a Pod is removed.
         if let Ok(shown) = Command::new("ip").args(["-o", "link", "show", "pods0"]).output() {
             let shown = String::from_utf8_lossy(&shown.stdout);
             assert!(shown.contains("link/ether 02:00:00:00:00:01"), "{shown}");
@@ -55,9 +55,9 @@ fn a_pod_reaches_a_service() {
             return;
         }
         rules.unwrap();
-        // Applied again, the table is replaced.
+        // Applying rules again replaces the table.
         nft::apply(ranges, &[], &[forward]).unwrap();
-        // A way out, which nothing for a Service may take.
+        // Add a default route. Service traffic must not use it.
         let mut links = Links::open().unwrap();
         links.add_bridge("out0").unwrap();
         links.add_address(link::index("out0").unwrap(), Ipv4Addr::new(10, 0, 2, 15), 24).unwrap();

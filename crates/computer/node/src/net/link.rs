@@ -1,4 +1,4 @@
-//! Links, addresses and routes by routing netlink.
+//! Configures links, addresses and routes through rtnetlink.
 
 use super::address::Cidr;
 use super::netlink::{Connection, Message, flag};
@@ -10,7 +10,7 @@ const NEW_LINK: u16 = 16;
 const DELETE_LINK: u16 = 17;
 const NEW_ADDRESS: u16 = 20;
 const NEW_ROUTE: u16 = 24;
-/// Locally administered. No two bridges of a node are on one network.
+/// A locally administered MAC address. It can be constant, because bridges never share a network segment.
 const BRIDGE_ADDRESS: [u8; 6] = [2, 0, 0, 0, 0, 1];
 
 const IFLA_ADDRESS: u16 = 1;
@@ -20,7 +20,7 @@ const IFLA_LINKINFO: u16 = 18;
 const IFLA_NET_NS_FD: u16 = 28;
 const UP: u32 = 1;
 
-/// Routing netlink of the thread's network namespace.
+/// An rtnetlink connection in the calling thread's network namespace.
 #[derive(Debug)]
 pub(crate) struct Links(Connection);
 
@@ -31,14 +31,13 @@ fn link_header(flags: u32) -> [u8; 16] {
     header
 }
 
-/// The number of a link in the thread's network namespace.
+/// Returns the index of a link in the calling thread's network namespace.
 pub(crate) fn index(name: &str) -> io::Result<u32> {
     let probe = socket(AddressFamily::INET, SocketType::DGRAM, None)?;
     Ok(netdevice::name_to_index(&probe, name)?)
 }
 
 impl Links {
-    /// Connects.
     pub(crate) fn open() -> io::Result<Self> {
         Connection::open(0).map(Self)
     }
@@ -57,8 +56,8 @@ impl Links {
         self.0.request(message)
     }
 
-    /// Adds a bridge and sets it up. Its hardware address is its own: else it would be that of one of its ports, and
-    /// change under all others when that one goes.
+    /// Adds a bridge and brings it up. Sets its MAC address, which would otherwise be taken from a port and change when
+    /// that port is removed.
     pub(crate) fn add_bridge(&mut self, name: &str) -> io::Result<()> {
         let mut message = Message::new(NEW_LINK, flag::CREATE | flag::EXCLUSIVE);
         message.raw(&link_header(UP)).string(IFLA_IFNAME, name).attribute(IFLA_ADDRESS, &BRIDGE_ADDRESS);
@@ -68,7 +67,7 @@ impl Links {
         self.0.request(message)
     }
 
-    /// Adds a pair of links: `name` here, on a bridge and up, and `peer` in another namespace.
+    /// Adds a veth pair: `name` is attached to the bridge and up, and `peer` is in `namespace`.
     pub(crate) fn add_pair(&mut self, name: &str, bridge: u32, peer: &str, namespace: i32) -> io::Result<()> {
         let mut message = Message::new(NEW_LINK, flag::CREATE | flag::EXCLUSIVE);
         message.raw(&link_header(UP)).string(IFLA_IFNAME, name).number(IFLA_MASTER, bridge);
@@ -106,7 +105,7 @@ impl Links {
         self.0.request(message)
     }
 
-    /// Has the kernel answer at once that a range cannot be reached, but for narrower routes.
+    /// Adds an `unreachable` route. More specific routes take precedence.
     pub(crate) fn add_unreachable(&mut self, range: Cidr) -> io::Result<()> {
         let mut message = Message::new(NEW_ROUTE, flag::CREATE | flag::EXCLUSIVE);
         message.raw(&[2, range.prefix, 0, 0, 254, 3, 0, 7, 0, 0, 0, 0]).attribute(1, &range.base.octets());
@@ -117,9 +116,8 @@ impl Links {
 /// Addresses of a machine on user-mode networking.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HostNetwork {
-    /// The machine's.
     pub(crate) address: Ipv4Addr,
-    /// Bits of the network's prefix.
+    /// Prefix length in bits.
     pub(crate) prefix: u8,
     /// The host.
     pub(crate) gateway: Ipv4Addr,
@@ -131,7 +129,7 @@ impl Default for HostNetwork {
     }
 }
 
-/// Gives the machine its address.
+/// Configures the loopback interface, the uplink and the default route.
 pub(crate) fn set_up_host(network: &HostNetwork) -> io::Result<()> {
     let mut links = Links::open()?;
     links.up("lo")?;

@@ -16,12 +16,12 @@ const HEADER: usize = 16;
 const NESTED: u16 = 0x8000;
 const ERROR: u16 = 2;
 
-/// One message being written.
+/// A netlink message builder.
 #[derive(Clone, Debug)]
 pub(crate) struct Message(Vec<u8>);
 
 impl Message {
-    /// A request of a kind with flags.
+    /// Starts a request with this message type and flags.
     pub(crate) fn new(kind: u16, flags: u16) -> Self {
         let mut bytes = vec![0; HEADER];
         bytes[4..6].copy_from_slice(&kind.to_ne_bytes());
@@ -46,7 +46,7 @@ impl Message {
         self
     }
 
-    /// Appends a string attribute, ended by a zero byte.
+    /// Appends a NUL-terminated string attribute.
     pub(crate) fn string(&mut self, kind: u16, value: &str) -> &mut Self {
         let mut bytes = value.as_bytes().to_vec();
         bytes.push(0);
@@ -59,11 +59,11 @@ impl Message {
     }
 
     /// Appends a number in network byte order.
-    pub(crate) fn network(&mut self, kind: u16, value: u32) -> &mut Self {
+    pub(crate) fn be32(&mut self, kind: u16, value: u32) -> &mut Self {
         self.attribute(kind, &value.to_be_bytes())
     }
 
-    /// Appends an attribute that holds what `write` appends.
+    /// Appends a nested attribute, whose content `write` adds.
     pub(crate) fn nested(&mut self, kind: u16, write: impl FnOnce(&mut Self)) -> &mut Self {
         let start = self.0.len();
         self.0.extend_from_slice(&[0; 4]);
@@ -83,7 +83,7 @@ impl Message {
         self.0[6..8].copy_from_slice(&(old | flags).to_ne_bytes());
     }
 
-    /// The finished bytes.
+    /// Sets the length and sequence number, and returns the encoded message.
     pub(crate) fn finish(mut self, sequence: u32) -> Vec<u8> {
         let length = u32::try_from(self.0.len()).expect("messages here are short");
         self.0[..4].copy_from_slice(&length.to_ne_bytes());
@@ -92,7 +92,7 @@ impl Message {
     }
 }
 
-/// A socket to the kernel, of the network namespace of the thread that opened it.
+/// A netlink socket, bound to the network namespace of the thread that opened it.
 #[derive(Debug)]
 pub(crate) struct Connection {
     socket: Socket,
@@ -114,7 +114,7 @@ impl Connection {
         self.sequence += 1;
         let sequence = self.sequence;
         self.send(&message.finish(sequence))?;
-        self.acknowledged(sequence)
+        self.wait_for_ack(sequence)
     }
 
     /// Sends messages as one transaction between `begin` and `end`; none or all take effect. The
@@ -130,30 +130,29 @@ impl Connection {
             bytes.extend(message.finish(self.sequence));
         }
         self.send(&bytes)?;
-        // The last message but the end is the only one that asks for an answer.
-        self.acknowledged(self.sequence - 1)
+        // Only the last message before `end` requests an acknowledgement.
+        self.wait_for_ack(self.sequence - 1)
     }
 
     fn send(&self, bytes: &[u8]) -> io::Result<()> {
         match self.socket.send(bytes, 0)? {
             sent if sent == bytes.len() => Ok(()),
-            _ => Err(io::Error::other("the kernel took only a part of a message")),
+            _ => Err(io::Error::other("the kernel accepted only part of a message")),
         }
     }
 
-    fn acknowledged(&self, sequence: u32) -> io::Result<()> {
+    fn wait_for_ack(&self, sequence: u32) -> io::Result<()> {
         loop {
             let (data, _) = self.socket.recv_from_full()?;
-            if let Some(result) = answer(&data, sequence) {
+            if let Some(result) = parse_ack(&data, sequence) {
                 return result;
             }
         }
     }
 }
 
-/// What a datagram from the kernel says about the request with that number; an error about any
-/// request counts.
-pub(crate) fn answer(mut data: &[u8], sequence: u32) -> Option<io::Result<()>> {
+/// Returns the acknowledgement of `sequence` in a datagram, or the first error of any request.
+pub(crate) fn parse_ack(mut data: &[u8], sequence: u32) -> Option<io::Result<()>> {
     while let Some(header) = data.get(..HEADER) {
         let word = |at: usize| u32::from_ne_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
         let length = (word(0) as usize).clamp(HEADER, data.len());

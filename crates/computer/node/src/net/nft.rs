@@ -1,6 +1,7 @@
-//! The node's nftables: Service addresses become endpoints or refuse, Pod traffic leaves with the
-//! node's address, and Pods do not reach the host's registries. The whole table is
-//! replaced in one transaction. It is one of both families, because of the modules that a node has.
+//! The node's nftables rules. They DNAT Service addresses to endpoints, reject Services without endpoints, masquerade
+//! outgoing Pod traffic, and block Pods from the host's registries.
+//!
+//! The table is replaced in one transaction. It uses the `inet` family, because nodes ship only its reject module.
 
 use super::address::Cidr;
 use super::cluster;
@@ -17,7 +18,7 @@ const NEW_CHAIN: u16 = SUBSYSTEM << 8 | 3;
 const NEW_RULE: u16 = SUBSYSTEM << 8 | 6;
 const BATCH_BEGIN: u16 = 16;
 const BATCH_END: u16 = 17;
-const BOTH_FAMILIES: u8 = 1;
+const FAMILY_INET: u8 = 1;
 const IPV4: u8 = 2;
 const PREROUTING: u32 = 0;
 const FORWARD: u32 = 2;
@@ -30,19 +31,18 @@ const NOT_EQUAL: u32 = 1;
 /// Offsets in the network header.
 const SOURCE: u32 = 12;
 const DESTINATION: u32 = 16;
-/// Bytes of a link's name in a register.
-const LINK_NAME: usize = 16;
+/// The size of an interface name (`IFNAMSIZ`).
+const LINK_NAME_BYTES: usize = 16;
 
-/// Where addresses lie, whatever Services there are.
+/// The Pod and Service CIDRs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ranges {
     /// Pods of this node.
     pub(crate) pods: Cidr,
-    /// Services.
     pub(crate) services: Cidr,
 }
 
-/// Transport of a Service port.
+/// The protocol of a Service port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Protocol {
     Tcp,
@@ -58,10 +58,9 @@ impl Protocol {
     }
 }
 
-/// One Service port and where its connections go.
+/// A Service port and its endpoints.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Forward {
-    /// Transport.
     pub(crate) protocol: Protocol,
     /// The Service's address.
     pub(crate) address: Ipv4Addr,
@@ -71,8 +70,7 @@ pub(crate) struct Forward {
     pub(crate) endpoints: Vec<SocketAddrV4>,
 }
 
-/// Replaces the table. Blocking. `host` is what may be reached of the machine with the API server: that first, which Pods may
-/// reach too, then what the node alone needs.
+/// Replaces the table. Blocks. `host` lists the API server, followed by the registries that Pods must not reach.
 pub(crate) fn apply(ranges: Ranges, host: &[SocketAddrV4], forwards: &[Forward]) -> io::Result<()> {
     let batch = |kind| {
         let mut message = Message::new(kind, 0);
@@ -86,7 +84,7 @@ pub(crate) fn apply(ranges: Ranges, host: &[SocketAddrV4], forwards: &[Forward])
 /// The messages between the transaction's begin and end.
 pub(crate) fn messages(ranges: Ranges, host: &[SocketAddrV4], forwards: &[Forward]) -> Vec<Message> {
     let mut messages = vec![
-        // So that there is one to delete.
+        // Create the table first, so that deleting it cannot fail.
         table(NEW_TABLE, flag::CREATE),
         table(DELETE_TABLE, 0),
         table(NEW_TABLE, flag::CREATE),
@@ -111,57 +109,57 @@ pub(crate) fn messages(ranges: Ranges, host: &[SocketAddrV4], forwards: &[Forwar
         for forward in forwards {
             let count = forward.endpoints.len();
             for (index, endpoint) in forward.endpoints.iter().enumerate() {
-                let left = u32::try_from(count - index).unwrap_or(u32::MAX);
-                messages.push(rule(hook, |expressions| destination(expressions, forward, *endpoint, left)));
+                let remaining = u32::try_from(count - index).unwrap_or(u32::MAX);
+                messages.push(rule(hook, |expressions| dnat(expressions, forward, *endpoint, remaining)));
             }
         }
     }
     for hook in ["forward", "output-filter"] {
-        // What still goes to a Service's address has no endpoint to go to.
+        // A packet that still has a Service address after DNAT has no endpoint.
         messages.push(rule(hook, |expressions| {
-            leaving(expressions, NOT_EQUAL, "lo");
+            output_interface(expressions, NOT_EQUAL, "lo");
             range(expressions, DESTINATION, EQUAL, ranges.services);
             expression(expressions, "reject", |data| {
                 // ICMP, port unreachable.
-                data.network(1, 2).attribute(2, &[1]);
+                data.be32(1, 2).attribute(2, &[1]);
             });
         }));
     }
-    // To other nodes Pods send as themselves, and the node with its address among them. Else a Pod's
-    // address is hidden: beyond the bridge, and through a Service back onto it.
+    // On the cluster link, Pods keep their source address and other traffic is masqueraded. On all other links, Pod
+    // traffic is masqueraded, including Service traffic that returns to the bridge.
     for (source, link) in [(EQUAL, NOT_EQUAL), (NOT_EQUAL, EQUAL)] {
         messages.push(rule("postrouting", |expressions| {
             range(expressions, SOURCE, source, ranges.pods);
-            leaving(expressions, link, cluster::LINK);
+            output_interface(expressions, link, cluster::LINK);
             expression(expressions, "masq", |_| {});
         }));
     }
     messages
 }
 
-/// One endpoint's share of the connections that earlier rules left.
-fn destination(expressions: &mut Message, forward: &Forward, endpoint: SocketAddrV4, left: u32) {
+/// Translates a Service port to `endpoint` with probability 1/`remaining`.
+fn dnat(expressions: &mut Message, forward: &Forward, endpoint: SocketAddrV4, remaining: u32) {
     transport(expressions, forward.protocol);
     address(expressions, DESTINATION);
     equal(expressions, &forward.address.octets());
     payload(expressions, 2, 2, 2);
     equal(expressions, &forward.port.to_be_bytes());
-    if left > 1 {
+    if remaining > 1 {
         expression(expressions, "numgen", |data| {
-            data.network(1, 1).network(2, left).network(3, 1).network(4, 0);
+            data.be32(1, 1).be32(2, remaining).be32(3, 1).be32(4, 0);
         });
         equal(expressions, &0u32.to_ne_bytes());
     }
     immediate(expressions, 1, &endpoint.ip().octets());
     immediate(expressions, 2, &endpoint.port().to_be_bytes());
     expression(expressions, "nat", |data| {
-        data.network(1, 1).network(2, 2).network(3, 1).network(4, 1).network(5, 2).network(6, 2);
+        data.be32(1, 1).be32(2, 2).be32(3, 1).be32(4, 1).be32(5, 2).be32(6, 2);
     });
 }
 
 fn header(kind: u16, flags: u16) -> Message {
     let mut message = Message::new(kind, flags);
-    message.raw(&[BOTH_FAMILIES, 0, 0, 0]);
+    message.raw(&[FAMILY_INET, 0, 0, 0]);
     message
 }
 
@@ -174,10 +172,10 @@ fn table(kind: u16, flags: u16) -> Message {
 fn chain(name: &str, kind: &str, hook: u32, priority: i32) -> Message {
     let mut message = header(NEW_CHAIN, flag::CREATE);
     message.string(1, TABLE).string(3, name);
-    message.nested(4, |place| {
-        place.network(1, hook).attribute(2, &priority.to_be_bytes());
+    message.nested(4, |attributes| {
+        attributes.be32(1, hook).attribute(2, &priority.to_be_bytes());
     });
-    message.network(5, ACCEPT).string(7, kind);
+    message.be32(5, ACCEPT).string(7, kind);
     message
 }
 
@@ -193,31 +191,31 @@ fn expression(list: &mut Message, name: &str, write: impl FnOnce(&mut Message)) 
     });
 }
 
-/// Goes on only with this transport.
+/// Matches the transport protocol.
 fn transport(list: &mut Message, protocol: Protocol) {
     meta(list, 16);
     equal(list, &[protocol.number()]);
 }
 
-/// Ends the chain.
+/// Sets the verdict, which ends the chain.
 fn verdict(list: &mut Message, code: u32) {
     expression(list, "immediate", |data| {
-        data.network(1, 0).nested(2, |inner| {
+        data.be32(1, 0).nested(2, |inner| {
             inner.nested(2, |verdict| {
-                verdict.network(1, code);
+                verdict.be32(1, code);
             });
         });
     });
 }
 
-/// Loads what the kernel knows of the packet into register 1.
+/// Loads packet metadata into register 1.
 fn meta(list: &mut Message, key: u32) {
     expression(list, "meta", |data| {
-        data.network(1, 1).network(2, key);
+        data.be32(1, 1).be32(2, key);
     });
 }
 
-/// Loads the address at this offset into register 1. Goes on only with IPv4.
+/// Matches IPv4 packets and loads the address at `offset` into register 1.
 fn address(list: &mut Message, offset: u32) {
     meta(list, 15);
     equal(list, &[IPV4]);
@@ -227,28 +225,28 @@ fn address(list: &mut Message, offset: u32) {
 /// Loads bytes of the network (1) or transport (2) header into register 1.
 fn payload(list: &mut Message, base: u32, offset: u32, length: u32) {
     expression(list, "payload", |data| {
-        data.network(1, 1).network(2, base).network(3, offset).network(4, length);
+        data.be32(1, 1).be32(2, base).be32(3, offset).be32(4, length);
     });
 }
 
-/// Goes on only if register 1 holds these bytes.
+/// Matches if register 1 equals `value`.
 fn equal(list: &mut Message, value: &[u8]) {
     compare(list, EQUAL, value);
 }
 
-fn compare(list: &mut Message, how: u32, value: &[u8]) {
+fn compare(list: &mut Message, operator: u32, value: &[u8]) {
     expression(list, "cmp", |data| {
-        data.network(1, 1).network(2, how).nested(3, |inner| {
+        data.be32(1, 1).be32(2, operator).nested(3, |inner| {
             inner.attribute(1, value);
         });
     });
 }
 
-/// Goes on only if the address at this offset is in the range, or only if it is not.
-fn range(list: &mut Message, offset: u32, how: u32, range: Cidr) {
+/// Matches if the address at `offset` is inside (`EQUAL`) or outside (`NOT_EQUAL`) the range.
+fn range(list: &mut Message, offset: u32, operator: u32, range: Cidr) {
     address(list, offset);
     expression(list, "bitwise", |data| {
-        data.network(1, 1).network(2, 1).network(3, 4);
+        data.be32(1, 1).be32(2, 1).be32(3, 4);
         data.nested(4, |mask| {
             mask.attribute(1, &range.mask().to_be_bytes());
         });
@@ -256,20 +254,20 @@ fn range(list: &mut Message, offset: u32, how: u32, range: Cidr) {
             xor.attribute(1, &[0; 4]);
         });
     });
-    compare(list, how, &range.base.octets());
+    compare(list, operator, &range.base.octets());
 }
 
-/// Goes on only if the packet leaves by this link, or only if by another.
-fn leaving(list: &mut Message, how: u32, link: &str) {
+/// Compares the name of the output interface with `link`.
+fn output_interface(list: &mut Message, operator: u32, link: &str) {
     meta(list, 7);
     let mut name = link.as_bytes().to_vec();
-    name.resize(LINK_NAME, 0);
-    compare(list, how, &name);
+    name.resize(LINK_NAME_BYTES, 0);
+    compare(list, operator, &name);
 }
 
 fn immediate(list: &mut Message, register: u32, value: &[u8]) {
     expression(list, "immediate", |data| {
-        data.network(1, register).nested(2, |inner| {
+        data.be32(1, register).nested(2, |inner| {
             inner.attribute(1, value);
         });
     });

@@ -1,4 +1,4 @@
-//! A network namespace for each Pod, joined to the node's bridge.
+//! Creates a network namespace for each Pod and connects it to the node's bridge.
 
 use super::address::{Cidr, Pool};
 use super::link::{self, Links};
@@ -18,14 +18,13 @@ pub(crate) const BRIDGE: &str = "pods0";
 /// A Pod's network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PodNetwork {
-    /// Its address.
     pub(crate) address: Ipv4Addr,
-    /// Its namespace, as a file to join.
+    /// The path of the namespace's bind mount.
     pub(crate) namespace: PathBuf,
     link: String,
 }
 
-/// Makes and removes Pod networks.
+/// Creates and removes Pod networks.
 #[derive(Debug)]
 pub(crate) struct PodNetworks {
     range: Cidr,
@@ -41,12 +40,12 @@ struct State {
 }
 
 impl PodNetworks {
-    /// No Pod has a network; the bridge is made with the first.
+    /// The bridge is created with the first Pod network.
     pub(crate) fn new(range: Cidr, dir: impl Into<PathBuf>) -> Self {
         Self { range, dir: dir.into(), state: Mutex::new(State { pool: Pool::new(range), links: 0, bridge: None }) }
     }
 
-    /// Makes the bridge, if there is none.
+    /// Returns the index of the bridge, creating it if necessary.
     fn bridge(&self, state: &mut State) -> io::Result<u32> {
         if let Some(bridge) = state.bridge {
             return Ok(bridge);
@@ -63,7 +62,7 @@ impl PodNetworks {
         Ok(bridge)
     }
 
-    /// Makes a Pod's network. Blocking.
+    /// Creates a Pod's network. Blocks.
     pub(crate) fn add(&self, uid: &str) -> io::Result<PodNetwork> {
         let (bridge, gateway, network) = {
             let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -74,7 +73,7 @@ impl PodNetworks {
             let link = format!("pod{}", state.links);
             (bridge, gateway, PodNetwork { address, namespace: self.dir.join(uid), link })
         };
-        match make(&network, bridge, gateway, self.range.prefix) {
+        match create_namespace(&network, bridge, gateway, self.range.prefix) {
             Ok(()) => Ok(network),
             Err(error) => {
                 self.remove(&network);
@@ -83,22 +82,22 @@ impl PodNetworks {
         }
     }
 
-    /// Removes a Pod's network; what is gone already is no error. Blocking.
+    /// Removes a Pod's network. Idempotent. Blocks.
     pub(crate) fn remove(&self, network: &PodNetwork) {
         if let Ok(mut links) = Links::open() {
             let _ = links.remove(&network.link);
         }
-        forget(&network.namespace);
+        remove_namespace(&network.namespace);
         self.state.lock().unwrap_or_else(PoisonError::into_inner).pool.free(network.address);
     }
 }
 
-fn forget(namespace: &Path) {
+fn remove_namespace(namespace: &Path) {
     let _ = unmount(namespace, UnmountFlags::DETACH);
     let _ = fs::remove_file(namespace);
 }
 
-fn make(network: &PodNetwork, bridge: u32, gateway: Ipv4Addr, prefix: u8) -> io::Result<()> {
+fn create_namespace(network: &PodNetwork, bridge: u32, gateway: Ipv4Addr, prefix: u8) -> io::Result<()> {
     let mut node = Links::open()?;
     within_new(Namespace::Network, move || {
         File::create(&network.namespace)?;

@@ -1,4 +1,4 @@
-//! Services and their endpoints as DNS names and forwards.
+//! Converts Services and EndpointSlices to DNS records and forwarding rules.
 
 use super::dns::{Endpoint, NamedPort, Record, Target, Zone};
 use super::dns_server::SharedZone;
@@ -15,22 +15,22 @@ use tokio::sync::{mpsc, watch};
 
 type Key = (String, String);
 
-/// What the node knows of Services.
+/// The node's cache of Services and EndpointSlices.
 #[derive(Debug, Default)]
 pub(crate) struct Services {
     services: BTreeMap<Key, Service>,
     slices: BTreeMap<Key, EndpointSlice>,
 }
 
-/// Addresses that do not come from objects.
+/// Settings that come from the boot configuration.
 #[derive(Clone, Debug)]
-pub(crate) struct Fixed {
+pub(crate) struct ServiceOptions {
     /// The cluster's domain.
     pub(crate) domain: String,
-    /// What may be reached of the machine with the API server, if it is at an IPv4 address: that first.
-    pub(crate) host: Vec<SocketAddrV4>,
-    /// Addresses of Services that the node answers itself.
-    pub(crate) own: Vec<Ipv4Addr>,
+    /// The API server, followed by the registries on its host. Empty if the server has no IPv4 address.
+    pub(crate) host_endpoints: Vec<SocketAddrV4>,
+    /// Service addresses that the node serves itself, such as cluster DNS.
+    pub(crate) local_addresses: Vec<Ipv4Addr>,
 }
 
 fn key<K: k8s_openapi::Metadata<Ty = k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta>>(object: &K) -> Key {
@@ -38,26 +38,26 @@ fn key<K: k8s_openapi::Metadata<Ty = k8s_openapi::apimachinery::pkg::apis::meta:
     (metadata.namespace.clone().unwrap_or_default(), metadata.name.clone().unwrap_or_default())
 }
 
-fn note<K: controller_runtime::ApiResource>(objects: &mut BTreeMap<Key, K>, change: Change<K>) {
+fn apply_change<K: controller_runtime::ApiResource>(objects: &mut BTreeMap<Key, K>, change: Change<K>) {
     match change {
-        Change::All(all) => *objects = all.into_iter().map(|object| (key(&object), object)).collect(),
-        Change::Now(object) => drop(objects.insert(key(&object), object)),
-        Change::Gone(object) => drop(objects.remove(&key(&object))),
+        Change::Listed(all) => *objects = all.into_iter().map(|object| (key(&object), object)).collect(),
+        Change::Applied(object) => drop(objects.insert(key(&object), object)),
+        Change::Deleted(object) => drop(objects.remove(&key(&object))),
     }
 }
 
 impl Services {
-    /// Takes in a change of Services.
+    /// Applies a Service change.
     pub(crate) fn service(&mut self, change: Change<Service>) {
-        note(&mut self.services, change);
+        apply_change(&mut self.services, change);
     }
 
-    /// Takes in a change of endpoints.
+    /// Applies an EndpointSlice change.
     pub(crate) fn slice(&mut self, change: Change<EndpointSlice>) {
-        note(&mut self.slices, change);
+        apply_change(&mut self.slices, change);
     }
 
-    /// The Services of a namespace, as environment variables name them.
+    /// Returns the Services of a namespace.
     pub(crate) fn in_namespace(&self, namespace: &str) -> Vec<&Service> {
         self.services.iter().filter(|((found, _), _)| found == namespace).map(|(_, service)| service).collect()
     }
@@ -72,9 +72,9 @@ impl Services {
             .map(|(_, slice)| slice)
     }
 
-    /// Names and forwards.
-    pub(crate) fn plan(&self, fixed: &Fixed) -> (Zone, Vec<Forward>) {
-        let mut zone = Zone { domain: fixed.domain.to_ascii_lowercase(), services: BTreeMap::new() };
+    /// Computes the DNS zone and the forwarding rules.
+    pub(crate) fn plan(&self, options: &ServiceOptions) -> (Zone, Vec<Forward>) {
+        let mut zone = Zone { domain: options.domain.to_ascii_lowercase(), services: BTreeMap::new() };
         let mut forwards = Vec::new();
         for (key, service) in &self.services {
             let Some(spec) = &service.spec else { continue };
@@ -97,7 +97,7 @@ impl Services {
                 continue;
             };
             zone.services.insert(key.clone(), Record { target, ports: named });
-            let Some(address) = address.filter(|address| !fixed.own.contains(address)) else { continue };
+            let Some(address) = address.filter(|address| !options.local_addresses.contains(address)) else { continue };
             for port in ports {
                 let protocol = match port.protocol.as_deref() {
                     None | Some("TCP") => Protocol::Tcp,
@@ -106,7 +106,7 @@ impl Services {
                 };
                 let Ok(number) = u16::try_from(port.port) else { continue };
                 let api = key.0 == "default" && key.1 == "kubernetes";
-                let endpoints = match fixed.host.first().copied() {
+                let endpoints = match options.host_endpoints.first().copied() {
                     Some(server) if api => vec![server],
                     _ => self.endpoints(key, port.name.as_deref().unwrap_or_default()),
                 };
@@ -133,25 +133,30 @@ impl Services {
         endpoints
     }
 
-    /// Those that are ready; without one, those that are ending and still serve (KEP-1669).
+    /// Returns the ready endpoints or, if there are none, those that are terminating but still serving (KEP-1669).
     fn endpoints(&self, key: &Key, port: &str) -> Vec<SocketAddrV4> {
-        let ready = self.endpoints_that(key, port, |conditions| conditions.ready != Some(false));
+        let ready = self.matching_endpoints(key, port, |conditions| conditions.ready != Some(false));
         if !ready.is_empty() {
             return ready;
         }
-        let ending =
+        let is_draining =
             |conditions: &EndpointConditions| conditions.serving == Some(true) && conditions.terminating == Some(true);
-        self.endpoints_that(key, port, ending)
+        self.matching_endpoints(key, port, is_draining)
     }
 
-    fn endpoints_that(&self, key: &Key, port: &str, are: impl Fn(&EndpointConditions) -> bool) -> Vec<SocketAddrV4> {
+    fn matching_endpoints(
+        &self,
+        key: &Key,
+        port: &str,
+        predicate: impl Fn(&EndpointConditions) -> bool,
+    ) -> Vec<SocketAddrV4> {
         let mut endpoints = Vec::new();
         for slice in self.slices_of(key) {
             let ports = slice.ports.iter().flatten();
             let number = ports.filter(|p| p.name.as_deref().unwrap_or_default() == port).find_map(|p| p.port);
             let Some(number) = number.and_then(|number| u16::try_from(number).ok()) else { continue };
             for endpoint in slice.endpoints.iter().flatten() {
-                if !are(&endpoint.conditions.clone().unwrap_or_default()) {
+                if !predicate(&endpoint.conditions.clone().unwrap_or_default()) {
                     continue;
                 }
                 let addresses = endpoint.addresses.iter().filter_map(|address| address.parse().ok());
@@ -164,7 +169,7 @@ impl Services {
     }
 }
 
-/// What others see of the Services.
+/// Read access to the Service cache.
 #[derive(Clone, Debug)]
 pub(crate) struct ServicesHandle {
     state: std::sync::Arc<std::sync::RwLock<Services>>,
@@ -172,25 +177,25 @@ pub(crate) struct ServicesHandle {
 }
 
 impl ServicesHandle {
-    /// Waits until the rules of the first complete observation hold, but not longer than `limit`.
-    pub(crate) async fn ready(&self, limit: Duration) {
+    /// Waits up to `timeout` for the rules of the initial sync to be applied.
+    pub(crate) async fn ready(&self, timeout: Duration) {
         let mut applied = self.applied.clone();
-        let _ = tokio::time::timeout(limit, applied.wait_for(|applied| *applied)).await;
+        let _ = tokio::time::timeout(timeout, applied.wait_for(|applied| *applied)).await;
     }
 
-    /// Calls `read` with the Services as known now.
+    /// Calls `read` with the cached Services.
     pub(crate) fn with<T>(&self, read: impl FnOnce(&Services) -> T) -> T {
         read(&self.state.read().unwrap_or_else(std::sync::PoisonError::into_inner))
     }
 }
 
-/// Follows Services and keeps names and rules as they say. The future runs for ever.
+/// Returns a handle and a future that watches Services and keeps DNS and nftables up to date.
 pub(crate) fn run(
     client: Client,
-    fixed: Fixed,
+    options: ServiceOptions,
     ranges: Ranges,
     zone: SharedZone,
-    settle: Duration,
+    debounce: Duration,
 ) -> (ServicesHandle, impl Future<Output = ()>) {
     let state: std::sync::Arc<std::sync::RwLock<Services>> = std::sync::Arc::default();
     let (applied, seen) = watch::channel(false);
@@ -198,7 +203,7 @@ pub(crate) fn run(
     let work = async move {
         let (services, mut service_changes) = mpsc::channel(64);
         let (slices, mut slice_changes) = mpsc::channel(64);
-        let followers = async {
+        let watches = async {
             tokio::join!(
                 follow(client.clone(), ListOptions::default(), WatchOptions::default(), services),
                 follow(client.clone(), ListOptions::default(), WatchOptions::default(), slices),
@@ -210,24 +215,24 @@ pub(crate) fn run(
             loop {
                 tokio::select! {
                     Some(change) = service_changes.recv() => {
-                        listed_services |= matches!(change, Change::All(_));
+                        listed_services |= matches!(change, Change::Listed(_));
                         state.write().unwrap_or_else(std::sync::PoisonError::into_inner).service(change);
                     }
                     Some(change) = slice_changes.recv() => {
-                        listed_slices |= matches!(change, Change::All(_));
+                        listed_slices |= matches!(change, Change::Listed(_));
                         state.write().unwrap_or_else(std::sync::PoisonError::into_inner).slice(change);
                     }
-                    // Changes come in groups; the rules follow when a group is over.
-                    () = tokio::time::sleep(settle), if listed_services => {
+                    // Debounce, because changes come in bursts.
+                    () = tokio::time::sleep(debounce), if listed_services => {
                         let (names, forwards) =
-                            state.read().unwrap_or_else(std::sync::PoisonError::into_inner).plan(&fixed);
+                            state.read().unwrap_or_else(std::sync::PoisonError::into_inner).plan(&options);
                         zone.set(names);
                         if last.as_ref() != Some(&forwards) {
-                            let (rules, host) = (forwards.clone(), fixed.host.clone());
+                            let (rules, host_endpoints) = (forwards.clone(), options.host_endpoints.clone());
                             match runtime::spawn_blocking(move || {
                                 Modules::system().load("nft")?;
                                 Modules::system().load("nft-filter")?;
-                                nft::apply(ranges, &host, &rules)
+                                nft::apply(ranges, &host_endpoints, &rules)
                             }).await {
                                 Ok(Ok(())) => last = Some(forwards),
                                 Ok(Err(error)) => tracing::warn!(%error, "cannot write the Service rules"),
@@ -238,24 +243,23 @@ pub(crate) fn run(
                             let complete = listed_services && listed_slices;
                             applied.send_if_modified(|now| std::mem::replace(now, complete) != complete);
                         }
-                        // Nothing more to do until something changes; a failure is tried again then,
-                        // and after a while.
-                        let again = if last.is_some() { Duration::from_secs(3600) } else { Duration::from_secs(1) };
+                        // Wait for the next change. A failure is retried then, or after a delay.
+                        let retry_delay = if last.is_some() { Duration::from_secs(3600) } else { Duration::from_secs(1) };
                         tokio::select! {
                             Some(change) = service_changes.recv() => {
                                 state.write().unwrap_or_else(std::sync::PoisonError::into_inner).service(change);
                             }
                             Some(change) = slice_changes.recv() => {
-                                listed_slices |= matches!(change, Change::All(_));
+                                listed_slices |= matches!(change, Change::Listed(_));
                                 state.write().unwrap_or_else(std::sync::PoisonError::into_inner).slice(change);
                             }
-                            () = tokio::time::sleep(again) => {}
+                            () = tokio::time::sleep(retry_delay) => {}
                         }
                     }
                 }
             }
         };
-        tokio::join!(followers, apply);
+        tokio::join!(watches, apply);
     };
     (handle, work)
 }

@@ -1,22 +1,22 @@
-//! Addresses, messages, DNS and Service rules; and the real kernel where the test may use it.
+//! Tests of address allocation, netlink encoding, DNS and Service rules.
 
 use super::address::{Cidr, Pool};
 use super::dns::{Endpoint, NamedPort, Outcome, Record, Target, Zone, answer};
 use super::dns_server::{DnsOptions, SharedZone, serve};
 use super::netlink;
 use super::nft::{Forward, Protocol, Ranges};
-use super::services::{Fixed, Services};
+use super::services::{ServiceOptions, Services};
 use crate::watch::Change;
 use serde_json::json;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 #[test]
-fn ranges_are_read_and_addresses_come_back_late() {
+fn cidrs_are_parsed_and_address_reuse_is_delayed() {
     let range: Cidr = "10.244.3.9/29".parse().unwrap();
     assert_eq!(range, Cidr { base: Ipv4Addr::new(10, 244, 3, 8), prefix: 29 });
     for bad in ["10.0.0.0", "10.0.0.0/33", "a/8", "::/8"] {
-        assert!(bad.parse::<Cidr>().is_err(), "{bad}");
+        assert!(bad.parse::<Cidr>().unwrap_err().contains("is not an IPv4 range"), "{bad}");
     }
     let mut pool = Pool::new(range);
     assert_eq!(pool.gateway(), Some(Ipv4Addr::new(10, 244, 3, 9)));
@@ -47,7 +47,7 @@ fn messages_are_padded_nested_and_numbered() {
 }
 
 #[test]
-fn the_kernel_answers_for_the_right_request() {
+fn netlink_acks_match_by_sequence_number() {
     let reply = |sequence: u32, code: i32| {
         let mut bytes = vec![36, 0, 0, 0, 2, 0, 0, 0];
         bytes.extend_from_slice(&sequence.to_ne_bytes());
@@ -56,12 +56,12 @@ fn the_kernel_answers_for_the_right_request() {
         bytes.resize(36, 0);
         bytes
     };
-    assert!(netlink::answer(&reply(6, 0), 7).is_none());
-    assert!(netlink::answer(&reply(7, 0), 7).unwrap().is_ok());
+    assert!(netlink::parse_ack(&reply(6, 0), 7).is_none());
+    assert!(netlink::parse_ack(&reply(7, 0), 7).unwrap().is_ok());
     let both = [reply(6, 0), reply(7, -17)].concat();
-    assert_eq!(netlink::answer(&both, 7).unwrap().unwrap_err().raw_os_error(), Some(17));
-    assert!(netlink::answer(&[0; 40], 7).is_none());
-    assert!(netlink::answer(&reply(7, 0)[..17], 7).is_none());
+    assert_eq!(netlink::parse_ack(&both, 7).unwrap().unwrap_err().raw_os_error(), Some(17));
+    assert!(netlink::parse_ack(&[0; 40], 7).is_none());
+    assert!(netlink::parse_ack(&reply(7, 0)[..17], 7).is_none());
 }
 
 fn query(name: &str, kind: u16) -> Vec<u8> {
@@ -94,8 +94,8 @@ fn zone() -> Zone {
     }
 }
 
-/// Response code and the last four bytes of each answer record's data.
-fn ask(name: &str, kind: u16) -> (u8, u16, Vec<u8>) {
+/// Returns the response code, the number of answers and the answer section.
+fn lookup(name: &str, kind: u16) -> (u8, u16, Vec<u8>) {
     match answer(&query(name, kind), &zone(), true) {
         Outcome::Reply(reply) => {
             assert_eq!(reply[..2], [0xab, 0xcd]);
@@ -107,7 +107,7 @@ fn ask(name: &str, kind: u16) -> (u8, u16, Vec<u8>) {
 }
 
 #[test]
-fn names_of_services_pods_and_endpoints() {
+fn service_pod_and_endpoint_names_resolve() {
     for (name, kind, code, addresses) in [
         ("web.a.svc.cluster.local", 1, 0, vec![[10, 96, 0, 7]]),
         ("WEB.a.SVC.Cluster.Local", 1, 0, vec![[10, 96, 0, 7]]),
@@ -123,21 +123,21 @@ fn names_of_services_pods_and_endpoints() {
         ("cluster.local", 1, 0, vec![]),
         ("web.a.svc.cluster.local.cluster.local", 1, 3, vec![]),
     ] {
-        let (found, count, data) = ask(name, kind);
+        let (found, count, data) = lookup(name, kind);
         assert_eq!((found, usize::from(count)), (code, addresses.len()), "{name}");
         let parts: Vec<[u8; 4]> = data.chunks(16).map(|record| record[12..16].try_into().unwrap()).collect();
         assert_eq!(parts, addresses, "{name}");
     }
-    let (code, count, data) = ask("_http._tcp.web.a.svc.cluster.local", 33);
+    let (code, count, data) = lookup("_http._tcp.web.a.svc.cluster.local", 33);
     assert_eq!((code, count), (0, 1));
     assert_eq!(&data[12..18], [0, 0, 0, 100, 0, 80]);
-    assert_eq!(ask("_http._udp.web.a.svc.cluster.local", 33).0, 3);
-    let (_, count, data) = ask("out.a.svc.cluster.local", 1);
+    assert_eq!(lookup("_http._udp.web.a.svc.cluster.local", 33).0, 3);
+    let (_, count, data) = lookup("out.a.svc.cluster.local", 1);
     assert_eq!((count, data[3]), (1, 5));
 }
 
 #[test]
-fn what_is_not_a_query_or_not_ours() {
+fn external_queries_are_forwarded_and_malformed_ones_rejected() {
     assert_eq!(answer(&query("example.org", 1), &zone(), true), Outcome::Forward);
     assert_eq!(answer(&query("notcluster.local", 1), &zone(), true), Outcome::Forward);
     assert_eq!(answer(&[0; 5], &zone(), true), Outcome::Drop);
@@ -154,7 +154,7 @@ fn what_is_not_a_query_or_not_ours() {
 }
 
 #[test]
-fn long_answers_are_cut_on_udp_only() {
+fn long_responses_are_truncated_only_over_udp() {
     let mut zone = zone();
     let endpoints =
         (0..100).map(|n| Endpoint { hostname: None, address: Ipv4Addr::new(10, 244, 1, n) }).collect::<Vec<_>>();
@@ -205,7 +205,7 @@ async fn the_server_answers_on_both_transports_and_forwards() {
 }
 
 #[test]
-fn services_become_names_and_forwards() {
+fn services_produce_dns_records_and_forwarding_rules() {
     let service = |name: &str, ip: &str| {
         test_support::from_value(json!({
             "metadata": {"namespace": "a", "name": name},
@@ -229,8 +229,8 @@ fn services_become_names_and_forwards() {
         ],
     }))
     .unwrap();
-    // The last of its Service.
-    let ending = test_support::from_value(json!({
+    // A Service whose endpoints are all terminating.
+    let terminating = test_support::from_value(json!({
         "metadata": {"namespace": "a", "name": "ends-1", "labels": {"kubernetes.io/service-name": "ends"}},
         "addressType": "IPv4", "ports": [{"name": "http", "port": 8080}],
         "endpoints": [
@@ -240,20 +240,20 @@ fn services_become_names_and_forwards() {
     }))
     .unwrap();
     let mut services = Services::default();
-    services.service(Change::All(vec![
+    services.service(Change::Listed(vec![
         service("web", "10.96.0.7"),
         service("dns", "10.96.0.10"),
         service("ends", "10.96.0.8"),
         kubernetes,
     ]));
-    services.slice(Change::Now(slice));
-    services.slice(Change::Now(ending));
-    let fixed = Fixed {
+    services.slice(Change::Applied(slice));
+    services.slice(Change::Applied(terminating));
+    let options = ServiceOptions {
         domain: "cluster.local".into(),
-        host: vec!["10.0.2.2:6443".parse().unwrap()],
-        own: vec![Ipv4Addr::new(10, 96, 0, 10)],
+        host_endpoints: vec!["10.0.2.2:6443".parse().unwrap()],
+        local_addresses: vec![Ipv4Addr::new(10, 96, 0, 10)],
     };
-    let (zone, mut forwards) = services.plan(&fixed);
+    let (zone, mut forwards) = services.plan(&options);
     assert_eq!(zone.services.len(), 4);
     let ends = forwards.iter().position(|forward| forward.address == Ipv4Addr::new(10, 96, 0, 8)).unwrap();
     assert_eq!(forwards.remove(ends).endpoints, ["10.244.0.9:8080".parse().unwrap()]);
@@ -275,10 +275,10 @@ fn services_become_names_and_forwards() {
         ]
     );
     let ranges = Ranges { pods: "10.244.0.0/24".parse().unwrap(), services: "10.96.0.0/16".parse().unwrap() };
-    // Three tables, five chains, two endpoints and the API server and a refusal in two chains, two masquerades.
+    // Three table messages, five chains, three DNAT rules and a reject rule per direction, and two masquerade rules.
     let messages = |host: &[_]| super::nft::messages(ranges, host, &forwards).len();
     assert_eq!(messages(&[]), 3 + 5 + 2 * 4 + 2);
-    // One rule keeps Pods from the registry.
+    // One more rule blocks Pods from the registry.
     let host = ["10.0.2.2:6443".parse().unwrap(), "10.0.2.2:5000".parse().unwrap()];
     assert_eq!(messages(&host), messages(&[]) + 1);
 }

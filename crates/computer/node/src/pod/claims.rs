@@ -1,7 +1,7 @@
-//! The volumes behind a Pod's claims, as far as this node can mount them: attached disks, `hostPath` and `local`.
+//! Resolves a Pod's PersistentVolumeClaims to attached disks, `hostPath` volumes or `local` volumes.
 
 use super::context::Context;
-use super::host_paths::{HostPath, give};
+use super::host_paths::{HostPath, apply_fs_group};
 use controller_runtime::ClientError;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod, Volume};
 use node_api::volume::DRIVER;
@@ -9,14 +9,14 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What is behind a claim.
+/// The path on the node that backs a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Backing {
     Host(HostPath),
-    /// A directory of the node that is there, and whose files are the Pod's group's.
+    /// An existing directory to which the Pod's `fsGroup` is applied.
     Local {
         path: PathBuf,
-        /// Whether the group is set although the directory is the group's already.
+        /// Whether `fsGroupChangePolicy` is `Always`.
         always: bool,
     },
 }
@@ -30,7 +30,7 @@ enum Source {
     Disk { handle: String, mount_options: Vec<String> },
 }
 
-/// The claim that a volume is on, if it is on one.
+/// Returns the name of a volume's claim, if it has one.
 pub(crate) fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
     if let Some(source) = &volume.persistent_volume_claim {
         return Some(source.claim_name.clone());
@@ -43,15 +43,15 @@ pub(crate) fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
 pub(crate) async fn find(context: &Context, pod: &Pod, claim: &str) -> Result<Backing, String> {
     let client = &context.client;
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let failed = |why: String| format!("error processing PVC {namespace}/{claim}: {why}");
-    let told = |error: ClientError| runtime::error_chain(&error).to_string();
+    let failed = |reason: String| format!("error processing PVC {namespace}/{claim}: {reason}");
+    let describe = |error: ClientError| runtime::error_chain(&error).to_string();
     let found = client.get::<PersistentVolumeClaim>(namespace, claim).await;
-    let found = found.map_err(|error| failed(format!("failed to fetch PVC from API server: {}", told(error))))?;
+    let found = found.map_err(|error| failed(format!("failed to fetch PVC from API server: {}", describe(error))))?;
     let volume = volume_of(found.as_ref(), claim).map_err(failed)?;
     let found_volume = client.get::<PersistentVolume>("", volume).await;
     let found_volume = found_volume
-        .map_err(|error| failed(format!("failed to fetch PV {volume} from API server: {}", told(error))))?
-        .ok_or_else(|| failed(format!("failed to fetch PV {volume} from API server: there is none")))?;
+        .map_err(|error| failed(format!("failed to fetch PV {volume} from API server: {}", describe(error))))?
+        .ok_or_else(|| failed(format!("failed to fetch PV {volume} from API server: not found")))?;
     match source(pod, found.as_ref(), &found_volume).map_err(failed)? {
         Source::Path(backing) => Ok(backing),
         Source::Disk { handle, mount_options } => {
@@ -107,9 +107,9 @@ fn source(pod: &Pod, claim: Option<&PersistentVolumeClaim>, volume: &PersistentV
     Err(format!("PV {name} is of the kind {kind}, which this node does not support; use the default StorageClass"))
 }
 
-/// The field of a volume's spec that says what it is made of.
+/// Returns the name of the volume source field, such as `nfs`.
 fn kind_of(spec: &PersistentVolumeSpec) -> String {
-    const OTHERS: [&str; 9] = [
+    const NON_SOURCE_FIELDS: [&str; 9] = [
         "accessModes",
         "capacity",
         "claimRef",
@@ -122,11 +122,15 @@ fn kind_of(spec: &PersistentVolumeSpec) -> String {
     ];
     let fields = serde_json::to_value(spec).unwrap_or_default();
     let source = fields.as_object().into_iter().flatten().map(|(field, _)| field);
-    source.into_iter().find(|field| !OTHERS.contains(&field.as_str())).cloned().unwrap_or_else(|| "unknown".to_owned())
+    source
+        .into_iter()
+        .find(|field| !NON_SOURCE_FIELDS.contains(&field.as_str()))
+        .cloned()
+        .unwrap_or_else(|| "unknown".to_owned())
 }
 
 impl Backing {
-    /// Makes `link` lead to what is behind the claim. Blocking.
+    /// Prepares the backing path and creates the symlink `link` to it. Blocks.
     pub(crate) fn mount(&self, link: &Path, group: Option<u32>) -> io::Result<()> {
         let path = match self {
             Self::Host(host) => {
@@ -135,11 +139,11 @@ impl Backing {
             }
             Self::Local { path, always } => {
                 if !path.is_dir() {
-                    let why = if path.exists() { "is not a directory" } else { "does not exist" };
-                    return Err(io::Error::other(format!("path {:?} {why}", path.display().to_string())));
+                    let reason = if path.exists() { "is not a directory" } else { "does not exist" };
+                    return Err(io::Error::other(format!("path {:?} {reason}", path.display().to_string())));
                 }
                 if let Some(group) = group {
-                    give(path, group, *always)?;
+                    apply_fs_group(path, group, *always)?;
                 }
                 path
             }
@@ -170,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn volumes_on_claims() {
+    fn claim_names_are_derived_from_volumes() {
         let pod = pod();
         let volumes = pod.spec.as_ref().unwrap().volumes.as_ref().unwrap();
         let claims: Vec<_> = volumes.iter().map(|volume| claim_of(&pod, volume)).collect();
@@ -185,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_mounted_and_what_is_said_of_the_rest() {
+    fn supported_sources_resolve_and_others_are_rejected() {
         let of = |source: Value, uid: &str| {
             let mut volume = json!({"metadata": {"name": "v"}, "spec": {"claimRef": {"uid": uid}, "capacity": {}}});
             volume["spec"].as_object_mut().unwrap().extend(source.as_object().unwrap().clone());

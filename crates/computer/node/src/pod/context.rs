@@ -1,7 +1,7 @@
-//! What all Pods of a node share.
+//! The state that Pod workers share, and the contents of a Pod's `/etc` files.
 
 use super::engine::Engine;
-use super::env::{Facts, References};
+use super::env::{References, RuntimeInfo};
 use super::persistent::PersistentVolumes;
 use super::views::Views;
 use crate::events::Recorder;
@@ -13,22 +13,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Limits and times of Pods.
+/// Limits and intervals of Pod workers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PodOptions {
-    /// Reports of a Pod's tasks that wait for its worker.
+    /// Capacity of a worker's report channel.
     pub(crate) reports: usize,
-    /// Longest wait for the first Service rules before a Pod starts without.
+    /// How long a starting Pod waits for the initial Service rules.
     pub(crate) services_wait: Duration,
-    /// How often files of volumes are made anew.
+    /// How often ConfigMap, Secret and other generated volumes are refreshed.
     pub(crate) refresh: Duration,
-    /// How often it is looked how much of the disk Pods take.
+    /// How often disk usage is checked.
     pub(crate) disk: Duration,
-    /// Delay before a write to the API server is tried again.
+    /// Delay before retrying a write to the API server.
     pub(crate) retry: Duration,
-    /// A container that ran as long is no crash.
+    /// Running for this long resets a container's crash backoff.
     pub(crate) stable_after: Duration,
-    /// Longest termination message, bytes.
+    /// Maximum size of a termination message, in bytes.
     pub(crate) max_message: u64,
 }
 
@@ -46,11 +46,11 @@ impl Default for PodOptions {
     }
 }
 
-/// What all Pods of a node share.
+/// The clients and settings that all Pod workers share.
 pub(crate) struct Context {
     pub(crate) client: Client,
     pub(crate) engine: Arc<dyn Engine>,
-    /// `None` gives no Pod a network, messages and memory of its own.
+    /// If `None`, Pods get no network namespace, IPC namespace or shared memory.
     pub(crate) networks: Option<Arc<PodNetworks>>,
     pub(crate) services: Option<ServicesHandle>,
     /// `None` if the node cannot attach disks.
@@ -80,9 +80,9 @@ impl Context {
         self.pod_dir(uid).join("volumes").join(volume)
     }
 
-    /// What a Pod's fields say.
-    pub(crate) fn facts(&self, address: Option<std::net::Ipv4Addr>) -> Facts {
-        Facts {
+    /// Returns the runtime values for a Pod's downward API.
+    pub(crate) fn runtime_info(&self, address: Option<std::net::Ipv4Addr>) -> RuntimeInfo {
+        RuntimeInfo {
             host: self.host.clone(),
             address: address.map_or_else(|| self.host.clone(), |address| address.to_string()),
             node: self.node.clone(),
@@ -91,7 +91,7 @@ impl Context {
         }
     }
 
-    /// Reads the objects of these names; one that does not exist is noted as such.
+    /// Fetches ConfigMaps (`false`) and Secrets (`true`) by name. Missing objects are recorded as `None`.
     pub(crate) async fn references(
         &self,
         namespace: &str,
@@ -147,7 +147,7 @@ pub(crate) fn hosts_file(pod: &Pod, address: &str, hostname: &str, domain: &str)
     text
 }
 
-/// `/etc/resolv.conf` of a Pod; `node` is the node's own.
+/// Returns a Pod's `/etc/resolv.conf`. `node` is the content of the node's file.
 pub(crate) fn resolv_conf(pod: &Pod, dns: &str, domain: &str, node: &str) -> String {
     let spec = pod.spec.as_ref();
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -178,7 +178,7 @@ pub(crate) fn resolv_conf(pod: &Pod, dns: &str, domain: &str, node: &str) -> Str
     with_config(pod, &text)
 }
 
-/// The text with what the Pod's own DNS configuration adds.
+/// Merges the Pod's `dnsConfig` into a `resolv.conf`.
 fn with_config(pod: &Pod, text: &str) -> String {
     let Some(config) = pod.spec.as_ref().and_then(|spec| spec.dns_config.as_ref()) else { return text.to_owned() };
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();

@@ -1,5 +1,5 @@
-//! Pods that take more of the node's disk than they may, or most of it when it is nearly full, are evicted as by upstream's
-//! kubelet: its manager of evictions, with the default threshold `nodefs.available<10%`.
+//! Selects Pods to evict for exceeding their ephemeral storage limits or for disk pressure. Follows the kubelet's
+//! eviction manager, with the default threshold `nodefs.available<10%`.
 
 #[cfg(test)]
 mod tests;
@@ -16,18 +16,19 @@ use std::sync::Arc;
 
 const RESOURCE: &str = "ephemeral-storage";
 
-/// What part of the disk has to be free, and what part of it a Pod must have for its end to help.
-const LEAST_FREE: u64 = 10;
-const WORTHWHILE: u64 = 20;
+/// The disk is under pressure if less than 1/10 is free. A Pod is evicted only if it exceeds its request by 1/20 of the
+/// disk.
+const MIN_FREE_DIVISOR: u64 = 10;
+const MIN_RECLAIM_DIVISOR: u64 = 20;
 
-/// What a Pod takes, bytes, by the names of its volumes and containers.
+/// A Pod's disk usage in bytes, by volume and container name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
     volumes: BTreeMap<String, u64>,
     containers: BTreeMap<String, u64>,
 }
 
-/// The disk of a node, bytes.
+/// The size and free space of a disk, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Disk {
     size: u64,
@@ -41,26 +42,27 @@ impl Disk {
         Ok(Self { size: found.f_frsize * found.f_blocks, free: found.f_frsize * found.f_bavail })
     }
 
-    /// Whether it is too full for a node that shall take more Pods.
+    /// Whether free space is below the eviction threshold.
     pub(crate) fn is_low(self) -> bool {
-        self.free < self.size / LEAST_FREE
+        self.free < self.size / MIN_FREE_DIVISOR
     }
 }
 
-/// The Pods that have to go, by their uids, each with the message that says why. Blocking.
-pub(crate) fn look(context: &Context, pods: &[Arc<Pod>]) -> Vec<(String, String)> {
+/// Returns the UID and eviction message of each Pod to evict. Blocks.
+pub(crate) fn find_evictions(context: &Context, pods: &[Arc<Pod>]) -> Vec<(String, String)> {
     let uid = |pod: &Pod| pod.metadata.uid.clone().unwrap_or_default();
     let low = Disk::of(&context.root).ok().filter(|disk| disk.is_low());
-    let looked = pods.iter().filter(|pod| low.is_some() || is_limited(pod));
-    let used: Vec<_> = looked.map(|pod| (&**pod, usage(context, pod))).collect();
-    let mut evicted: Vec<_> = used.iter().filter_map(|(pod, usage)| Some((uid(pod), excess(pod, usage)?))).collect();
+    let candidates = pods.iter().filter(|pod| low.is_some() || is_limited(pod));
+    let used: Vec<_> = candidates.map(|pod| (&**pod, usage(context, pod))).collect();
+    let mut evicted: Vec<_> =
+        used.iter().filter_map(|(pod, usage)| Some((uid(pod), limit_violation(pod, usage)?))).collect();
     if evicted.is_empty() {
-        evicted.extend(low.and_then(|disk| greediest(&used, disk)).map(|(pod, why)| (uid(pod), why)));
+        evicted.extend(low.and_then(|disk| largest_consumer(&used, disk)).map(|(pod, message)| (uid(pod), message)));
     }
     evicted
 }
 
-/// The volumes that a Pod writes to, each with its limit.
+/// Returns the name and `sizeLimit` of each `emptyDir` volume.
 fn volumes(pod: &Pod) -> impl Iterator<Item = (&str, Option<&str>)> {
     pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter_map(|volume| {
         let limit = volume.empty_dir.as_ref()?.size_limit.as_ref().map(|limit| limit.0.as_str());
@@ -77,13 +79,13 @@ fn usage(context: &Context, pod: &Pod) -> Usage {
     let metadata = &pod.metadata;
     let [namespace, name, uid] =
         [&metadata.namespace, &metadata.name, &metadata.uid].map(|text| text.as_deref().unwrap_or_default());
-    // What is just coming or going is seen the next time.
+    // A directory that is being created or removed is counted in the next check.
     let size = |path: PathBuf| os_linux::tree::size(&path).unwrap_or_default();
     let logs = pod_directory(&context.log_root, namespace, name, uid);
     let view = context.views.get(namespace, name, uid).unwrap_or_default();
     let layer = |container: &str| {
         let id = view.containers.get(container).and_then(|view| view.id.as_deref());
-        id.and_then(|id| context.engine.written(id)).map_or(0, size)
+        id.and_then(|id| context.engine.writable_layer(id)).map_or(0, size)
     };
     Usage {
         volumes: volumes(pod).map(|(name, _)| (name.to_owned(), size(context.volume_dir(uid, name)))).collect(),
@@ -93,12 +95,12 @@ fn usage(context: &Context, pod: &Pod) -> Usage {
     }
 }
 
-/// Why a Pod has to go by its own limits, if it has to.
-fn excess(pod: &Pod, usage: &Usage) -> Option<String> {
+/// Returns an eviction message if a Pod exceeds one of its limits.
+fn limit_violation(pod: &Pod, usage: &Usage) -> Option<String> {
     let bytes = |limit: &str| limit.parse::<Quantity>().ok().and_then(|limit| u64::try_from(limit.value()).ok());
     for (name, limit) in volumes(pod) {
         let Some(limit) = limit else { continue };
-        if bytes(limit).is_some_and(|most| most > 0 && usage.volumes[name] > most) {
+        if bytes(limit).is_some_and(|max| max > 0 && usage.volumes[name] > max) {
             return Some(format!("Usage of EmptyDir volume {name:?} exceeds the limit {limit:?}. "));
         }
     }
@@ -110,32 +112,33 @@ fn excess(pod: &Pod, usage: &Usage) -> Option<String> {
         }
     }
     let limits = containers(pod).filter(|(role, _)| *role != Role::Init).map(|(_, container)| amount(container, true));
-    // As upstream has it, who has no limit counts all the same.
+    // As in the kubelet, containers without a limit still count towards the total usage.
     let all = limits.flatten().reduce(|one, other| one + other).filter(|all| total(usage) > *all)?;
     Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {}. ", quantity(all)))
 }
 
-/// The Pod that has most beyond what it asked for, if its end would help a disk that is nearly full.
-fn greediest<'a>(used: &[(&'a Pod, Usage)], disk: Disk) -> Option<(&'a Pod, String)> {
-    let asked = |pod: &Pod| containers(pod).filter_map(|(_, container)| amount(container, false)).sum::<u64>();
-    let beyond = |(pod, usage): &&(&Pod, Usage)| total(usage).saturating_sub(asked(pod));
-    let (pod, usage) = used.iter().max_by_key(beyond).filter(|one| beyond(one) > disk.size / WORTHWHILE)?;
-    let mut why = format!(
+/// Returns the Pod that exceeds its request the most, if evicting it would free enough space.
+fn largest_consumer<'a>(used: &[(&'a Pod, Usage)], disk: Disk) -> Option<(&'a Pod, String)> {
+    let requested = |pod: &Pod| containers(pod).filter_map(|(_, container)| amount(container, false)).sum::<u64>();
+    let over_request = |(pod, usage): &&(&Pod, Usage)| total(usage).saturating_sub(requested(pod));
+    let (pod, usage) =
+        used.iter().max_by_key(over_request).filter(|one| over_request(one) > disk.size / MIN_RECLAIM_DIVISOR)?;
+    let mut message = format!(
         "The node was low on resource: {RESOURCE}. Threshold quantity: {}, available: {}. ",
-        quantity(disk.size / LEAST_FREE),
+        quantity(disk.size / MIN_FREE_DIVISOR),
         quantity(disk.free)
     );
     for (name, used) in &usage.containers {
-        let asked = container(pod, name).and_then(|(_, container)| amount(&container, false)).unwrap_or_default();
-        if *used > asked {
-            why += &format!(
+        let requested = container(pod, name).and_then(|(_, container)| amount(&container, false)).unwrap_or_default();
+        if *used > requested {
+            message += &format!(
                 "Container {name} was using {}, request is {}, has larger consumption of {RESOURCE}. ",
                 quantity(*used),
-                quantity(asked)
+                quantity(requested)
             );
         }
     }
-    Some((pod, why))
+    Some((pod, message))
 }
 
 fn amount(container: &Container, limits: bool) -> Option<u64> {
@@ -146,7 +149,7 @@ fn total(usage: &Usage) -> u64 {
     usage.volumes.values().chain(usage.containers.values()).sum()
 }
 
-/// Bytes as upstream writes them here.
+/// Formats bytes as the kubelet's eviction messages do.
 fn quantity(bytes: u64) -> Quantity {
     Quantity::from_units(i64::try_from(bytes).unwrap_or(i64::MAX), Format::BinarySi)
 }

@@ -1,4 +1,4 @@
-//! What a worker needs of images and containers, so that it can be tested without either.
+//! The interface from Pod workers to the image store and container runtime. Tests use a fake.
 
 use crate::container::{ContainerSpec, ExitStatus, Started};
 use crate::image::{PreparedImage, RegistryAuth};
@@ -7,7 +7,7 @@ use oci::registry::Warn;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Images and containers.
+/// Image and container operations.
 #[async_trait]
 pub(crate) trait Engine: Send + Sync + 'static {
     /// Returns an image that is available without contacting a registry.
@@ -21,20 +21,20 @@ pub(crate) trait Engine: Send + Sync + 'static {
     ) -> Result<PreparedImage, String>;
     /// Starts a container.
     async fn start(&self, spec: &ContainerSpec) -> Result<Started, String>;
-    /// Starts the container that holds the processes of all others of a Pod; its ID.
+    /// Starts a Pod's pause container and returns its ID.
     async fn pause(&self, pod_uid: String, network: Option<PathBuf>, log: PathBuf) -> Result<String, String>;
-    /// The file of a running container's namespace of this kind, such as `pid`.
+    /// Returns the path of a running container's namespace, such as `pid`.
     fn namespace(&self, id: &str, kind: &str) -> Result<PathBuf, String>;
-    /// The directory with what a running container has written outside its volumes.
-    fn written(&self, id: &str) -> Option<PathBuf>;
-    /// Waits for a container's end; `None` when it is unknown.
+    /// Returns the directory of a container's writable layer.
+    fn writable_layer(&self, id: &str) -> Option<PathBuf>;
+    /// Waits for a container to exit. Returns `None` if the container is unknown.
     async fn wait(&self, id: &str) -> Option<ExitStatus>;
-    /// Asks a container to end, if it runs.
+    /// Sends a container its stop signal.
     fn stop(&self, id: &str);
-    /// Kills everything in a container.
+    /// Kills all processes of a container.
     fn kill(&self, id: &str);
-    /// Removes a container that has ended.
+    /// Removes an exited container.
     async fn remove(&self, id: &str);
-    /// Runs a command in a container: its exit code and what it said.
+    /// Runs a command in a container and returns its exit code and output.
     async fn run(&self, id: &str, command: Vec<String>, limit: Duration) -> Result<(i32, String), String>;
 }

@@ -1,4 +1,4 @@
-//! A container's environment: values, references, Services, `$(NAME)`.
+//! Builds a container's environment from literal values, references and Services, and expands `$(NAME)`.
 
 use super::resources;
 use k8s_openapi::api::core::v1::{
@@ -7,26 +7,26 @@ use k8s_openapi::api::core::v1::{
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// The objects that a Pod refers to; `None` are known not to exist.
+/// The objects that a Pod references. `None` marks a missing object.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct References {
     pub(crate) config_maps: BTreeMap<String, Option<ConfigMap>>,
     pub(crate) secrets: BTreeMap<String, Option<Secret>>,
 }
 
-/// What a Pod's fields say once it runs.
+/// Downward API values that are known only at run time.
 #[derive(Clone, Debug)]
-pub(crate) struct Facts {
+pub(crate) struct RuntimeInfo {
     pub(crate) host: String,
     pub(crate) address: String,
     pub(crate) node: String,
-    /// What a container without limits may use.
+    /// The node's capacity, which is the default for unset limits.
     pub(crate) node_cpus: i64,
     pub(crate) node_memory: i64,
 }
 
 /// The names of ConfigMaps (`false`) and Secrets (`true`) that a container's environment needs.
-pub(crate) fn needs(container: &Container) -> Vec<(bool, String)> {
+pub(crate) fn referenced_objects(container: &Container) -> Vec<(bool, String)> {
     let mut names = Vec::new();
     for from in container.env_from.iter().flatten() {
         names.extend(from.config_map_ref.iter().map(|r| (false, r.name.clone())));
@@ -47,13 +47,13 @@ fn secret<'a>(references: &'a References, name: &str) -> Option<&'a Secret> {
     references.secrets.get(name).and_then(Option::as_ref)
 }
 
-/// The environment of a container, in order, or why it cannot be made.
+/// Builds a container's environment in declaration order.
 pub(crate) fn environment(
     pod: &Pod,
     container: &Container,
     services: &[(String, String)],
     references: &References,
-    facts: &Facts,
+    runtime_info: &RuntimeInfo,
 ) -> Result<Vec<(String, String)>, String> {
     let mut known: BTreeMap<String, String> = services.iter().cloned().collect();
     let mut order: Vec<(String, String)> = services.to_vec();
@@ -89,13 +89,13 @@ pub(crate) fn environment(
     for variable in container.env.iter().flatten() {
         let value = match &variable.value_from {
             None => Some(expand(variable.value.as_deref().unwrap_or_default(), &known)),
-            Some(source) => referenced(pod, container, source, references, facts)?,
+            Some(source) => referenced(pod, container, source, references, runtime_info)?,
         };
         if let Some(value) = value {
             put(&mut known, variable.name.clone(), value);
         }
     }
-    // The last of several wins, at the place of the first.
+    // A duplicate variable takes its last value and its first position.
     let mut environment: Vec<(String, String)> = Vec::with_capacity(known.len());
     for (name, _) in order {
         if let Some(value) = known.remove(&name) {
@@ -110,14 +110,14 @@ fn referenced(
     container: &Container,
     source: &k8s_openapi::api::core::v1::EnvVarSource,
     references: &References,
-    facts: &Facts,
+    runtime_info: &RuntimeInfo,
 ) -> Result<Option<String>, String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     if let Some(field) = &source.field_ref {
-        return field_value(pod, field, facts).map(Some);
+        return field_value(pod, field, runtime_info).map(Some);
     }
     if let Some(field) = &source.resource_field_ref {
-        return resource_value(pod, Some(container), field, facts).map(Some);
+        return resource_value(pod, Some(container), field, runtime_info).map(Some);
     }
     if let Some(key) = &source.config_map_key_ref {
         let optional = key.optional == Some(true);
@@ -147,7 +147,11 @@ fn referenced(
 }
 
 /// The value of a Pod's field.
-pub(crate) fn field_value(pod: &Pod, field: &ObjectFieldSelector, facts: &Facts) -> Result<String, String> {
+pub(crate) fn field_value(
+    pod: &Pod,
+    field: &ObjectFieldSelector,
+    runtime_info: &RuntimeInfo,
+) -> Result<String, String> {
     let metadata = &pod.metadata;
     let spec = pod.spec.as_ref();
     let path = field.field_path.as_str();
@@ -169,10 +173,10 @@ pub(crate) fn field_value(pod: &Pod, field: &ObjectFieldSelector, facts: &Facts)
         "metadata.uid" => metadata.uid.clone().unwrap_or_default(),
         "metadata.labels" => lines(&metadata.labels),
         "metadata.annotations" => lines(&metadata.annotations),
-        "spec.nodeName" => facts.node.clone(),
+        "spec.nodeName" => runtime_info.node.clone(),
         "spec.serviceAccountName" => spec.and_then(|s| s.service_account_name.clone()).unwrap_or_default(),
-        "status.hostIP" | "status.hostIPs" => facts.host.clone(),
-        "status.podIP" | "status.podIPs" => facts.address.clone(),
+        "status.hostIP" | "status.hostIPs" => runtime_info.host.clone(),
+        "status.podIP" | "status.podIPs" => runtime_info.address.clone(),
         _ => return Err(format!("unsupported fieldPath: {path}")),
     })
 }
@@ -180,14 +184,14 @@ pub(crate) fn field_value(pod: &Pod, field: &ObjectFieldSelector, facts: &Facts)
 /// The value of a container's request or limit.
 pub(crate) fn resource_value(
     pod: &Pod,
-    own: Option<&Container>,
+    current: Option<&Container>,
     field: &ResourceFieldSelector,
-    facts: &Facts,
+    runtime_info: &RuntimeInfo,
 ) -> Result<String, String> {
     let named = field.container_name.as_deref().filter(|name| !name.is_empty());
     let container = match named {
         Some(name) => super::model::container(pod, name).map(|(_, container)| container),
-        None => own.map(Cow::Borrowed),
+        None => current.map(Cow::Borrowed),
     };
     let container = container.ok_or_else(|| "the container of a resource field does not exist".to_owned())?;
     let divisor = field.divisor.as_ref().and_then(|d| d.0.parse::<api_values::quantity::Quantity>().ok());
@@ -196,16 +200,16 @@ pub(crate) fn resource_value(
         Some(("requests", name)) => (false, name),
         _ => return Err(format!("unsupported container resource : {}", field.resource)),
     };
-    let up = |value: i64, divisor: i64| value.saturating_add(divisor - 1) / divisor;
+    let div_ceil = |value: i64, divisor: i64| value.saturating_add(divisor - 1) / divisor;
     if name == "cpu" {
-        let fallback = if limits { facts.node_cpus.saturating_mul(1000) } else { 0 };
+        let fallback = if limits { runtime_info.node_cpus.saturating_mul(1000) } else { 0 };
         let milli = resources::milli_cpu(&container, limits).unwrap_or(fallback);
         let divisor = divisor.map_or(1000, |d| d.milli_value()).max(1);
-        return Ok(up(milli, divisor).to_string());
+        return Ok(div_ceil(milli, divisor).to_string());
     }
-    let fallback = if limits && name == "memory" { facts.node_memory } else { 0 };
+    let fallback = if limits && name == "memory" { runtime_info.node_memory } else { 0 };
     let value = resources::value(&container, limits, name).unwrap_or(fallback);
-    Ok(up(value, divisor.map_or(1, |d| d.value()).max(1)).to_string())
+    Ok(div_ceil(value, divisor.map_or(1, |d| d.value()).max(1)).to_string())
 }
 
 /// Replaces `$(NAME)`; `$$` is a dollar sign, an unknown name stays as it is.
@@ -236,7 +240,7 @@ pub(crate) fn expand(text: &str, known: &BTreeMap<String, String>) -> String {
     out
 }
 
-/// The variables that tell a container of a Service.
+/// Returns the service link variables of a Service.
 pub(crate) fn service_variables(service: &Service) -> Vec<(String, String)> {
     let (Some(name), Some(spec)) = (&service.metadata.name, &service.spec) else { return Vec::new() };
     let Some(ip) = spec.cluster_ip.as_deref().filter(|ip| !ip.is_empty() && *ip != "None") else { return Vec::new() };

@@ -1,4 +1,4 @@
-//! Containers that were added to a running Pod to look into it, as `kubectl debug` does.
+//! Ephemeral containers, which `kubectl debug` adds to a running Pod.
 
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod};
 
@@ -7,26 +7,26 @@ pub(crate) fn ephemeral(pod: &Pod) -> impl Iterator<Item = &EphemeralContainer> 
     pod.spec.iter().flat_map(|spec| spec.ephemeral_containers.iter().flatten())
 }
 
-/// An ephemeral container as any other. It has no ports, probes, hooks and resources of its own.
+/// Converts an ephemeral container to a `Container` without ports, probes, hooks or resources.
 pub(crate) fn as_container(ephemeral: &EphemeralContainer) -> Container {
-    let own = ephemeral.clone();
+    let source = ephemeral.clone();
     Container {
-        args: own.args,
-        command: own.command,
-        env: own.env,
-        env_from: own.env_from,
-        image: own.image,
-        image_pull_policy: own.image_pull_policy,
-        name: own.name,
-        security_context: own.security_context,
-        stdin: own.stdin,
-        stdin_once: own.stdin_once,
-        termination_message_path: own.termination_message_path,
-        termination_message_policy: own.termination_message_policy,
-        tty: own.tty,
-        volume_devices: own.volume_devices,
-        volume_mounts: own.volume_mounts,
-        working_dir: own.working_dir,
+        args: source.args,
+        command: source.command,
+        env: source.env,
+        env_from: source.env_from,
+        image: source.image,
+        image_pull_policy: source.image_pull_policy,
+        name: source.name,
+        security_context: source.security_context,
+        stdin: source.stdin,
+        stdin_once: source.stdin_once,
+        termination_message_path: source.termination_message_path,
+        termination_message_policy: source.termination_message_policy,
+        tty: source.tty,
+        volume_devices: source.volume_devices,
+        volume_mounts: source.volume_mounts,
+        working_dir: source.working_dir,
         ..Container::default()
     }
 }

@@ -1,7 +1,6 @@
-//! Paths of the node that Pods mount: of what type they have to be, and whose files they hold. Blocking.
+//! Checks `hostPath` types and applies `fsGroup` ownership. Every function blocks.
 //!
-//! Source: the Kubernetes documentation of volumes, "hostPath volume types", and of security contexts,
-//! `fsGroupChangePolicy`.
+//! See "hostPath volume types" and `fsGroupChangePolicy` in the Kubernetes documentation.
 
 use k8s_openapi::api::core::v1::HostPathVolumeSource;
 use std::fs::{self, Metadata};
@@ -13,7 +12,7 @@ use std::path::{Path, PathBuf};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HostPath {
     pub(crate) path: PathBuf,
-    /// What has to be there; empty is anything.
+    /// The `hostPath.type`. An empty string accepts any file type.
     pub(crate) type_: String,
 }
 
@@ -22,7 +21,7 @@ impl HostPath {
         Self { path: source.path.clone().into(), type_: source.type_.clone().unwrap_or_default() }
     }
 
-    /// Makes what may be made, and refuses what is of another type.
+    /// Creates the path if its type allows that, and checks the type of an existing path.
     pub(crate) fn prepare(&self) -> io::Result<()> {
         let path = &self.path;
         let missing = !path.exists();
@@ -33,8 +32,8 @@ impl HostPath {
             _ => {}
         }
         let found = fs::metadata(path).ok();
-        let is = |what: fn(&Metadata) -> bool| found.as_ref().is_some_and(what);
-        let (right, wanted) = match self.type_.as_str() {
+        let is = |kind: fn(&Metadata) -> bool| found.as_ref().is_some_and(kind);
+        let (matches, wanted) = match self.type_.as_str() {
             "Directory" | "DirectoryOrCreate" => (is(Metadata::is_dir), "a directory"),
             "File" | "FileOrCreate" => (is(Metadata::is_file), "a file"),
             "Socket" => (is(|found| found.file_type().is_socket()), "a socket file"),
@@ -42,30 +41,30 @@ impl HostPath {
             "BlockDevice" => (is(|found| found.file_type().is_block_device()), "a block device"),
             other => return Err(io::Error::other(format!("{other} is an invalid volume type"))),
         };
-        let wrong = || io::Error::other(format!("hostPath type check failed: {} is not {wanted}", path.display()));
-        if right { Ok(()) } else { Err(wrong()) }
+        let mismatch = || io::Error::other(format!("hostPath type check failed: {} is not {wanted}", path.display()));
+        if matches { Ok(()) } else { Err(mismatch()) }
     }
 }
 
-/// Makes everything below a directory readable and writable for a group, and what is made there later.
-/// Unless `always`, a directory that is the group's already is taken to be so all the way down.
-pub(crate) fn give(dir: &Path, group: u32, always: bool) -> io::Result<()> {
-    const OF_FILES: u32 = 0o660;
-    const OF_DIRECTORIES: u32 = 0o2770;
+/// Gives `group` read and write access to a tree, and sets the setgid bit on its directories. Unless `always` is set,
+/// skips the tree if its root already matches.
+pub(crate) fn apply_fs_group(dir: &Path, group: u32, always: bool) -> io::Result<()> {
+    const FILE_MODE: u32 = 0o660;
+    const DIRECTORY_MODE: u32 = 0o2770;
     let root = fs::metadata(dir)?;
-    if !always && root.gid() == group && root.mode() & OF_DIRECTORIES == OF_DIRECTORIES {
+    if !always && root.gid() == group && root.mode() & DIRECTORY_MODE == DIRECTORY_MODE {
         return Ok(());
     }
     let change = |path: &Path, metadata: &Metadata| {
-        let more = if metadata.is_dir() { OF_DIRECTORIES } else { OF_FILES };
-        if metadata.gid() == group && metadata.mode() & more == more {
+        let required = if metadata.is_dir() { DIRECTORY_MODE } else { FILE_MODE };
+        if metadata.gid() == group && metadata.mode() & required == required {
             return Ok(());
         }
         lchown(path, None, Some(group))?;
         if metadata.is_symlink() {
             return Ok(());
         }
-        fs::set_permissions(path, fs::Permissions::from_mode(metadata.mode() & 0o7777 | more))
+        fs::set_permissions(path, fs::Permissions::from_mode(metadata.mode() & 0o7777 | required))
     };
     // Another Pod that shares the volume may delete files meanwhile.
     let ignore_deleted = |result: io::Result<()>| match result {
@@ -92,12 +91,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn types_are_made_or_checked() {
+    fn paths_are_created_or_type_checked() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("file"), "").unwrap();
         fs::create_dir(dir.path().join("dir")).unwrap();
-        let failed = |name: &str, what: &str| {
-            format!("hostPath type check failed: {} is not {what}", dir.path().join(name).display())
+        let failed = |name: &str, kind: &str| {
+            format!("hostPath type check failed: {} is not {kind}", dir.path().join(name).display())
         };
         for (name, type_, expected) in [
             ("new/one", "", String::new()),
@@ -112,14 +111,14 @@ mod tests {
             ("file", "Socket", failed("file", "a socket file")),
             ("file", "BlockDevice", failed("file", "a block device")),
         ] {
-            let made = HostPath { path: dir.path().join(name), type_: type_.into() }.prepare();
-            assert_eq!(made.map_err(|error| error.to_string()).err().unwrap_or_default(), expected, "{name} {type_}");
+            let result = HostPath { path: dir.path().join(name), type_: type_.into() }.prepare();
+            assert_eq!(result.map_err(|error| error.to_string()).err().unwrap_or_default(), expected, "{name} {type_}");
         }
         assert!(dir.path().join("new/one").is_dir() && dir.path().join("made-file").is_file());
     }
 
     #[test]
-    fn a_group_can_write_everything_and_nothing_is_followed() {
+    fn fs_group_is_applied_without_following_symlinks() {
         let dir = tempfile::tempdir().unwrap();
         let (volume, outside) = (dir.path().join("volume"), dir.path().join("outside"));
         fs::create_dir_all(volume.join("sub")).unwrap();
@@ -128,17 +127,17 @@ mod tests {
             fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
         }
         std::os::unix::fs::symlink(&outside, volume.join("link")).unwrap();
-        // One's own group can be given without being root.
+        // Changing a file to the caller's own group does not require root.
         let group = fs::metadata(&volume).unwrap().gid();
-        give(&volume, group, false).unwrap();
+        apply_fs_group(&volume, group, false).unwrap();
         let mode = |path: &Path| fs::metadata(path).unwrap().mode() & 0o7777;
         assert_eq!(mode(&volume.join("sub/file")), 0o660);
         assert_eq!(mode(&volume.join("sub")) & 0o2770, 0o2770);
         assert_eq!(mode(&outside), 0o600);
         fs::set_permissions(volume.join("sub/file"), fs::Permissions::from_mode(0o600)).unwrap();
-        give(&volume, group, false).unwrap();
-        assert_eq!(mode(&volume.join("sub/file")), 0o600, "the directory is the group's already");
-        give(&volume, group, true).unwrap();
+        apply_fs_group(&volume, group, false).unwrap();
+        assert_eq!(mode(&volume.join("sub/file")), 0o600, "the root already matches");
+        apply_fs_group(&volume, group, true).unwrap();
         assert_eq!(mode(&volume.join("sub/file")), 0o660);
     }
 }

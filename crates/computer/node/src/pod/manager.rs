@@ -1,4 +1,4 @@
-//! Every Pod that is bound to this node has a worker.
+//! Runs a worker for each Pod that is bound to this node.
 
 use super::context::Context;
 use super::disk;
@@ -12,41 +12,41 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{Id, JoinSet};
 use tokio::time::MissedTickBehavior;
 
-/// Follows the node's Pods and runs a worker for each. Runs for ever.
+/// Watches the node's Pods, forwards changes to their workers and checks disk usage. Runs until cancelled.
 pub(crate) async fn run(context: Arc<Context>) {
     let (sender, mut changes) = mpsc::channel(64);
-    let which = ListOptions::fields(format!("spec.nodeName={}", context.node));
-    let follower = follow::<Pod>(context.client.clone(), which, WatchOptions::default(), sender);
+    let selector = ListOptions::fields(format!("spec.nodeName={}", context.node));
+    let watcher = follow::<Pod>(context.client.clone(), selector, WatchOptions::default(), sender);
     let workers = async {
         let mut pods: HashMap<String, watch::Sender<Desired>> = HashMap::new();
         let mut tasks = JoinSet::new();
         let mut uids: HashMap<Id, String> = HashMap::new();
-        let mut look = tokio::time::interval(context.options.disk);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut looks = JoinSet::new();
+        let mut disk_check_timer = tokio::time::interval(context.options.disk);
+        disk_check_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut disk_checks = JoinSet::new();
         loop {
             tokio::select! {
-                _ = look.tick(), if looks.is_empty() && !pods.is_empty() => {
+                _ = disk_check_timer.tick(), if disk_checks.is_empty() && !pods.is_empty() => {
                     let all: Vec<_> = pods.values().map(|desired| desired.borrow().pod.clone()).collect();
                     let context = context.clone();
-                    looks.spawn_blocking(move || disk::look(&context, &all));
+                    disk_checks.spawn_blocking(move || disk::find_evictions(&context, &all));
                 }
-                Some(evicted) = looks.join_next() => for (uid, why) in evicted.unwrap_or_default() {
+                Some(evicted) = disk_checks.join_next() => for (uid, message) in evicted.unwrap_or_default() {
                     if let Some(desired) = pods.get(&uid) {
-                        desired.send_modify(|desired| desired.evicted = Some(why));
+                        desired.send_modify(|desired| desired.evicted = Some(message));
                     }
                 },
                 change = changes.recv() => match change {
                     None => return,
-                    Some(Change::Now(pod)) => see(&context, &mut pods, &mut tasks, &mut uids, pod),
-                    Some(Change::Gone(pod)) => gone(&pods, pod.metadata.uid.as_deref().unwrap_or_default()),
-                    Some(Change::All(all)) => {
+                    Some(Change::Applied(pod)) => update_or_spawn(&context, &mut pods, &mut tasks, &mut uids, pod),
+                    Some(Change::Deleted(pod)) => mark_gone(&pods, pod.metadata.uid.as_deref().unwrap_or_default()),
+                    Some(Change::Listed(all)) => {
                         let seen: HashSet<String> = all.iter().filter_map(|pod| pod.metadata.uid.clone()).collect();
                         for uid in pods.keys().filter(|uid| !seen.contains(*uid)) {
-                            gone(&pods, uid);
+                            mark_gone(&pods, uid);
                         }
                         for pod in all {
-                            see(&context, &mut pods, &mut tasks, &mut uids, pod);
+                            update_or_spawn(&context, &mut pods, &mut tasks, &mut uids, pod);
                         }
                     }
                 },
@@ -65,16 +65,16 @@ pub(crate) async fn run(context: Arc<Context>) {
             }
         }
     };
-    tokio::join!(follower, workers);
+    tokio::join!(watcher, workers);
 }
 
-fn gone(pods: &HashMap<String, watch::Sender<Desired>>, uid: &str) {
+fn mark_gone(pods: &HashMap<String, watch::Sender<Desired>>, uid: &str) {
     if let Some(desired) = pods.get(uid) {
         desired.send_modify(|desired| desired.gone = true);
     }
 }
 
-fn see(
+fn update_or_spawn(
     context: &Arc<Context>,
     pods: &mut HashMap<String, watch::Sender<Desired>>,
     tasks: &mut JoinSet<()>,

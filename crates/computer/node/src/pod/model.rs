@@ -1,4 +1,4 @@
-//! What a Pod's worker knows of its Pod: the desired object and the observed containers.
+//! The observed state of a Pod and its containers.
 
 use super::ephemeral::{as_container, ephemeral};
 use jiff::Timestamp;
@@ -7,20 +7,20 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-/// A container's part in its Pod.
+/// The role of a container in its Pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// Runs to its end before the next one starts.
+    /// Runs to completion before the next container starts.
     Init,
-    /// Starts in order with the init containers and goes on running.
+    /// Starts in order with the init containers and keeps running.
     Sidecar,
     /// One of `spec.containers`.
     App,
-    /// Added to the running Pod to look into it: runs once, and decides nothing about the Pod.
+    /// Added for debugging. Runs once and does not affect the Pod's phase or readiness.
     Ephemeral,
 }
 
-/// The containers that make up a Pod, in the order in which they start; without the ephemeral ones.
+/// Returns a Pod's containers in start order, excluding ephemeral containers.
 pub(crate) fn containers(pod: &Pod) -> impl Iterator<Item = (Role, &Container)> {
     let spec = pod.spec.as_ref();
     let init = spec.and_then(|spec| spec.init_containers.as_deref()).unwrap_or_default().iter().map(|container| {
@@ -31,18 +31,18 @@ pub(crate) fn containers(pod: &Pod) -> impl Iterator<Item = (Role, &Container)> 
     init.chain(app.iter().map(|container| (Role::App, container)))
 }
 
-/// A container of that name, be it an ephemeral one.
+/// Finds a container by name, including ephemeral containers.
 pub(crate) fn container<'a>(pod: &'a Pod, name: &str) -> Option<(Role, Cow<'a, Container>)> {
-    let own = containers(pod).find(|(_, container)| container.name == name);
-    own.map(|(role, container)| (role, Cow::Borrowed(container))).or_else(|| {
+    let regular = containers(pod).find(|(_, container)| container.name == name);
+    regular.map(|(role, container)| (role, Cow::Borrowed(container))).or_else(|| {
         let added = ephemeral(pod).find(|container| container.name == name)?;
         Some((Role::Ephemeral, Cow::Owned(as_container(added))))
     })
 }
 
-/// How a container ended.
+/// The details of a container's termination.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Ended {
+pub(crate) struct Terminated {
     pub(crate) id: String,
     pub(crate) code: i32,
     pub(crate) signal: Option<i32>,
@@ -52,21 +52,20 @@ pub(crate) struct Ended {
     pub(crate) finished_at: Timestamp,
 }
 
-/// Where a container is in its life.
+/// The lifecycle phase of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Not begun yet, or to be begun again.
+    /// Waiting for the first start or for a retry.
     Waiting {
-        /// Upstream's word for why; empty before the first try.
+        /// The Kubernetes waiting reason. Empty before the first attempt.
         reason: String,
         message: String,
     },
     /// Being pulled or created.
     Starting {
-        /// Whether its image is there, from when on it cannot be called off.
+        /// Whether the image is available. After that, the start cannot be cancelled.
         pulled: bool,
     },
-    /// Running.
     Running {
         id: String,
         started_at: Timestamp,
@@ -74,23 +73,22 @@ pub(crate) enum Phase {
         started: bool,
         /// Its readiness probe succeeds, or it has none.
         ready: bool,
-        /// It was told to stop.
+        /// A stop has been requested.
         stopping: bool,
     },
-    /// Ended.
-    Ended(Ended),
+    Terminated(Terminated),
 }
 
 /// A container as observed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ContainerState {
     pub(crate) phase: Phase,
-    /// How it ended before.
-    pub(crate) last: Option<Ended>,
+    /// The previous termination.
+    pub(crate) last: Option<Terminated>,
     pub(crate) restarts: u32,
-    /// Failures in a row: of starting, or of running for long.
+    /// Number of consecutive failed starts or early exits.
     pub(crate) failures: u32,
-    /// Not to be begun before.
+    /// The earliest time of the next start.
     pub(crate) retry_at: Option<Timestamp>,
     pub(crate) image_id: String,
 }
@@ -109,27 +107,23 @@ impl Default for ContainerState {
 }
 
 impl ContainerState {
-    /// Whether something of it is or may soon be running.
+    /// Whether the container is starting or running.
     pub(crate) fn is_active(&self) -> bool {
         matches!(self.phase, Phase::Starting { .. } | Phase::Running { .. })
     }
 }
 
-/// The Pod's network and volumes.
+/// The state of the Pod's network and volumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Sandbox {
-    /// Not made.
     #[default]
     None,
-    /// Being made.
-    Making,
-    /// Could not be made; to be tried again at that time.
+    Creating,
+    /// Setup failed and will be retried at this time.
     Failed(Timestamp),
-    /// There.
     Ready,
-    /// Being removed.
     Removing,
-    /// Gone for good.
+    /// Removed permanently.
     Removed,
 }
 
@@ -140,26 +134,26 @@ pub(crate) struct PodState {
     pub(crate) sandbox_failures: u32,
     pub(crate) address: Option<Ipv4Addr>,
     pub(crate) containers: BTreeMap<String, ContainerState>,
-    /// Since when the node knows the Pod.
+    /// When the node accepted the Pod (`status.startTime`).
     pub(crate) accepted_at: Option<Timestamp>,
-    /// Why the Pod as a whole has failed, for good: reason and message.
+    /// The reason and message of a permanent Pod-level failure.
     pub(crate) failed: Option<(String, String)>,
     /// The object is gone from the API server.
     pub(crate) gone: bool,
-    /// Its last status is written and it was deleted; a finalizer may still hold the object.
+    /// The final status is written and the delete request has succeeded. A finalizer may still hold the object.
     pub(crate) deleted: bool,
-    /// Its deletion is not tried again before.
+    /// The earliest time to retry the delete request.
     pub(crate) delete_at: Option<Timestamp>,
 }
 
 impl PodState {
-    /// A container, as far as anything happened to it.
+    /// Returns a container's state, or the default if it has none yet.
     pub(crate) fn container(&self, name: &str) -> ContainerState {
         self.containers.get(name).cloned().unwrap_or_default()
     }
 
-    /// Whether nothing of the Pod runs.
-    pub(crate) fn is_quiet(&self) -> bool {
+    /// Whether no container is starting or running.
+    pub(crate) fn is_idle(&self) -> bool {
         !self.containers.values().any(ContainerState::is_active)
     }
 }

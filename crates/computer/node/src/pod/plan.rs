@@ -1,30 +1,30 @@
-//! Decides what to do next for a Pod, from what is wanted and what is. No I/O, no clock.
+//! Computes a Pod's next actions from its spec and observed state. Does no I/O and reads no clock.
 
 use super::ephemeral::ephemeral;
 use super::model::{ContainerState, Phase, PodState, Role, Sandbox, containers};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 
-/// One thing to do.
+/// An action for the Pod's worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Make the network and the volumes.
+    /// Set up the network and the volumes.
     SetUp,
     /// Pull, create and start a container.
     Start(String),
-    /// Stop a container within so many seconds.
+    /// Stop a container with a grace period in seconds.
     Stop { name: String, grace: i64 },
-    /// Call a start off that still pulls.
-    CallOff(String),
+    /// Cancel a start that is still pulling its image.
+    CancelStart(String),
     /// Remove the network and the volumes.
     TearDown,
-    /// Delete the object: nothing of the Pod is left.
+    /// Delete the API object, after cleanup has finished.
     Delete,
-    /// The Pod has failed as a whole.
+    /// Mark the Pod as failed.
     Fail { reason: String, message: String },
 }
 
-/// What to do, and when to look again though nothing happens.
+/// The next actions, and the time at which to plan again if nothing changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(crate) actions: Vec<Action>,
@@ -37,8 +37,7 @@ impl Plan {
     }
 }
 
-/// The delay before a container that failed so often in a row is started again: none at first, then
-/// ten seconds, doubled each time, at most five minutes.
+/// The restart backoff after consecutive crashes: none after the first, then ten seconds, doubling up to five minutes.
 pub(crate) fn crash_delay(failures: u32) -> SignedDuration {
     match failures {
         0 | 1 => SignedDuration::ZERO,
@@ -46,12 +45,12 @@ pub(crate) fn crash_delay(failures: u32) -> SignedDuration {
     }
 }
 
-/// The delay before a start that could not be made is tried again.
+/// The backoff after consecutive failed starts.
 pub(crate) fn retry_delay(failures: u32) -> SignedDuration {
     SignedDuration::from_secs((10 << failures.saturating_sub(1).min(5)).min(300))
 }
 
-/// Whether a container that ended with this code is to run again.
+/// Whether a container is restarted after exiting with `code`.
 pub(crate) fn restarts(policy: &str, role: Role, code: i32) -> bool {
     match (role, policy) {
         (Role::Ephemeral, _) => false,
@@ -66,12 +65,12 @@ pub(crate) fn policy(pod: &Pod) -> &str {
     pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()).unwrap_or("Always")
 }
 
-/// Whether the Pod was asked to end.
+/// Whether the Pod is being deleted.
 pub(crate) fn is_terminating(pod: &Pod, state: &PodState) -> bool {
     state.gone || pod.metadata.deletion_timestamp.is_some()
 }
 
-/// Whether no container of the Pod will run again by itself, though the Pod was not asked to end.
+/// Whether the Pod has failed or run to completion.
 pub(crate) fn is_finished(pod: &Pod, state: &PodState) -> bool {
     if state.failed.is_some() {
         return true;
@@ -80,13 +79,15 @@ pub(crate) fn is_finished(pod: &Pod, state: &PodState) -> bool {
     let mut apps = 0;
     for (role, container) in containers(pod) {
         let state = state.container(&container.name);
-        let over = match &state.phase {
-            Phase::Ended(ended) => !restarts(policy, role, ended.code),
+        let finished = match &state.phase {
+            Phase::Terminated(ended) => !restarts(policy, role, ended.code),
             _ => false,
         };
         match role {
-            Role::Init if over && matches!(&state.phase, Phase::Ended(ended) if ended.code != 0) => return true,
-            Role::App if !over => return false,
+            Role::Init if finished && matches!(&state.phase, Phase::Terminated(ended) if ended.code != 0) => {
+                return true;
+            }
+            Role::App if !finished => return false,
             Role::App => apps += 1,
             _ => {}
         }
@@ -94,24 +95,23 @@ pub(crate) fn is_finished(pod: &Pod, state: &PodState) -> bool {
     apps > 0
 }
 
-/// The longest grace that is counted, seconds: a clock has an end.
-pub(super) const MAX_GRACE: i64 = 365 * 24 * 3600;
+/// Caps grace periods, so that deadlines do not overflow.
+pub(super) const MAX_GRACE_SECONDS: i64 = 365 * 24 * 3600;
 
-/// Why a Pod failed that had to end for what it took of the node.
+/// The `status.reason` of an evicted Pod.
 pub(crate) const EVICTED: &str = "Evicted";
 
-/// Whether the Pod had to end for what it took of the node.
 pub(crate) fn is_evicted(state: &PodState) -> bool {
     state.failed.as_ref().is_some_and(|(reason, _)| reason == EVICTED)
 }
 
-/// How long the Pod's containers have to stop, seconds.
+/// Returns the termination grace period in seconds.
 fn grace(pod: &Pod, state: &PodState) -> i64 {
     if state.gone || is_evicted(state) {
         return 1;
     }
     let spec = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
-    pod.metadata.deletion_grace_period_seconds.or(spec).unwrap_or(30).clamp(1, MAX_GRACE)
+    pod.metadata.deletion_grace_period_seconds.or(spec).unwrap_or(30).clamp(1, MAX_GRACE_SECONDS)
 }
 
 /// Decides what to do next.
@@ -119,13 +119,13 @@ pub(crate) fn plan(pod: &Pod, state: &PodState, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     if is_terminating(pod, state) {
         stop_all(pod, state, &mut plan);
-        if plan.actions.is_empty() && state.is_quiet() {
+        if plan.actions.is_empty() && state.is_idle() {
             match state.sandbox {
                 Sandbox::Removed if !state.deleted => match state.delete_at {
                     Some(at) if at > now => plan.wake(at),
                     _ => plan.actions.push(Action::Delete),
                 },
-                Sandbox::Removed | Sandbox::Removing | Sandbox::Making => {}
+                Sandbox::Removed | Sandbox::Removing | Sandbox::Creating => {}
                 _ => plan.actions.push(Action::TearDown),
             }
         }
@@ -133,7 +133,7 @@ pub(crate) fn plan(pod: &Pod, state: &PodState, now: Timestamp) -> Plan {
     }
     if is_finished(pod, state) {
         stop_all(pod, state, &mut plan);
-        if plan.actions.is_empty() && state.is_quiet() && matches!(state.sandbox, Sandbox::Ready | Sandbox::Failed(_)) {
+        if plan.actions.is_empty() && state.is_idle() && matches!(state.sandbox, Sandbox::Ready | Sandbox::Failed(_)) {
             plan.actions.push(Action::TearDown);
         }
         return plan;
@@ -156,43 +156,42 @@ pub(crate) fn plan(pod: &Pod, state: &PodState, now: Timestamp) -> Plan {
         Sandbox::Failed(at) => plan.wake(at),
         Sandbox::Ready => {
             start_ephemeral(pod, state, now, &mut plan);
-            start_some(pod, state, now, &mut plan);
+            start_in_order(pod, state, now, &mut plan);
         }
-        Sandbox::Making | Sandbox::Removing | Sandbox::Removed => {}
+        Sandbox::Creating | Sandbox::Removing | Sandbox::Removed => {}
     }
     plan
 }
 
-/// Starts what was added to the Pod, whatever its own containers are at; each runs once.
+/// Starts each ephemeral container once, regardless of the state of the other containers.
 fn start_ephemeral(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) {
     for container in ephemeral(pod) {
-        let own = state.container(&container.name);
-        if matches!(own.phase, Phase::Waiting { .. }) {
-            start(&container.name, &own, now, plan);
+        let observed = state.container(&container.name);
+        if matches!(observed.phase, Phase::Waiting { .. }) {
+            start(&container.name, &observed, now, plan);
         }
     }
 }
 
-fn start_some(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) {
+fn start_in_order(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) {
     let policy = policy(pod);
     for (role, container) in containers(pod) {
-        let own = state.container(&container.name);
-        let wanted = match &own.phase {
+        let observed = state.container(&container.name);
+        let should_start = match &observed.phase {
             Phase::Waiting { .. } => true,
-            Phase::Ended(ended) => restarts(policy, role, ended.code),
+            Phase::Terminated(ended) => restarts(policy, role, ended.code),
             Phase::Starting { .. } | Phase::Running { .. } => false,
         };
-        if wanted {
-            start(&container.name, &own, now, plan);
+        if should_start {
+            start(&container.name, &observed, now, plan);
         }
-        // What comes later in the order waits for init containers to end well and for sidecars to
-        // have started.
-        let passed = match (role, &own.phase) {
+        // Later containers wait until init containers have succeeded and sidecars have started.
+        let passed = match (role, &observed.phase) {
             (Role::App | Role::Ephemeral, _) => true,
-            (Role::Init, Phase::Ended(ended)) => ended.code == 0,
+            (Role::Init, Phase::Terminated(ended)) => ended.code == 0,
             (Role::Sidecar, Phase::Running { started, .. }) => *started,
-            // A sidecar that crashed later on does not hold up what runs already.
-            (Role::Sidecar, _) => own.restarts > 0 && initialized(pod, state),
+            // A sidecar that crashes after initialization does not block the others.
+            (Role::Sidecar, _) => observed.restarts > 0 && initialized(pod, state),
             (Role::Init, _) => false,
         };
         if !passed {
@@ -201,11 +200,12 @@ fn start_some(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) {
     }
 }
 
-/// Whether an app container was ever begun, so that the init containers have done their part.
+/// Whether an app container has ever started, which implies that initialization is complete.
 pub(crate) fn initialized(pod: &Pod, state: &PodState) -> bool {
     containers(pod).any(|(role, container)| {
-        let own = state.container(&container.name);
-        role == Role::App && (own.is_active() || own.last.is_some() || matches!(own.phase, Phase::Ended(_)))
+        let observed = state.container(&container.name);
+        role == Role::App
+            && (observed.is_active() || observed.last.is_some() || matches!(observed.phase, Phase::Terminated(_)))
     })
 }
 
@@ -216,7 +216,7 @@ fn start(name: &str, state: &ContainerState, now: Timestamp, plan: &mut Plan) {
     }
 }
 
-/// Stops app, init and ephemeral containers at once, then sidecars, the last first.
+/// Stops app, init and ephemeral containers concurrently, then sidecars in reverse order.
 fn stop_all(pod: &Pod, state: &PodState, plan: &mut Plan) {
     let grace = grace(pod, state);
     let stop = |name: &str, plan: &mut Plan| match state.container(name).phase {
@@ -225,7 +225,7 @@ fn stop_all(pod: &Pod, state: &PodState, plan: &mut Plan) {
             true
         }
         Phase::Starting { pulled: false } => {
-            plan.actions.push(Action::CallOff(name.to_owned()));
+            plan.actions.push(Action::CancelStart(name.to_owned()));
             true
         }
         Phase::Running { .. } | Phase::Starting { .. } => true,

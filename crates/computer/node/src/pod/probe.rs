@@ -1,4 +1,4 @@
-//! Probes and hooks: a command in the container, an HTTP request, a TCP connection.
+//! Runs probes and lifecycle hooks through exec, HTTP or TCP.
 
 use super::engine::Engine;
 use super::worker::{ProbeKind, Report};
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
-/// What is probed.
+/// The container to probe.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Target<'a> {
     pub(crate) id: &'a str,
@@ -30,7 +30,6 @@ pub(crate) struct Thresholds {
 }
 
 impl Thresholds {
-    /// Nothing was probed yet.
     pub(crate) fn new(success: Option<i32>, failure: Option<i32>) -> Self {
         let positive = |value: Option<i32>, default| {
             value.and_then(|value| u32::try_from(value).ok()).filter(|value| *value > 0).unwrap_or(default)
@@ -38,7 +37,7 @@ impl Thresholds {
         Self { success: positive(success, 1), failure: positive(failure, 3), run: 0, last: None }
     }
 
-    /// Takes a result; the verdict once so many in a row agree.
+    /// Records a result. Returns it once the threshold of consecutive equal results is reached.
     pub(crate) fn count(&mut self, ok: bool) -> Option<bool> {
         self.run = if self.last == Some(ok) { self.run.saturating_add(1) } else { 1 };
         self.last = Some(ok);
@@ -46,7 +45,7 @@ impl Thresholds {
     }
 }
 
-/// Probes until the reports are not wanted; a startup probe until its first verdict.
+/// Probes periodically until the report channel closes. A startup probe stops at its first verdict.
 #[allow(clippy::too_many_arguments)]
 pub(crate) async fn watch(
     engine: Arc<dyn Engine>,
@@ -69,7 +68,7 @@ pub(crate) async fn watch(
     loop {
         tick.tick().await;
         let target = Target { id: &id, address: &address, ports: ports.as_deref() };
-        let result = once(&*engine, &probe, &target, limit).await;
+        let result = probe_once(&*engine, &probe, &target, limit).await;
         let verdict = thresholds.count(result.is_ok());
         let message = result.err().unwrap_or_default();
         let report = Report::Probe { name: name.clone(), id: id.clone(), kind, verdict, message };
@@ -79,7 +78,7 @@ pub(crate) async fn watch(
     }
 }
 
-async fn once(engine: &dyn Engine, probe: &Probe, target: &Target<'_>, limit: Duration) -> Result<(), String> {
+async fn probe_once(engine: &dyn Engine, probe: &Probe, target: &Target<'_>, limit: Duration) -> Result<(), String> {
     if let Some(action) = &probe.exec {
         return exec(engine, action, target.id, limit).await;
     }
@@ -157,12 +156,12 @@ async fn http(action: &HTTPGetAction, target: &Target<'_>) -> Result<(), String>
         path => format!("/{path}"),
     };
     let mut request = http::Request::get(path).header("User-Agent", "kube-probe/1.36").header("Accept", "*/*");
-    let mut named = false;
+    let mut has_host_header = false;
     for header in action.http_headers.iter().flatten() {
-        named |= header.name.eq_ignore_ascii_case("host");
+        has_host_header |= header.name.eq_ignore_ascii_case("host");
         request = request.header(&header.name, &header.value);
     }
-    if !named {
+    if !has_host_header {
         request = request.header("Host", format!("{host}:{port}"));
     }
     let request = request.body(Empty::<bytes::Bytes>::new()).map_err(|error| failed(&error))?;
@@ -200,7 +199,7 @@ where
 }
 
 mod insecure {
-    //! TLS to a probed container, whose certificate nobody can know.
+    //! TLS without certificate verification, because a probed container has no known CA.
 
     use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
     use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -208,7 +207,7 @@ mod insecure {
     use std::sync::Arc;
 
     #[derive(Debug)]
-    struct AnyServer(Vec<SignatureScheme>);
+    struct NoVerification(Vec<SignatureScheme>);
 
     pub(super) fn config() -> Result<ClientConfig, Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -216,12 +215,12 @@ mod insecure {
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AnyServer(schemes)))
+            .with_custom_certificate_verifier(Arc::new(NoVerification(schemes)))
             .with_no_client_auth();
         Ok(config)
     }
 
-    impl ServerCertVerifier for AnyServer {
+    impl ServerCertVerifier for NoVerification {
         fn verify_server_cert(
             &self,
             _: &CertificateDer<'_>,
@@ -264,7 +263,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[test]
-    fn verdicts_need_results_in_a_row() {
+    fn thresholds_count_consecutive_results() {
         let mut thresholds = Thresholds::new(Some(2), Some(3));
         let results = [true, true, true, false, false, true, false, false, false, false];
         let verdicts: Vec<Option<bool>> = results.into_iter().map(|ok| thresholds.count(ok)).collect();
@@ -278,8 +277,8 @@ mod tests {
         let ports = test_support::from_value::<Vec<_>>(json!([{"name": "web", "containerPort": 8080}])).unwrap();
         assert_eq!(port(&IntOrString::String("web".into()), Some(&ports)), Ok(8080));
         assert_eq!(port(&IntOrString::Int(9), None), Ok(9));
-        assert!(port(&IntOrString::String("x".into()), Some(&ports)).is_err());
-        assert!(port(&IntOrString::Int(70_000), None).is_err());
+        assert!(port(&IntOrString::String("x".into()), Some(&ports)).unwrap_err().contains("does not exist"));
+        assert!(port(&IntOrString::Int(70_000), None).unwrap_err().contains("does not exist"));
     }
 
     #[tokio::test]
@@ -303,6 +302,6 @@ mod tests {
         let socket = test_support::from_value(json!({"port": number})).unwrap();
         assert_eq!(tcp(&socket, &target).await, Ok(()));
         server.await.unwrap();
-        assert!(tcp(&socket, &target).await.is_err(), "nothing listens any more");
+        assert!(tcp(&socket, &target).await.unwrap_err().contains("Connection refused"));
     }
 }

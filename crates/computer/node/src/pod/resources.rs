@@ -1,4 +1,4 @@
-//! Requests and limits as what the kernel takes.
+//! Converts resource requests and limits to cgroup settings and OOM scores.
 
 use api_values::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, Pod};
@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Limits {
     pub(crate) cpu_shares: u64,
-    /// Microseconds in each 100 ms.
+    /// CPU time in microseconds per 100 ms period.
     pub(crate) cpu_quota: Option<i64>,
     pub(crate) memory: Option<u64>,
 }
@@ -18,7 +18,7 @@ fn amount(container: &Container, limits: bool, name: &str) -> Option<Quantity> {
     map.as_ref()?.get(name)?.0.parse().ok()
 }
 
-/// CPU of a request or limit in thousandths.
+/// Returns the CPU request or limit in millicores.
 pub(crate) fn milli_cpu(container: &Container, limits: bool) -> Option<i64> {
     amount(container, limits, "cpu").map(|quantity| quantity.milli_value())
 }
@@ -28,8 +28,8 @@ pub(crate) fn value(container: &Container, limits: bool, name: &str) -> Option<i
     amount(container, limits, name).map(|quantity| quantity.value())
 }
 
-/// How early the kernel ends a container when the node is short of memory, from -1000 to 1000: first those that asked for
-/// nothing, then those that asked for less than they use. As upstream's kubelet has it.
+/// Computes `oom_score_adj` as the kubelet does. BestEffort containers are killed first, then Burstable containers that
+/// exceed their memory request.
 pub(crate) fn oom_score(pod: &Pod, container: &Container, node_memory: i64) -> i32 {
     const GUARANTEED: i64 = -997;
     /// The priority class `system-node-critical`.
@@ -40,8 +40,8 @@ pub(crate) fn oom_score(pod: &Pod, container: &Container, node_memory: i64) -> i
         _ if critical => GUARANTEED,
         Some("Guaranteed") => GUARANTEED,
         Some("Burstable") => {
-            let asked = value(container, false, "memory").unwrap_or(0).max(0);
-            let share = asked.saturating_mul(1000) / node_memory.max(1);
+            let requested = value(container, false, "memory").unwrap_or(0).max(0);
+            let share = requested.saturating_mul(1000) / node_memory.max(1);
             (1000 - share).clamp(1000 + GUARANTEED, 999)
         }
         _ => 1000,

@@ -1,4 +1,4 @@
-//! What a Pod needs before its containers: network, what they share, files of `/etc`, volumes.
+//! Sets up and tears down a Pod's sandbox: its network, shared namespaces, `/write_etc_files` files and volumes.
 
 use super::context::{Context, hostname, hosts_file, resolv_conf, uses_host_network, write_file};
 use super::shared::{self, Pause};
@@ -12,22 +12,22 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Tokens that a Pod has, and until when they are fresh.
+/// Cached service account tokens and their refresh times, by volume and path.
 pub(crate) type SandboxTokens = Arc<Mutex<BTreeMap<(String, String), (String, Instant)>>>;
 
-/// What a Pod has while its containers may run.
+/// The resources that a Pod's containers share.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PodSandbox {
-    /// `None` is the node's own.
+    /// `None` if the Pod uses the node's network.
     pub(crate) network: Option<PodNetwork>,
-    /// What holds the processes of all containers, if they share them.
+    /// The pause container, if the Pod shares its PID namespace.
     pub(crate) pause: Pause,
 }
 
-/// Makes everything; on failure nothing is left but files.
+/// Sets up the sandbox, and tears it down again on failure.
 pub(crate) async fn set_up(context: &Context, pod: &Pod, tokens: &SandboxTokens) -> Result<PodSandbox, String> {
     let mut sandbox = PodSandbox::default();
-    match fill(context, pod, tokens, &mut sandbox).await {
+    match populate(context, pod, tokens, &mut sandbox).await {
         Ok(()) => Ok(sandbox),
         Err(error) => {
             tear_down(context, pod.metadata.uid.as_deref().unwrap_or_default(), sandbox).await;
@@ -36,27 +36,32 @@ pub(crate) async fn set_up(context: &Context, pod: &Pod, tokens: &SandboxTokens)
     }
 }
 
-async fn fill(context: &Context, pod: &Pod, tokens: &SandboxTokens, sandbox: &mut PodSandbox) -> Result<(), String> {
+async fn populate(
+    context: &Context,
+    pod: &Pod,
+    tokens: &SandboxTokens,
+    sandbox: &mut PodSandbox,
+) -> Result<(), String> {
     let uid = pod.metadata.uid.clone().unwrap_or_default();
     if let Some(services) = &context.services {
         services.ready(context.options.services_wait).await;
     }
     if let Some(networks) = context.networks.clone() {
-        let (uid, own) = (uid.clone(), !uses_host_network(pod));
+        let (uid, needs_network) = (uid.clone(), !uses_host_network(pod));
         let directory = context.pod_dir(&uid);
-        let made = runtime::spawn_blocking(move || {
-            shared::make(&directory).map_err(|error| format!("failed to create sandbox: {error}"))?;
-            let network = own.then(|| networks.add(&uid)).transpose();
+        let created = runtime::spawn_blocking(move || {
+            shared::create(&directory).map_err(|error| format!("failed to create sandbox: {error}"))?;
+            let network = needs_network.then(|| networks.add(&uid)).transpose();
             network.map_err(|error| format!("failed to setup network for sandbox: {error}"))
         });
-        sandbox.network = made.await.map_err(|_| "the network task panicked".to_owned())??;
+        sandbox.network = created.await.map_err(|_| "the network task panicked".to_owned())??;
     }
     let address = sandbox.network.as_ref().map(|network| network.address);
-    etc(context, pod, &uid, address).map_err(|error| format!("cannot write the Pod's files: {error}"))?;
+    write_etc_files(context, pod, &uid, address).map_err(|error| format!("cannot write the Pod's files: {error}"))?;
     volumes(context, pod, address, tokens).await
 }
 
-fn etc(context: &Context, pod: &Pod, uid: &str, address: Option<Ipv4Addr>) -> std::io::Result<()> {
+fn write_etc_files(context: &Context, pod: &Pod, uid: &str, address: Option<Ipv4Addr>) -> std::io::Result<()> {
     let dir = context.pod_dir(uid).join("etc");
     let name = hostname(pod, &context.node);
     let ip = address.map_or_else(|| context.host.clone(), |address| address.to_string());
@@ -66,7 +71,7 @@ fn etc(context: &Context, pod: &Pod, uid: &str, address: Option<Ipv4Addr>) -> st
     write_file(&dir.join("resolv.conf"), &resolv_conf(pod, &context.dns, &context.domain, &node))
 }
 
-/// Makes the volumes, or makes their files anew.
+/// Creates the Pod's volumes or refreshes their files.
 pub(crate) async fn volumes(
     context: &Context,
     pod: &Pod,
@@ -76,11 +81,11 @@ pub(crate) async fn volumes(
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let references = context
-        .references(namespace, volumes::needs(pod))
+        .references(namespace, volumes::referenced_objects(pod))
         .await
         .map_err(|error| runtime::error_chain(&error).to_string())?;
     let fresh = fresh_tokens(context, pod, tokens).await?;
-    let facts = context.facts(address);
+    let runtime_info = context.runtime_info(address);
     let spec = pod.spec.as_ref();
     let group = spec
         .and_then(|spec| spec.security_context.as_ref())
@@ -89,14 +94,14 @@ pub(crate) async fn volumes(
     for volume in spec.and_then(|spec| spec.volumes.as_deref()).unwrap_or_default() {
         let dir = context.volume_dir(uid, &volume.name);
         let content = match claims::claim_of(pod, volume) {
-            // It stays what it was when the Pod began.
+            // A claim is resolved only once per Pod.
             Some(_) if std::fs::symlink_metadata(&dir).is_ok() => continue,
             Some(claim) => claims::find(context, pod, &claim).await.map(Content::Claimed),
-            None => volumes::content(pod, volume, &references, &fresh, &facts),
+            None => volumes::content(pod, volume, &references, &fresh, &runtime_info),
         };
         let content =
             content.map_err(|error| format!("MountVolume.SetUp failed for volume {:?} : {error}", volume.name))?;
-        // An empty directory is made once; what is in it is the Pod's.
+        // An emptyDir is never refreshed, because the Pod owns its content.
         if content == Content::Empty && dir.exists() {
             continue;
         }
@@ -117,15 +122,15 @@ pub(crate) async fn volumes(
     Ok(())
 }
 
-/// The Pod's tokens, asked for again once four fifths of their time are over.
+/// Returns the Pod's tokens, renewing those that have reached 80% of their lifetime.
 async fn fresh_tokens(context: &Context, pod: &Pod, tokens: &SandboxTokens) -> Result<Tokens, String> {
     let mut fresh = Tokens::new();
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let account = pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_deref()).unwrap_or("default");
     for (volume, source) in volumes::tokens(pod) {
         let key = (volume, source.path.clone());
-        let kept = tokens.lock().unwrap_or_else(PoisonError::into_inner).get(&key).cloned();
-        if let Some((token, until)) = kept
+        let cached = tokens.lock().unwrap_or_else(PoisonError::into_inner).get(&key).cloned();
+        if let Some((token, until)) = cached
             && Instant::now() < until
         {
             fresh.insert(key, token);
@@ -143,20 +148,21 @@ async fn fresh_tokens(context: &Context, pod: &Pod, tokens: &SandboxTokens) -> R
             },
         });
         let accounts = context.client.resource::<ServiceAccount>();
-        let answer = accounts
+        let response = accounts
             .create_subresource(namespace, account, "token", &request)
             .await
             .map_err(|error| format!("failed to fetch token: {}", runtime::error_chain(&error)))?;
-        let token = answer["status"]["token"].as_str().ok_or("failed to fetch token: the answer has none")?.to_owned();
-        let lasts = Duration::from_secs(u64::try_from(seconds).unwrap_or(3600) / 5 * 4);
-        let entry = (token.clone(), Instant::now() + lasts);
+        let token =
+            response["status"]["token"].as_str().ok_or("failed to fetch token: the response has no token")?.to_owned();
+        let refresh_after = Duration::from_secs(u64::try_from(seconds).unwrap_or(3600) / 5 * 4);
+        let entry = (token.clone(), Instant::now() + refresh_after);
         tokens.lock().unwrap_or_else(PoisonError::into_inner).insert(key.clone(), entry);
         fresh.insert(key, token);
     }
     Ok(fresh)
 }
 
-/// Removes everything but logs, which stay for as long as the object does.
+/// Tears down the sandbox. Logs are kept until the Pod object is deleted.
 pub(crate) async fn tear_down(context: &Context, uid: &str, sandbox: PodSandbox) {
     sandbox.pause.remove(context).await;
     let networks = context.networks.clone();

@@ -1,5 +1,4 @@
-//! What the containers of a Pod share beside its network and its volumes: messages and memory between processes, and the
-//! processes themselves if the Pod says so.
+//! The IPC namespace, shared memory and optional PID namespace that a Pod's containers share.
 
 use super::context::Context;
 use super::ephemeral::ephemeral;
@@ -14,40 +13,39 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
-/// Files in the Pod's directory: its IPC namespace, and what it has at [`SHM`].
+/// Mount points in the Pod's directory for its IPC namespace and its [`SHM`].
 const IPC_FILE: &str = "ipc";
 const SHM_DIRECTORY: &str = "shm";
 
-/// Where processes find memory to share.
+/// The mount point of POSIX shared memory.
 pub(super) const SHM: &str = "/dev/shm";
 
-/// Namespaces that a container joins; without one it has its own.
+/// The namespaces that a container joins. `None` creates a new one.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Joined {
+pub(super) struct SharedNamespaces {
     pub(super) ipc: Option<PathBuf>,
     pub(super) pid: Option<PathBuf>,
 }
 
-fn says(pod: &Pod, field: impl Fn(&PodSpec) -> Option<bool>) -> bool {
+fn is_enabled(pod: &Pod, field: impl Fn(&PodSpec) -> Option<bool>) -> bool {
     pod.spec.as_ref().and_then(field) == Some(true)
 }
 
-/// The container whose PID namespace all others of a Pod join, if they do. It is started when it is needed: first, and again
-/// after somebody ended it.
+/// The pause container that holds a Pod's shared PID namespace. It is started on demand, and again if it has exited.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pause(Arc<Mutex<Option<String>>>);
 
 impl Pause {
     async fn namespace(&self, context: &Context, pod: &Pod, network: Option<PathBuf>) -> Result<PathBuf, String> {
-        let mut own = self.0.lock().await;
-        if let Some(id) = &*own {
+        let mut pause_id = self.0.lock().await;
+        if let Some(id) = &*pause_id {
             if let Ok(namespace) = context.engine.namespace(id, "pid") {
                 return Ok(namespace);
             }
             context.engine.remove(id).await;
         }
         let uid = pod.metadata.uid.clone().unwrap_or_default();
-        let id = own.insert(context.engine.pause(uid, network, directory(context, pod).join("pause.log")).await?);
+        let id = pause_id.insert(context.engine.pause(uid, network, directory(context, pod).join("pause.log")).await?);
         context.engine.namespace(id, "pid")
     }
 
@@ -60,30 +58,35 @@ impl Pause {
 }
 
 /// The namespaces that a container joins.
-pub(super) async fn joined(context: &Context, pod: &Pod, name: &str, sandbox: &PodSandbox) -> Result<Joined, String> {
+pub(super) async fn shared_namespaces(
+    context: &Context,
+    pod: &Pod,
+    name: &str,
+    sandbox: &PodSandbox,
+) -> Result<SharedNamespaces, String> {
     let node = |kind| Some(Path::new(NODE_NAMESPACES).join(kind));
     let ipc = match &context.networks {
-        _ if says(pod, |spec| spec.host_ipc) => node("ipc"),
+        _ if is_enabled(pod, |spec| spec.host_ipc) => node("ipc"),
         Some(_) => Some(directory(context, pod).join(IPC_FILE)),
         None => None,
     };
-    let pid = if says(pod, |spec| spec.host_pid) {
+    let pid = if is_enabled(pod, |spec| spec.host_pid) {
         node("pid")
     } else if let Some(target) = target(context, pod, name)? {
         Some(context.engine.namespace(&target, "pid")?)
-    } else if says(pod, |spec| spec.share_process_namespace) {
+    } else if is_enabled(pod, |spec| spec.share_process_namespace) {
         let network = sandbox.network.as_ref().map(|network| network.namespace.clone());
         Some(sandbox.pause.namespace(context, pod, network).await?)
     } else {
         None
     };
-    Ok(Joined { ipc, pid })
+    Ok(SharedNamespaces { ipc, pid })
 }
 
-/// The running container that an ephemeral one was added to look into.
+/// Returns the ID of the container named by an ephemeral container's `targetContainerName`.
 fn target(context: &Context, pod: &Pod, name: &str) -> Result<Option<String>, String> {
-    let own = ephemeral(pod).find(|container| container.name == name);
-    let target = own.and_then(|own| own.target_container_name.as_deref()).filter(|target| !target.is_empty());
+    let spec = ephemeral(pod).find(|container| container.name == name);
+    let target = spec.and_then(|spec| spec.target_container_name.as_deref()).filter(|target| !target.is_empty());
     let Some(target) = target else { return Ok(None) };
     let metadata = &pod.metadata;
     let text = |value: &Option<String>| value.clone().unwrap_or_default();
@@ -92,18 +95,18 @@ fn target(context: &Context, pod: &Pod, name: &str) -> Result<Option<String>, St
     running.map(Some).ok_or_else(|| format!("unable to find target container {target}"))
 }
 
-/// The directory of the node that a Pod's containers have at [`SHM`]; `None` gives each its own.
+/// Returns the directory to mount at [`SHM`]. With `None`, each container gets a private one.
 pub(super) fn shared_memory(context: &Context, pod: &Pod) -> Option<PathBuf> {
-    let own = || context.networks.as_ref().map(|_| directory(context, pod).join(SHM_DIRECTORY));
-    if says(pod, |spec| spec.host_ipc) { Some(SHM.into()) } else { own() }
+    let pod_shm = || context.networks.as_ref().map(|_| directory(context, pod).join(SHM_DIRECTORY));
+    if is_enabled(pod, |spec| spec.host_ipc) { Some(SHM.into()) } else { pod_shm() }
 }
 
 fn directory(context: &Context, pod: &Pod) -> PathBuf {
     context.pod_dir(pod.metadata.uid.as_deref().unwrap_or_default())
 }
 
-/// Makes the namespace and the memory that the containers of a Pod share, in the Pod's directory. Blocking.
-pub(super) fn make(directory: &Path) -> io::Result<()> {
+/// Creates the IPC namespace and shared memory in the Pod's directory. Blocks.
+pub(super) fn create(directory: &Path) -> io::Result<()> {
     remove(directory);
     let (memory, namespace) = (directory.join(SHM_DIRECTORY), directory.join(IPC_FILE));
     fs::create_dir_all(&memory)?;
@@ -113,7 +116,7 @@ pub(super) fn make(directory: &Path) -> io::Result<()> {
     within_new(Namespace::Ipc, || Ok(mount_bind("/proc/thread-self/ns/ipc", &namespace)?))
 }
 
-/// Undoes [`make`]; what is gone already is no error. Blocking.
+/// Undoes [`create`]. Idempotent. Blocks.
 pub(super) fn remove(directory: &Path) {
     let _ = unmount(directory.join(SHM_DIRECTORY), UnmountFlags::DETACH);
     let _ = os_linux::tree::remove(&directory.join(SHM_DIRECTORY));

@@ -1,26 +1,26 @@
-//! The status of a Pod, from what is wanted and what is. No I/O, no clock but `now`.
+//! Computes a Pod's status from its spec and observed state. Does no I/O and reads no clock.
 
 use super::ephemeral::{as_container, ephemeral};
-use super::model::{ContainerState, Ended, Phase, PodState, Role, Sandbox, containers};
+use super::model::{ContainerState, Phase, PodState, Role, Sandbox, Terminated, containers};
 use super::plan::{crash_delay, initialized, is_evicted, is_finished, is_terminating, policy, restarts};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use serde_json::{Value, json};
 
-/// A time as objects write it: whole seconds.
+/// Formats a time in RFC 3339 format, in whole seconds.
 pub(crate) fn time(at: Timestamp) -> String {
     Timestamp::from_second(at.as_second()).unwrap_or(at).to_string()
 }
 
-/// The whole status, for a Pod on the node with this address.
+/// Builds the Pod's status. `host` is the node's IP address.
 pub(crate) fn status(pod: &Pod, state: &PodState, host: &str, now: Timestamp) -> Value {
     let phase = phase(pod, state);
     let mut init = Vec::new();
     let mut app = Vec::new();
     let mut unready = Vec::new();
     for (role, container) in containers(pod) {
-        let own = state.container(&container.name);
-        let status = container_status(pod, state, role, container, &own);
+        let observed = state.container(&container.name);
+        let status = container_status(pod, state, role, container, &observed);
         if role != Role::Init && status["ready"] != true {
             unready.push(container.name.clone());
         }
@@ -34,20 +34,20 @@ pub(crate) fn status(pod: &Pod, state: &PodState, host: &str, now: Timestamp) ->
         "hostIP": host, "hostIPs": [{"ip": host}],
         "containerStatuses": app,
     });
-    // Told by the API server when the Pod is made.
+    // The API server sets the QoS class on creation.
     if let Some(class) = pod.status.as_ref().and_then(|status| status.qos_class.clone()) {
         status["qosClass"] = class.into();
     }
     if !init.is_empty() {
         status["initContainerStatuses"] = init.into();
     }
-    let added = ephemeral(pod).map(|container| {
-        let own = state.container(&container.name);
-        container_status(pod, state, Role::Ephemeral, &as_container(container), &own)
+    let ephemeral_statuses = ephemeral(pod).map(|container| {
+        let observed = state.container(&container.name);
+        container_status(pod, state, Role::Ephemeral, &as_container(container), &observed)
     });
-    let added: Vec<Value> = added.collect();
-    if !added.is_empty() {
-        status["ephemeralContainerStatuses"] = added.into();
+    let ephemeral_statuses: Vec<Value> = ephemeral_statuses.collect();
+    if !ephemeral_statuses.is_empty() {
+        status["ephemeralContainerStatuses"] = ephemeral_statuses.into();
     }
     if let Some(address) = address {
         status["podIP"] = address.clone().into();
@@ -69,45 +69,53 @@ pub(crate) fn status(pod: &Pod, state: &PodState, host: &str, now: Timestamp) ->
 /// The Pod's phase.
 pub(crate) fn phase(pod: &Pod, state: &PodState) -> &'static str {
     let ending = is_terminating(pod, state) || is_finished(pod, state);
-    if ending && state.is_quiet() {
-        let begun = |own: &ContainerState| matches!(own.phase, Phase::Ended(_)) || own.last.is_some();
-        let good = containers(pod).filter(|(role, _)| *role != Role::Sidecar).all(|(role, container)| {
-            match &state.container(&container.name).phase {
-                Phase::Ended(ended) => ended.code == 0,
-                _ => role == Role::Init,
-            }
-        });
-        let any = state.containers.values().any(begun);
-        return if good && state.failed.is_none() && any { "Succeeded" } else { "Failed" };
+    if ending && state.is_idle() {
+        let has_started =
+            |observed: &ContainerState| matches!(observed.phase, Phase::Terminated(_)) || observed.last.is_some();
+        let succeeded =
+            containers(pod).filter(|(role, _)| *role != Role::Sidecar).all(|(role, container)| {
+                match &state.container(&container.name).phase {
+                    Phase::Terminated(ended) => ended.code == 0,
+                    _ => role == Role::Init,
+                }
+            });
+        let any = state.containers.values().any(has_started);
+        return if succeeded && state.failed.is_none() && any { "Succeeded" } else { "Failed" };
     }
     if state.failed.is_some() {
         return "Running";
     }
     let apps = containers(pod).filter(|(role, _)| *role == Role::App);
-    let never_begun = apps.into_iter().any(|(_, container)| {
-        let own = state.container(&container.name);
-        own.last.is_none() && matches!(own.phase, Phase::Waiting { .. } | Phase::Starting { .. })
+    let never_started = apps.into_iter().any(|(_, container)| {
+        let observed = state.container(&container.name);
+        observed.last.is_none() && matches!(observed.phase, Phase::Waiting { .. } | Phase::Starting { .. })
     });
-    if never_begun { "Pending" } else { "Running" }
+    if never_started { "Pending" } else { "Running" }
 }
 
-fn container_status(pod: &Pod, state: &PodState, role: Role, container: &Container, own: &ContainerState) -> Value {
+fn container_status(
+    pod: &Pod,
+    state: &PodState,
+    role: Role,
+    container: &Container,
+    observed: &ContainerState,
+) -> Value {
     let mut started = false;
     let mut ready = false;
-    let mut id = own.last.as_ref().map(|last| last.id.clone()).unwrap_or_default();
-    let mut last = own.last.as_ref();
-    let backing_off = |ended: &Ended| {
+    let mut id = observed.last.as_ref().map(|last| last.id.clone()).unwrap_or_default();
+    let mut last = observed.last.as_ref();
+    let backing_off = |ended: &Terminated| {
         !is_terminating(pod, state)
             && !is_finished(pod, state)
             && restarts(policy(pod), role, ended.code)
-            && own.failures > 1
+            && observed.failures > 1
     };
-    let current = match &own.phase {
-        Phase::Waiting { reason, message } => waiting(&first_reason(pod, state, role, reason), message),
-        Phase::Starting { .. } => match &own.last {
-            // Upstream goes on showing the end until the container runs again.
+    let current = match &observed.phase {
+        Phase::Waiting { reason, message } => waiting(&waiting_reason(pod, state, role, reason), message),
+        Phase::Starting { .. } => match &observed.last {
+            // The kubelet reports the last termination until the container is running again.
             Some(ended) => terminated(ended),
-            None => waiting(&first_reason(pod, state, role, ""), ""),
+            None => waiting(&waiting_reason(pod, state, role, ""), ""),
         },
         Phase::Running { id: running, started_at, started: passed, ready: is_ready, .. } => {
             id.clone_from(running);
@@ -115,12 +123,12 @@ fn container_status(pod: &Pod, state: &PodState, role: Role, container: &Contain
             ready = *passed && *is_ready;
             json!({"running": {"startedAt": time(*started_at)}})
         }
-        Phase::Ended(ended) => {
+        Phase::Terminated(ended) => {
             id.clone_from(&ended.id);
             ready = role == Role::Init && ended.code == 0;
             if backing_off(ended) {
                 last = Some(ended);
-                let delay = seconds(crash_delay(own.failures).as_secs());
+                let delay = seconds(crash_delay(observed.failures).as_secs());
                 let name = pod.metadata.name.as_deref().unwrap_or_default();
                 let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
                 let uid = pod.metadata.uid.as_deref().unwrap_or_default();
@@ -135,11 +143,11 @@ fn container_status(pod: &Pod, state: &PodState, role: Role, container: &Contain
         }
     };
     let mut status = json!({
-        "name": container.name, "image": container.image.clone().unwrap_or_default(), "imageID": own.image_id,
-        "ready": ready, "restartCount": own.restarts, "state": current,
+        "name": container.name, "image": container.image.clone().unwrap_or_default(), "imageID": observed.image_id,
+        "ready": ready, "restartCount": observed.restarts, "state": current,
         "lastState": last.map_or_else(|| json!({}), terminated),
     });
-    // Nobody waits for an ephemeral container to be ready.
+    // Ephemeral containers are never ready.
     if role == Role::Ephemeral {
         status["ready"] = false.into();
     } else {
@@ -158,17 +166,17 @@ fn seconds(total: i64) -> String {
     }
 }
 
-/// The reason for which a container waits that nothing went wrong with.
-pub(super) fn first_reason(pod: &Pod, state: &PodState, role: Role, reason: &str) -> String {
+/// Returns `reason`, or the default waiting reason if it is empty.
+pub(super) fn waiting_reason(pod: &Pod, state: &PodState, role: Role, reason: &str) -> String {
     if !reason.is_empty() {
         return reason.to_owned();
     }
     let has_init = containers(pod).any(|(role, _)| role != Role::App);
-    let waits = match role {
+    let initializing = match role {
         Role::App | Role::Ephemeral => has_init && !init_done(pod, state),
         _ => true,
     };
-    if waits { "PodInitializing" } else { "ContainerCreating" }.to_owned()
+    if initializing { "PodInitializing" } else { "ContainerCreating" }.to_owned()
 }
 
 fn waiting(reason: &str, message: &str) -> Value {
@@ -179,7 +187,7 @@ fn waiting(reason: &str, message: &str) -> Value {
     }
 }
 
-fn terminated(ended: &Ended) -> Value {
+fn terminated(ended: &Terminated) -> Value {
     let mut inner = json!({
         "exitCode": ended.code, "reason": ended.reason,
         "startedAt": time(ended.started_at), "finishedAt": time(ended.finished_at),
@@ -193,12 +201,12 @@ fn terminated(ended: &Ended) -> Value {
     json!({"terminated": inner})
 }
 
-/// Whether every init container has done its part.
+/// Whether all init containers have succeeded and all sidecars have started.
 fn init_done(pod: &Pod, state: &PodState) -> bool {
     initialized(pod, state)
         || containers(pod).all(|(role, container)| match (role, &state.container(&container.name).phase) {
             (Role::App | Role::Ephemeral, _) => true,
-            (Role::Init, Phase::Ended(ended)) => ended.code == 0,
+            (Role::Init, Phase::Terminated(ended)) => ended.code == 0,
             (Role::Sidecar, Phase::Running { started, .. }) => *started,
             _ => false,
         })
@@ -211,27 +219,27 @@ struct Condition {
 }
 
 impl Condition {
-    fn holds() -> Self {
+    fn met() -> Self {
         Self { status: true, reason: None, message: None }
     }
 
-    fn not(reason: &'static str, message: Option<String>) -> Self {
+    fn unmet(reason: &'static str, message: Option<String>) -> Self {
         Self { status: false, reason: Some(reason), message }
     }
 }
 
 fn conditions(pod: &Pod, state: &PodState, phase: &str, unready: &[String], now: Timestamp) -> Value {
     let old = pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-    let over = match phase {
+    let terminal_reason = match phase {
         "Succeeded" => Some("PodCompleted"),
         "Failed" => Some("PodFailed"),
         _ => None,
     };
     let names = format!("[{}]", unready.join(" "));
-    let containers_ready = match over {
-        Some(reason) => Condition::not(reason, None),
-        None if unready.is_empty() => Condition::holds(),
-        None => Condition::not("ContainersNotReady", Some(format!("containers with unready status: {names}"))),
+    let containers_ready = match terminal_reason {
+        Some(reason) => Condition::unmet(reason, None),
+        None if unready.is_empty() => Condition::met(),
+        None => Condition::unmet("ContainersNotReady", Some(format!("containers with unready status: {names}"))),
     };
     let gates: Vec<&str> = pod
         .spec
@@ -240,49 +248,49 @@ fn conditions(pod: &Pod, state: &PodState, phase: &str, unready: &[String], now:
         .map(|gate| gate.condition_type.as_str())
         .filter(|gate| !old.iter().any(|condition| condition.type_ == *gate && condition.status == "True"))
         .collect();
-    let ready = match over {
-        Some(reason) => Condition::not(reason, None),
-        None if !containers_ready.status => Condition::not("ContainersNotReady", containers_ready.message.clone()),
-        None if gates.is_empty() => Condition::holds(),
-        None => Condition::not(
+    let ready = match terminal_reason {
+        Some(reason) => Condition::unmet(reason, None),
+        None if !containers_ready.status => Condition::unmet("ContainersNotReady", containers_ready.message.clone()),
+        None if gates.is_empty() => Condition::met(),
+        None => Condition::unmet(
             "ReadinessGatesNotReady",
             Some(format!("the status of pod readiness gate {:?} is not \"True\", but False", gates[0])),
         ),
     };
     let done = init_done(pod, state);
     let initialized = if done || phase == "Succeeded" {
-        Condition { status: true, reason: over.filter(|_| phase == "Succeeded"), message: None }
+        Condition { status: true, reason: terminal_reason.filter(|_| phase == "Succeeded"), message: None }
     } else {
         let waiting: Vec<String> = containers(pod)
             .filter(|(role, container)| {
                 *role != Role::App
-                    && !matches!(&state.container(&container.name).phase, Phase::Ended(ended) if ended.code == 0)
+                    && !matches!(&state.container(&container.name).phase, Phase::Terminated(ended) if ended.code == 0)
             })
             .map(|(_, container)| container.name.clone())
             .collect();
         let message = format!("containers with incomplete status: [{}]", waiting.join(" "));
-        Condition::not("ContainersNotInitialized", Some(message))
+        Condition::unmet("ContainersNotInitialized", Some(message))
     };
     let sandbox = Condition { status: state.sandbox == Sandbox::Ready, reason: None, message: None };
-    let own = [
+    let standard = [
         ("PodReadyToStartContainers", sandbox),
         ("Initialized", initialized),
         ("Ready", ready),
         ("ContainersReady", containers_ready),
-        ("PodScheduled", Condition::holds()),
+        ("PodScheduled", Condition::met()),
     ];
-    let why = state.failed.as_ref().filter(|_| is_evicted(state)).map(|(_, why)| why.clone());
-    let evicted = why.map(|why| {
-        let condition = Condition { status: true, reason: Some("TerminationByKubelet"), message: Some(why) };
+    let message = state.failed.as_ref().filter(|_| is_evicted(state)).map(|(_, message)| message.clone());
+    let evicted = message.map(|message| {
+        let condition = Condition { status: true, reason: Some("TerminationByKubelet"), message: Some(message) };
         ("DisruptionTarget", condition)
     });
-    let rendered = own.into_iter().chain(evicted).map(|(kind, condition)| {
-        let word = if condition.status { "True" } else { "False" };
-        let unchanged = old.iter().find(|old| old.type_ == kind && old.status == word);
+    let rendered = standard.into_iter().chain(evicted).map(|(kind, condition)| {
+        let status_text = if condition.status { "True" } else { "False" };
+        let unchanged = old.iter().find(|old| old.type_ == kind && old.status == status_text);
         let since = unchanged.and_then(|old| old.last_transition_time.as_ref()).map_or(now, |time| time.0);
-        // A patch removes what it says is null: words of an earlier state must not stay.
+        // Explicit nulls make the patch clear an earlier reason and message.
         let mut value = json!({
-            "type": kind, "status": word, "lastTransitionTime": time(since),
+            "type": kind, "status": status_text, "lastTransitionTime": time(since),
             "reason": condition.reason, "message": condition.message,
         });
         if let Some(generation) = pod.metadata.generation {

@@ -1,4 +1,4 @@
-//! Stops one container: hook, signal, and force when its time is over.
+//! Stops a container: runs the `preStop` hook, sends the stop signal, and kills it after the grace period.
 
 use super::context::Context;
 use super::model::container;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 
-/// What to stop.
+/// A request to stop a container.
 pub(crate) struct StopJob {
     pub(crate) pod: Arc<Pod>,
     pub(crate) name: String,
@@ -18,7 +18,7 @@ pub(crate) struct StopJob {
     pub(crate) grace: Duration,
 }
 
-/// Stops a container; its end is reported by whoever waits for it.
+/// Stops a container. The task that waits for the container reports its exit.
 pub(crate) async fn stop(context: Arc<Context>, job: StopJob) {
     let deadline = tokio::time::Instant::now() + job.grace;
     if let Some((_, spec)) = container(&job.pod, &job.name)
@@ -26,19 +26,25 @@ pub(crate) async fn stop(context: Arc<Context>, job: StopJob) {
     {
         let target = Target { id: &job.id, address: &job.address, ports: spec.ports.as_deref() };
         if let Err(message) = probe::hook(&*context.engine, hook, &target, job.grace).await {
-            let about = Some(job.name.as_str());
-            context.recorder.pod(&job.pod, about, true, "FailedPreStopHook", format!("PreStopHook failed: {message}"));
+            let container_name = Some(job.name.as_str());
+            context.recorder.pod(
+                &job.pod,
+                container_name,
+                true,
+                "FailedPreStopHook",
+                format!("PreStopHook failed: {message}"),
+            );
         }
     }
     context.engine.stop(&job.id);
-    // A hook that used the time up leaves a moment to react to the signal.
+    // Allow one second to handle the signal, even if the hook has used up the grace period.
     let deadline = deadline.max(tokio::time::Instant::now() + Duration::from_secs(1));
     if tokio::time::timeout_at(deadline, context.engine.wait(&job.id)).await.is_err() {
         context.engine.kill(&job.id);
     }
 }
 
-/// What a container wrote to its termination message file.
+/// Reads up to `max` bytes of a termination message file.
 pub(crate) async fn message(file: &Path, max: u64) -> String {
     let mut text = Vec::new();
     if let Ok(file) = tokio::fs::File::open(file).await {

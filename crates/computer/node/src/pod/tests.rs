@@ -1,7 +1,7 @@
-//! Plans, statuses, environments and volumes as tables.
+//! Tests of Pod plans, statuses, environments and volumes.
 
-use super::env::{Facts, References, environment, expand, service_variables};
-use super::model::{ContainerState, Ended, Phase, PodState, Sandbox};
+use super::env::{References, RuntimeInfo, environment, expand, service_variables};
+use super::model::{ContainerState, Phase, PodState, Sandbox, Terminated};
 use super::plan::{Action, Plan, crash_delay, plan};
 use super::resources::oom_score;
 use super::status::status;
@@ -34,7 +34,7 @@ fn ready(containers: &[(&str, Phase)]) -> PodState {
 }
 
 fn ended(code: i32) -> Phase {
-    Phase::Ended(Ended {
+    Phase::Terminated(Terminated {
         id: "id".into(),
         code,
         signal: None,
@@ -54,14 +54,14 @@ fn start(name: &str) -> Vec<Action> {
 }
 
 #[test]
-fn containers_start_in_order_and_again_as_the_policy_says() {
+fn containers_start_in_order_and_follow_the_restart_policy() {
     let init = pod(json!({
         "restartPolicy": "Never",
         "initContainers": [{"name": "a"}, {"name": "s", "restartPolicy": "Always"}],
         "containers": [{"name": "c"}, {"name": "d"}],
     }));
     let starting = Phase::Starting { pulled: false };
-    for (what, pod, state, actions) in [
+    for (case, pod, state, actions) in [
         ("nothing yet", &simple("Always"), PodState::default(), vec![Action::SetUp]),
         ("set up", &simple("Always"), ready(&[]), start("c")),
         ("starting", &simple("Always"), ready(&[("c", starting)]), vec![]),
@@ -80,13 +80,13 @@ fn containers_start_in_order_and_again_as_the_policy_says() {
             vec![Action::Start("c".into()), Action::Start("d".into())],
         ),
         (
-            "apps ended, the sidecar has to",
+            "sidecar stops after the apps",
             &init,
             ready(&[("a", ended(0)), ("s", running()), ("c", ended(0)), ("d", ended(0))]),
             vec![Action::Stop { name: "s".into(), grace: 30 }],
         ),
     ] {
-        assert_eq!(plan(pod, &state, at(10)).actions, actions, "{what}");
+        assert_eq!(plan(pod, &state, at(10)).actions, actions, "{case}");
     }
 }
 
@@ -102,14 +102,14 @@ fn crashes_delay_the_next_start() {
 }
 
 #[test]
-fn a_deleted_pod_stops_is_removed_and_then_deleted() {
+fn terminating_pod_is_stopped_torn_down_and_deleted() {
     let mut pod = simple("Always");
     pod.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(at(5)));
     pod.metadata.deletion_grace_period_seconds = Some(7);
     let stop = vec![Action::Stop { name: "c".into(), grace: 7 }];
     assert_eq!(plan(&pod, &ready(&[("c", running())]), at(5)).actions, stop);
     let pulling = ready(&[("c", Phase::Starting { pulled: false })]);
-    assert_eq!(plan(&pod, &pulling, at(5)).actions, [Action::CallOff("c".into())]);
+    assert_eq!(plan(&pod, &pulling, at(5)).actions, [Action::CancelStart("c".into())]);
     let creating = ready(&[("c", Phase::Starting { pulled: true })]);
     assert_eq!(plan(&pod, &creating, at(5)).actions, []);
     let mut state = ready(&[("c", ended(137))]);
@@ -124,24 +124,24 @@ fn a_deleted_pod_stops_is_removed_and_then_deleted() {
 }
 
 #[test]
-fn an_ephemeral_container_runs_once_and_decides_nothing() {
+fn ephemeral_container_runs_once_and_does_not_affect_the_pod() {
     let pod = |policy: &str| {
         let added = json!([{"name": "e", "image": "i"}]);
         pod(json!({"restartPolicy": policy, "containers": [{"name": "c"}], "ephemeralContainers": added}))
     };
     let always = pod("Always");
     let stop = |name: &str| Action::Stop { name: name.into(), grace: 30 };
-    for (what, pod, state, actions) in [
+    for (case, pod, state, actions) in [
         ("added", &always, ready(&[("c", running())]), start("e")),
         ("running", &always, ready(&[("c", running()), ("e", running())]), vec![]),
         ("failed", &always, ready(&[("c", running()), ("e", ended(1))]), vec![]),
         ("the app ended", &pod("Never"), ready(&[("c", ended(0)), ("e", running())]), vec![stop("e")]),
         ("both ended", &pod("Never"), ready(&[("c", ended(0)), ("e", ended(1))]), vec![Action::TearDown]),
     ] {
-        assert_eq!(plan(pod, &state, at(10)).actions, actions, "{what}");
+        assert_eq!(plan(pod, &state, at(10)).actions, actions, "{case}");
     }
-    for own in [Phase::Starting { pulled: true }, running(), ended(1)] {
-        let status = status(&always, &ready(&[("c", running()), ("e", own)]), "h", at(2));
+    for container in [Phase::Starting { pulled: true }, running(), ended(1)] {
+        let status = status(&always, &ready(&[("c", running()), ("e", container)]), "h", at(2));
         let is_ready = |condition: &Value| condition["type"] == "Ready" && condition["status"] == "True";
         assert!(status["conditions"].as_array().unwrap().iter().any(is_ready), "{status}");
         assert_eq!(status["phase"], "Running");
@@ -169,9 +169,9 @@ fn an_active_deadline_fails_the_pod() {
 }
 
 #[test]
-fn statuses_use_upstreams_words() {
+fn statuses_match_the_kubelet() {
     let waiting = |reason: &str| Phase::Waiting { reason: reason.into(), message: "m".into() };
-    for (what, policy, state, phase, ready_condition, current) in [
+    for (case, policy, state, phase, ready_condition, current) in [
         ("new", "Always", PodState::default(), "Pending", "False", "/waiting/reason=ContainerCreating"),
         (
             "pull",
@@ -187,25 +187,25 @@ fn statuses_use_upstreams_words() {
         ("first crash", "Always", ready(&[("c", ended(3))]), "Running", "False", "/terminated/reason=Error"),
     ] {
         let status = status(&simple(policy), &state, "10.0.2.15", at(2));
-        assert_eq!(status["phase"], phase, "{what}");
+        assert_eq!(status["phase"], phase, "{case}");
         let ready = status["conditions"].as_array().unwrap().iter().find(|c| c["type"] == "Ready").unwrap();
-        assert_eq!(ready["status"], ready_condition, "{what}");
-        // Null takes the words of an earlier state away.
-        assert_eq!(ready.get("reason").is_some_and(Value::is_null), ready_condition == "True", "{what}");
+        assert_eq!(ready["status"], ready_condition, "{case}");
+        // A null clears the previous reason.
+        assert_eq!(ready.get("reason").is_some_and(Value::is_null), ready_condition == "True", "{case}");
         let (pointer, value) = current.split_once('=').unwrap();
-        assert_eq!(status["containerStatuses"][0]["state"].pointer(pointer).unwrap(), value, "{what}");
+        assert_eq!(status["containerStatuses"][0]["state"].pointer(pointer).unwrap(), value, "{case}");
     }
     let mut state = ready(&[("c", ended(3))]);
     state.containers.get_mut("c").unwrap().failures = 3;
     let status = status(&simple("Always"), &state, "h", at(2));
-    let own = &status["containerStatuses"][0];
-    assert_eq!(own["state"]["waiting"]["reason"], "CrashLoopBackOff");
-    assert_eq!(own["state"]["waiting"]["message"], "back-off 20s restarting failed container=c pod=p_d(u)");
-    assert_eq!(own["lastState"]["terminated"]["exitCode"], 3);
+    let container = &status["containerStatuses"][0];
+    assert_eq!(container["state"]["waiting"]["reason"], "CrashLoopBackOff");
+    assert_eq!(container["state"]["waiting"]["message"], "back-off 20s restarting failed container=c pod=p_d(u)");
+    assert_eq!(container["lastState"]["terminated"]["exitCode"], 3);
 }
 
 #[test]
-fn the_class_that_the_server_gave_a_pod_stays() {
+fn qos_class_is_preserved() {
     let mut pod = simple("Always");
     let class = |pod: &Pod| status(pod, &PodState::default(), "h", at(2)).get("qosClass").cloned();
     assert_eq!(class(&pod), None);
@@ -231,19 +231,20 @@ fn the_environment_resolves_references_in_order() {
     let mut references = References::default();
     references.config_maps.insert("m".into(), Some(test_support::from_value(json!({"data": {"k": "v"}})).unwrap()));
     references.secrets.insert("s".into(), Some(test_support::from_value(json!({"data": {"k": "c2Vj"}})).unwrap()));
-    let facts = Facts { host: "h".into(), address: "1.2.3.4".into(), node: "n".into(), node_cpus: 1, node_memory: 1 };
+    let runtime_info =
+        RuntimeInfo { host: "h".into(), address: "1.2.3.4".into(), node: "n".into(), node_cpus: 1, node_memory: 1 };
     let container = &pod.spec.as_ref().unwrap().containers[0];
-    let found = environment(&pod, container, &[("X".into(), "y".into())], &references, &facts).unwrap();
+    let found = environment(&pod, container, &[("X".into(), "y".into())], &references, &runtime_info).unwrap();
     let text: Vec<String> = found.iter().map(|(name, value)| format!("{name}={value}")).collect();
     assert_eq!(text, ["X=y", "P_k=v", "A=last", "B=web", "IP=1.2.3.4", "CPU=2", "MEM=64", "S=sec"]);
-    let error = environment(&pod, container, &[], &References::default(), &facts).unwrap_err();
+    let error = environment(&pod, container, &[], &References::default(), &runtime_info).unwrap_err();
     assert_eq!(error, "configmap \"m\" not found");
     let known = [("A".to_owned(), "1".to_owned())].into();
     assert_eq!(expand("$(A) $$(A) $(B) $A $(", &known), "1 $(A) $(B) $A $(");
 }
 
 #[test]
-fn services_are_variables() {
+fn services_produce_environment_variables() {
     let service = test_support::from_value(json!({
         "metadata": {"name": "my-db"},
         "spec": {"clusterIP": "10.96.0.9", "ports": [{"name": "sql", "port": 5432}]},
@@ -262,31 +263,35 @@ fn services_are_variables() {
 }
 
 #[test]
-fn volume_files_change_in_one_step() {
+fn volume_files_are_updated_atomically() {
     let pod = pod(json!({"containers": [], "volumes": [
         {"name": "v", "configMap": {"name": "m", "items": [{"key": "k", "path": "dir/file", "mode": 0o400}]}},
     ]}));
     let volume = &pod.spec.as_ref().unwrap().volumes.as_ref().unwrap()[0];
-    let facts = Facts { host: "h".into(), address: "a".into(), node: "n".into(), node_cpus: 1, node_memory: 1 };
-    let of = |text: &str| {
+    let runtime_info =
+        RuntimeInfo { host: "h".into(), address: "a".into(), node: "n".into(), node_cpus: 1, node_memory: 1 };
+    let content_with = |text: &str| {
         let mut references = References::default();
         let map = test_support::from_value(json!({"data": {"k": text, "other": "x"}})).unwrap();
         references.config_maps.insert("m".into(), Some(map));
-        content(&pod, volume, &references, &Default::default(), &facts).unwrap()
+        content(&pod, volume, &references, &Default::default(), &runtime_info).unwrap()
     };
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("dir/file");
-    write(dir.path(), &of("one"), None).unwrap();
+    write(dir.path(), &content_with("one"), None).unwrap();
     assert_eq!(std::fs::read(&path).unwrap(), b"one");
     let first = std::fs::read_link(dir.path().join("..data")).unwrap();
-    write(dir.path(), &of("one"), None).unwrap();
+    write(dir.path(), &content_with("one"), None).unwrap();
     assert_eq!(std::fs::read_link(dir.path().join("..data")).unwrap(), first, "nothing changed");
-    write(dir.path(), &of("two"), None).unwrap();
+    write(dir.path(), &content_with("two"), None).unwrap();
     assert_eq!(std::fs::read(&path).unwrap(), b"two");
     assert!(!dir.path().join(first).exists());
     write(dir.path(), &Content::Files(vec![]), None).unwrap();
-    assert!(std::fs::symlink_metadata(dir.path().join("dir")).is_err());
-    let missing = content(&pod, volume, &References::default(), &Default::default(), &facts);
+    assert!(
+        std::fs::symlink_metadata(dir.path().join("dir"))
+            .is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
+    );
+    let missing = content(&pod, volume, &References::default(), &Default::default(), &runtime_info);
     assert_eq!(missing.unwrap_err(), "configmap \"m\" not found");
 }
 
@@ -296,12 +301,12 @@ fn a_sub_path_stays_in_its_volume() {
         assert_eq!(sub_path(good), Ok(good.into()));
     }
     for bad in ["../x", "/etc", "a/../../x"] {
-        assert!(sub_path(bad).is_err(), "{bad}");
+        assert!(sub_path(bad).unwrap_err().contains("is not a path inside a volume"), "{bad}");
     }
 }
 
 #[test]
-fn who_asked_for_the_least_is_ended_first() {
+fn oom_score_follows_qos_class_and_memory_request() {
     let score = |class: &str, priority: i32, memory: &str| {
         let requests = json!({"requests": {"memory": memory}});
         let containers = json!([{"name": "c", "image": "i", "resources": requests}]);

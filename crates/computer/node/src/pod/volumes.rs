@@ -1,7 +1,7 @@
-//! The contents of a Pod's volumes, and how they get onto the disk in one step.
+//! Computes the contents of a Pod's volumes and writes them atomically.
 
 use super::claims::Backing;
-use super::env::{Facts, References, field_value, resource_value};
+use super::env::{References, RuntimeInfo, field_value, resource_value};
 use super::host_paths::HostPath;
 use k8s_openapi::api::core::v1::{
     ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, Secret, ServiceAccountTokenProjection, Volume,
@@ -28,7 +28,7 @@ pub(crate) enum Content {
     Empty,
     /// A path of the node.
     Host(HostPath),
-    /// What is behind a claim.
+    /// The backing path of a PersistentVolumeClaim.
     Claimed(Backing),
     /// Files that the node writes.
     Files(Vec<File>),
@@ -37,7 +37,7 @@ pub(crate) enum Content {
 /// Tokens by volume and path.
 pub(crate) type Tokens = BTreeMap<(String, String), String>;
 
-/// A token that a volume needs: its volume and what it is.
+/// Returns the Pod's token projections with their volume names.
 pub(crate) fn tokens(pod: &Pod) -> Vec<(String, ServiceAccountTokenProjection)> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     volumes
@@ -49,7 +49,7 @@ pub(crate) fn tokens(pod: &Pod) -> Vec<(String, ServiceAccountTokenProjection)> 
 }
 
 /// The ConfigMaps (`false`) and Secrets (`true`) that volumes need.
-pub(crate) fn needs(pod: &Pod) -> Vec<(bool, String)> {
+pub(crate) fn referenced_objects(pod: &Pod) -> Vec<(bool, String)> {
     let mut names = Vec::new();
     for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
         names.extend(volume.config_map.iter().map(|source| (false, source.name.clone())));
@@ -63,7 +63,7 @@ pub(crate) fn needs(pod: &Pod) -> Vec<(bool, String)> {
 }
 
 /// Whether a volume's files may change while the Pod runs.
-pub(crate) fn changes(pod: &Pod) -> bool {
+pub(crate) fn needs_refresh(pod: &Pod) -> bool {
     pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(|volume| {
         volume.config_map.is_some()
             || volume.secret.is_some()
@@ -72,13 +72,13 @@ pub(crate) fn changes(pod: &Pod) -> bool {
     })
 }
 
-/// What a volume holds, or why that cannot be said.
+/// Computes the content of a volume.
 pub(crate) fn content(
     pod: &Pod,
     volume: &Volume,
     references: &References,
     tokens: &Tokens,
-    facts: &Facts,
+    runtime_info: &RuntimeInfo,
 ) -> Result<Content, String> {
     const DEFAULT_MODE: i32 = 0o644;
     if let Some(source) = &volume.config_map {
@@ -95,7 +95,8 @@ pub(crate) fn content(
     }
     if let Some(source) = &volume.downward_api {
         let mode = source.default_mode.unwrap_or(DEFAULT_MODE);
-        return downward_files(pod, source.items.as_deref().unwrap_or_default(), mode, facts).map(Content::Files);
+        return downward_files(pod, source.items.as_deref().unwrap_or_default(), mode, runtime_info)
+            .map(Content::Files);
     }
     if let Some(projected) = &volume.projected {
         let mode = projected.default_mode.unwrap_or(DEFAULT_MODE);
@@ -110,7 +111,7 @@ pub(crate) fn content(
                 files.extend(secret_files(found, &source.name, source.items.as_deref(), source.optional, mode)?);
             }
             if let Some(source) = &source.downward_api {
-                files.extend(downward_files(pod, source.items.as_deref().unwrap_or_default(), mode, facts)?);
+                files.extend(downward_files(pod, source.items.as_deref().unwrap_or_default(), mode, runtime_info)?);
             }
             if let Some(source) = &source.service_account_token {
                 let token = tokens
@@ -131,14 +132,14 @@ pub(crate) fn content(
 }
 
 fn file(path: &str, data: Vec<u8>, mode: i32) -> Result<File, String> {
-    if !is_inner(Path::new(path)) {
+    if !is_safe_relative(Path::new(path)) {
         return Err(format!("{path:?} is not a path inside a volume"));
     }
     Ok(File { path: path.to_owned(), data, mode: u32::try_from(mode).unwrap_or(0o644) & 0o777 })
 }
 
-/// Whether a path leads down only.
-pub(crate) fn is_inner(path: &Path) -> bool {
+/// Whether a path is non-empty, relative and free of `..`.
+pub(crate) fn is_safe_relative(path: &Path) -> bool {
     path.components().next().is_some() && path.components().all(|part| matches!(part, Component::Normal(_)))
 }
 
@@ -191,13 +192,18 @@ fn secret_files(
     keys(all, items, optional, mode)
 }
 
-fn downward_files(pod: &Pod, items: &[DownwardAPIVolumeFile], mode: i32, facts: &Facts) -> Result<Vec<File>, String> {
+fn downward_files(
+    pod: &Pod,
+    items: &[DownwardAPIVolumeFile],
+    mode: i32,
+    runtime_info: &RuntimeInfo,
+) -> Result<Vec<File>, String> {
     items
         .iter()
         .map(|item| {
             let value = match (&item.field_ref, &item.resource_field_ref) {
-                (Some(field), _) => field_value(pod, field, facts)?,
-                (None, Some(field)) => resource_value(pod, None, field, facts)?,
+                (Some(field), _) => field_value(pod, field, runtime_info)?,
+                (None, Some(field)) => resource_value(pod, None, field, runtime_info)?,
                 (None, None) => String::new(),
             };
             file(&item.path, value.into_bytes(), item.mode.unwrap_or(mode))
@@ -205,15 +211,15 @@ fn downward_files(pod: &Pod, items: &[DownwardAPIVolumeFile], mode: i32, facts: 
         .collect()
 }
 
-/// Makes a volume's directory what its content says. Files change all at once: they are links into
-/// a directory that is replaced by one rename. Blocking.
+/// Creates or updates a volume's directory. Files change atomically, because they are symlinks through `..data`, which
+/// is replaced by one rename. Blocks.
 pub(crate) fn write(dir: &Path, content: &Content, group: Option<u32>) -> io::Result<()> {
     match content {
         Content::Host(host) => host.prepare(),
         Content::Claimed(backing) => backing.mount(dir, group),
         Content::Empty => {
             fs::create_dir_all(dir)?;
-            // A volume is everybody's, and files in it belong to the Pod's group.
+            // An emptyDir is world-writable, and new files inherit the Pod's fsGroup.
             chown(dir, None, group)?;
             fs::set_permissions(dir, fs::Permissions::from_mode(if group.is_some() { 0o2777 } else { 0o777 }))
         }
@@ -286,9 +292,9 @@ fn count(dir: &Path) -> io::Result<usize> {
     Ok(total)
 }
 
-/// The part of a volume that a mount asks for. The container's shim looks for it, when nobody can exchange it any more.
+/// Validates a `subPath`. The shim resolves it at mount time, which prevents symlink races.
 pub(crate) fn sub_path(sub: &str) -> Result<PathBuf, String> {
-    if sub.is_empty() || is_inner(Path::new(sub)) {
+    if sub.is_empty() || is_safe_relative(Path::new(sub)) {
         Ok(PathBuf::from(sub))
     } else {
         Err(format!("{sub:?} is not a path inside a volume"))

@@ -1,5 +1,4 @@
-//! One Pod's worker: carries out what the plan says, takes in what its tasks report, and keeps the
-//! Pod's status written.
+//! The worker of one Pod: executes its plan, handles the reports of its tasks and writes its status.
 
 mod reports;
 
@@ -9,7 +8,7 @@ use super::model::{ContainerState, Phase, PodState, Role, Sandbox, container, co
 use super::plan::{Action, EVICTED, is_finished, is_terminating, plan, retry_delay};
 use super::sandbox::{self, PodSandbox, SandboxTokens};
 use super::start::{self, Job};
-use super::status::{first_reason, status};
+use super::status::{status, waiting_reason};
 use super::stop::{self, StopJob};
 use super::views::{ContainerView, PodView};
 use super::{probe, start::address};
@@ -25,18 +24,17 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
-/// What is wanted of a Pod.
+/// The desired state of a Pod.
 #[derive(Clone, Debug)]
 pub(crate) struct Desired {
     /// The object, as last seen.
     pub(crate) pod: Arc<Pod>,
-    /// It is gone from the API server.
+    /// Whether the object has been removed from the API server.
     pub(crate) gone: bool,
-    /// It has to end for what it takes of the node, and why.
+    /// The eviction message, if the Pod must be evicted.
     pub(crate) evicted: Option<String>,
 }
 
-/// Which probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProbeKind {
     Startup,
@@ -44,14 +42,14 @@ pub(crate) enum ProbeKind {
     Readiness,
 }
 
-/// What a Pod's task tells its worker.
+/// A message from one of a Pod's tasks to its worker.
 #[derive(Debug)]
 pub(crate) enum Report {
-    /// Network and volumes are there, or not.
+    /// Sandbox setup has finished.
     SetUp(Result<PodSandbox, String>),
-    /// Network and volumes are gone.
+    /// The sandbox has been removed.
     TornDown,
-    /// Files of the volumes were made anew.
+    /// The files of the volumes have been refreshed.
     Refreshed,
     Pulled {
         name: String,
@@ -62,18 +60,18 @@ pub(crate) enum Report {
         id: String,
         at: Timestamp,
     },
-    /// It never ran, for a reason that may pass.
+    /// Pulling or configuring the container failed. It stays waiting and is retried.
     StartFailed {
         name: String,
         reason: &'static str,
         message: String,
     },
-    /// Its process could not be started: it counts as ended.
+    /// The process could not be started, which counts as a termination.
     NotStarted {
         name: String,
         message: String,
     },
-    CalledOff {
+    Cancelled {
         name: String,
     },
     Exited {
@@ -99,20 +97,19 @@ struct Worker {
     tokens: SandboxTokens,
     tasks: JoinSet<()>,
     reports: mpsc::Sender<Report>,
-    call_offs: BTreeMap<String, Arc<Notify>>,
+    cancellations: BTreeMap<String, Arc<Notify>>,
     probes: BTreeMap<String, Vec<(ProbeKind, AbortHandle)>>,
     written: Option<Value>,
-    /// The Pod had ended before this worker began.
-    settled: bool,
+    /// Whether the Pod was in a terminal phase before this worker started.
+    already_terminal: bool,
     refresh_at: Timestamp,
 }
 
-/// Runs a Pod until its object is gone, which a finalizer may hold for long after the Pod's end. Dropping the future
-/// aborts its tasks.
+/// Runs a Pod until its object is removed, which a finalizer can delay. Dropping the future aborts the Pod's tasks.
 pub(crate) async fn run(context: Arc<Context>, mut desired: watch::Receiver<Desired>) {
     let pod = desired.borrow_and_update().pod.clone();
     let (reports, mut inbox) = mpsc::channel(context.options.reports);
-    let settled =
+    let already_terminal =
         matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"));
     let now = Timestamp::now();
     let mut worker = Worker {
@@ -124,35 +121,35 @@ pub(crate) async fn run(context: Arc<Context>, mut desired: watch::Receiver<Desi
         tokens: SandboxTokens::default(),
         tasks: JoinSet::new(),
         reports,
-        call_offs: BTreeMap::new(),
+        cancellations: BTreeMap::new(),
         probes: BTreeMap::new(),
         written: None,
-        settled,
+        already_terminal,
     };
     worker.state.accepted_at =
         Some(worker.pod.status.as_ref().and_then(|status| status.start_time.as_ref()).map_or(now, |time| time.0));
-    if settled {
+    if already_terminal {
         worker.state.sandbox = Sandbox::Removed;
-        // Nothing of it is to be run again.
+        // Prevent its containers from running again.
         worker.state.failed = Some((String::new(), String::new()));
     }
     loop {
-        let wake_at = worker.act(Timestamp::now()).await;
+        let wake_at = worker.reconcile(Timestamp::now()).await;
         if worker.state.deleted && worker.state.gone {
             break;
         }
         worker.publish();
-        let retry = !worker.write().await;
+        let retry = !worker.write_status().await;
         let now = Timestamp::now();
         let mut until = wake_at.map_or(Duration::from_secs(3600), |at| unsigned(at.duration_since(now)));
         if retry {
             until = until.min(worker.context.options.retry);
         }
-        if worker.state.sandbox == Sandbox::Ready && super::volumes::changes(&worker.pod) {
+        if worker.state.sandbox == Sandbox::Ready && super::volumes::needs_refresh(&worker.pod) {
             until = until.min(unsigned(worker.refresh_at.duration_since(now)));
         }
         tokio::select! {
-            Some(report) = inbox.recv() => worker.take(report, Timestamp::now()),
+            Some(report) = inbox.recv() => worker.handle_report(report, Timestamp::now()),
             changed = desired.changed() => {
                 if changed.is_err() {
                     break;
@@ -160,20 +157,20 @@ pub(crate) async fn run(context: Arc<Context>, mut desired: watch::Receiver<Desi
                 let next = desired.borrow_and_update().clone();
                 worker.pod = next.pod;
                 worker.state.gone |= next.gone;
-                if let Some(why) = next.evicted {
-                    worker.evict(why);
+                if let Some(message) = next.evicted {
+                    worker.evict(message);
                 }
             }
             Some(_) = worker.tasks.join_next() => {}
             () = tokio::time::sleep(until.max(Duration::from_millis(1))) => worker.tick(Timestamp::now()),
         }
-        // Whatever else is there already is part of the same step.
+        // Handle all queued reports before reconciling.
         while let Ok(report) = inbox.try_recv() {
-            worker.take(report, Timestamp::now());
+            worker.handle_report(report, Timestamp::now());
         }
     }
     worker.tasks.shutdown().await;
-    worker.forget().await;
+    worker.clean_up().await;
 }
 
 fn signed(duration: Duration) -> SignedDuration {
@@ -189,17 +186,17 @@ impl Worker {
         self.pod.metadata.uid.clone().unwrap_or_default()
     }
 
-    fn own(&mut self, name: &str) -> &mut ContainerState {
+    fn container_mut(&mut self, name: &str) -> &mut ContainerState {
         self.state.containers.entry(name.to_owned()).or_default()
     }
 
-    /// Carries out the plan until it asks for nothing more; returns when to look again.
-    async fn act(&mut self, now: Timestamp) -> Option<Timestamp> {
-        // Every action changes the state that the plan is made from; the bound is a safety net.
+    /// Executes plans until no action is left. Returns when to reconcile again.
+    async fn reconcile(&mut self, now: Timestamp) -> Option<Timestamp> {
+        // Each action changes the state, so this converges. The bound guards against bugs.
         for _ in 0..64 {
             let plan = plan(&self.pod, &self.state, now);
             if plan.actions.is_empty() {
-                return self.pulls_wake(plan.wake_at);
+                return self.next_wake(plan.wake_at);
             }
             for action in plan.actions {
                 self.perform(action).await;
@@ -208,14 +205,15 @@ impl Worker {
         Some(now + signed(self.context.options.retry))
     }
 
-    /// A failed pull shows as such for a moment, and then that it will be tried again.
-    fn pulls_wake(&self, wake_at: Option<Timestamp>) -> Option<Timestamp> {
-        let failed = self
-            .state
-            .containers
-            .values()
-            .filter(|own| matches!(&own.phase, Phase::Waiting { reason, .. } if reason == "ErrImagePull"));
-        let soonest = failed.filter_map(|own| Some(own.retry_at? - retry_delay(own.failures) + PULL_ERROR_SHOWN)).min();
+    /// Returns the earlier of `wake_at` and the next transition from `ErrImagePull` to `ImagePullBackOff`.
+    fn next_wake(&self, wake_at: Option<Timestamp>) -> Option<Timestamp> {
+        let failed =
+            self.state.containers.values().filter(
+                |observed| matches!(&observed.phase, Phase::Waiting { reason, .. } if reason == "ErrImagePull"),
+            );
+        let soonest = failed
+            .filter_map(|observed| Some(observed.retry_at? - retry_delay(observed.failures) + PULL_ERROR_DURATION))
+            .min();
         match (wake_at, soonest) {
             (Some(a), Some(b)) => Some(a.min(b)),
             (a, b) => a.or(b),
@@ -223,11 +221,11 @@ impl Worker {
     }
 
     fn tick(&mut self, now: Timestamp) {
-        for (name, own) in &mut self.state.containers {
-            let Some(retry_at) = own.retry_at else { continue };
-            if let Phase::Waiting { reason, message } = &mut own.phase
+        for (name, observed) in &mut self.state.containers {
+            let Some(retry_at) = observed.retry_at else { continue };
+            if let Phase::Waiting { reason, message } = &mut observed.phase
                 && reason == "ErrImagePull"
-                && now >= retry_at - retry_delay(own.failures) + PULL_ERROR_SHOWN
+                && now >= retry_at - retry_delay(observed.failures) + PULL_ERROR_DURATION
             {
                 let image = container(&self.pod, name).and_then(|(_, spec)| spec.image.clone()).unwrap_or_default();
                 *reason = "ImagePullBackOff".into();
@@ -238,7 +236,7 @@ impl Worker {
         }
         if now >= self.refresh_at {
             self.refresh_at = now + signed(self.context.options.refresh);
-            if self.state.sandbox == Sandbox::Ready && super::volumes::changes(&self.pod) {
+            if self.state.sandbox == Sandbox::Ready && super::volumes::needs_refresh(&self.pod) {
                 let (context, pod, reports) = (self.context.clone(), self.pod.clone(), self.reports.clone());
                 let (tokens, address) = (self.tokens.clone(), self.state.address);
                 self.spawn(async move {
@@ -251,7 +249,7 @@ impl Worker {
         }
     }
 
-    /// Every task of one type, so that what is behind a task is built once.
+    /// Spawns a task. Boxing avoids instantiating tokio's task code for each future type.
     fn spawn(&mut self, work: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         self.tasks.spawn(work.boxed())
     }
@@ -259,15 +257,15 @@ impl Worker {
     async fn perform(&mut self, action: Action) {
         match action {
             Action::SetUp => {
-                self.state.sandbox = Sandbox::Making;
+                self.state.sandbox = Sandbox::Creating;
                 let (context, pod, reports) = (self.context.clone(), self.pod.clone(), self.reports.clone());
                 let tokens = self.tokens.clone();
                 self.spawn(async move {
-                    let made = sandbox::set_up(&context, &pod, &tokens).await;
-                    if let Err(message) = &made {
+                    let result = sandbox::set_up(&context, &pod, &tokens).await;
+                    if let Err(message) = &result {
                         context.recorder.pod(&pod, None, true, "FailedMount", message.clone());
                     }
-                    let _ = reports.send(Report::SetUp(made)).await;
+                    let _ = reports.send(Report::SetUp(result)).await;
                 });
             }
             Action::Start(name) => self.start(name),
@@ -276,12 +274,12 @@ impl Worker {
                 self.context.recorder.pod(&self.pod, Some(&name), false, "Killing", text);
                 self.stop(&name, grace);
             }
-            Action::CallOff(name) => {
-                if let Some(call_off) = self.call_offs.get(&name) {
-                    call_off.notify_one();
+            Action::CancelStart(name) => {
+                if let Some(cancel) = self.cancellations.get(&name) {
+                    cancel.notify_one();
                 }
-                // The start reports how it ended; until then it cannot be called off again.
-                self.own(&name).phase = Phase::Starting { pulled: true };
+                // Prevent a second cancellation until the start task has reported.
+                self.container_mut(&name).phase = Phase::Starting { pulled: true };
             }
             Action::TearDown => {
                 self.state.sandbox = Sandbox::Removing;
@@ -300,35 +298,35 @@ impl Worker {
         }
     }
 
-    /// Ends the Pod for good, unless it ends anyway.
-    fn evict(&mut self, why: String) {
+    /// Marks the Pod as evicted, unless it is already terminating or finished.
+    fn evict(&mut self, message: String) {
         if !is_terminating(&self.pod, &self.state) && !is_finished(&self.pod, &self.state) {
-            self.context.recorder.pod(&self.pod, None, true, EVICTED, why.clone());
-            self.state.failed = Some((EVICTED.to_owned(), why));
+            self.context.recorder.pod(&self.pod, None, true, EVICTED, message.clone());
+            self.state.failed = Some((EVICTED.to_owned(), message));
         }
     }
 
     fn start(&mut self, name: String) {
-        let own = self.own(&name);
-        if let Phase::Ended(ended) = &own.phase {
-            own.last = Some(ended.clone());
-            own.restarts = own.restarts.saturating_add(1);
+        let observed = self.container_mut(&name);
+        if let Phase::Terminated(ended) = &observed.phase {
+            observed.last = Some(ended.clone());
+            observed.restarts = observed.restarts.saturating_add(1);
         }
-        own.phase = Phase::Starting { pulled: false };
-        own.retry_at = None;
-        let attempt = own.restarts;
-        let call_off = Arc::new(Notify::new());
-        self.call_offs.insert(name.clone(), call_off.clone());
-        let job = Job { pod: self.pod.clone(), name, attempt, sandbox: self.sandbox.clone(), call_off };
+        observed.phase = Phase::Starting { pulled: false };
+        observed.retry_at = None;
+        let attempt = observed.restarts;
+        let cancel = Arc::new(Notify::new());
+        self.cancellations.insert(name.clone(), cancel.clone());
+        let job = Job { pod: self.pod.clone(), name, attempt, sandbox: self.sandbox.clone(), cancel };
         self.spawn(start::start(self.context.clone(), job, self.reports.clone()));
     }
 
     fn stop(&mut self, name: &str, grace: i64) {
-        let Phase::Running { id, stopping, .. } = &mut self.own(name).phase else { return };
+        let Phase::Running { id, stopping, .. } = &mut self.container_mut(name).phase else { return };
         *stopping = true;
         let id = id.clone();
-        // It may serve until its end, and says so.
-        self.end_probes(name, |kind| kind != ProbeKind::Readiness);
+        // A stopping container may still serve traffic, so its readiness probe continues.
+        self.abort_probes(name, |kind| kind != ProbeKind::Readiness);
         let job = StopJob {
             pod: self.pod.clone(),
             name: name.to_owned(),
@@ -339,9 +337,9 @@ impl Worker {
         self.spawn(stop::stop(self.context.clone(), job));
     }
 
-    fn end_probes(&mut self, name: &str, of: impl Fn(ProbeKind) -> bool) {
+    fn abort_probes(&mut self, name: &str, filter: impl Fn(ProbeKind) -> bool) {
         let probes = self.probes.entry(name.to_owned()).or_default();
-        for (_, probe) in probes.extract_if(.., |(kind, _)| of(*kind)) {
+        for (_, probe) in probes.extract_if(.., |(kind, _)| filter(*kind)) {
             probe.abort();
         }
     }
@@ -376,41 +374,48 @@ impl Worker {
         self.probes.entry(name.to_owned()).or_default().extend(started);
     }
 
-    /// Shows others which containers there are.
+    /// Publishes the state of the containers for logs, exec and attach.
     fn publish(&self) {
         let metadata = &self.pod.metadata;
         let view = |role, spec: &k8s_openapi::api::core::v1::Container| {
-            let own = self.state.container(&spec.name);
-            let id = match &own.phase {
+            let observed = self.state.container(&spec.name);
+            let id = match &observed.phase {
                 Phase::Running { id, .. } => Some(id.clone()),
                 _ => None,
             };
-            let begun = id.is_some() || own.last.is_some() || matches!(own.phase, Phase::Ended(_));
-            // While the next one is only being started, the newest log is that of the one before.
-            let starting = matches!(own.phase, Phase::Starting { .. }) && own.restarts > 0;
-            let attempt = if starting { own.restarts - 1 } else { own.restarts };
-            let reason = if let Phase::Waiting { reason, .. } = &own.phase { reason } else { "" };
-            let waits = first_reason(&self.pod, &self.state, role, reason);
-            ContainerView { id, attempt, begun, waits, tty: spec.tty == Some(true), stdin: spec.stdin == Some(true) }
+            let has_started = id.is_some() || observed.last.is_some() || matches!(observed.phase, Phase::Terminated(_));
+            // During a restart, the newest log belongs to the previous attempt.
+            let starting = matches!(observed.phase, Phase::Starting { .. }) && observed.restarts > 0;
+            let attempt = if starting { observed.restarts - 1 } else { observed.restarts };
+            let reason = if let Phase::Waiting { reason, .. } = &observed.phase { reason } else { "" };
+            let waiting_reason = waiting_reason(&self.pod, &self.state, role, reason);
+            ContainerView {
+                id,
+                attempt,
+                has_started,
+                waiting_reason,
+                tty: spec.tty == Some(true),
+                stdin: spec.stdin == Some(true),
+            }
         };
-        let own = containers(&self.pod).map(|(role, spec)| (spec.name.clone(), view(role, spec)));
+        let regular = containers(&self.pod).map(|(role, spec)| (spec.name.clone(), view(role, spec)));
         let added = ephemeral(&self.pod).map(|spec| (spec.name.clone(), view(Role::Ephemeral, &as_container(spec))));
         let view = PodView {
             namespace: metadata.namespace.clone().unwrap_or_default(),
             name: metadata.name.clone().unwrap_or_default(),
             namespace_file: self.sandbox.network.as_ref().map(|network| network.namespace.clone()),
-            containers: own.chain(added).collect(),
+            containers: regular.chain(added).collect(),
         };
         self.context.views.set(&self.uid(), view);
     }
 
-    /// Writes the status if it is not what was last written; false when that failed.
-    async fn write(&mut self) -> bool {
-        if self.settled || self.state.gone {
+    /// Writes the status if it has changed. Returns false if the write must be retried.
+    async fn write_status(&mut self) -> bool {
+        if self.already_terminal || self.state.gone {
             return true;
         }
         let status = status(&self.pod, &self.state, &self.context.host, Timestamp::now());
-        // Times of conditions alone are no news.
+        // Ignore changes that affect only transition times.
         if self.written.as_ref().is_some_and(|written| without_times(written) == without_times(&status)) {
             return true;
         }
@@ -425,26 +430,26 @@ impl Worker {
                 true
             }
             Err(error) if error.is_not_found() || error.is_conflict() => {
-                // The watch will tell what became of it.
-                tracing::debug!(pod = name, error = runtime::error_chain(&error), "the status was not taken");
+                // The watch will deliver the deletion or replacement.
+                tracing::debug!(pod = name, error = runtime::error_chain(&error), "the status update was rejected");
                 !error.is_conflict()
             }
             Err(error) => {
                 tracing::warn!(pod = name, error = runtime::error_chain(&error), "cannot write a Pod's status");
-                // What breaks a rule would break it again.
+                // Retrying an invalid status would fail again.
                 error.is_invalid()
             }
         }
     }
 
-    /// Deletes the object once its last status is written: who holds it by a finalizer may wait for that. What fails is
-    /// tried again later, unless the watch tells that the object is gone.
+    /// Writes the final status, which a finalizer's controller may need, and then deletes the object. Failures are
+    /// retried until the watch reports the deletion.
     async fn delete(&mut self) {
-        self.state.deleted = self.state.gone || (self.write().await && self.delete_object().await);
+        self.state.deleted = self.state.gone || (self.write_status().await && self.delete_object().await);
         self.state.delete_at = Some(Timestamp::now() + signed(self.context.options.retry));
     }
 
-    /// False when that failed.
+    /// Returns false if the request must be retried.
     async fn delete_object(&self) -> bool {
         let metadata = &self.pod.metadata;
         let options = DeleteOptions::of_uid(self.uid()).with_grace_period(0);
@@ -460,8 +465,8 @@ impl Worker {
         }
     }
 
-    /// Removes what the node still has of the Pod.
-    async fn forget(&mut self) {
+    /// Removes the Pod's sandbox, logs and directory.
+    async fn clean_up(&mut self) {
         let uid = self.uid();
         self.context.views.remove(&uid);
         sandbox::tear_down(&self.context, &uid, std::mem::take(&mut self.sandbox)).await;
@@ -482,7 +487,7 @@ impl Worker {
 }
 
 /// How long a failed pull shows as `ErrImagePull`.
-const PULL_ERROR_SHOWN: SignedDuration = SignedDuration::from_secs(2);
+const PULL_ERROR_DURATION: SignedDuration = SignedDuration::from_secs(2);
 
 fn without_times(status: &Value) -> Value {
     let mut status = status.clone();

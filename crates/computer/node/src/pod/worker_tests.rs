@@ -1,4 +1,4 @@
-//! A Pod's whole life against a fake engine and a fake API server.
+//! Tests the Pod lifecycle against a fake engine and a fake API server.
 
 use super::context::{Context, PodOptions};
 use super::engine::Engine;
@@ -23,68 +23,68 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Remembers the newest status and whether the Pod was deleted.
+/// Records the latest status and whether the Pod was deleted.
 #[derive(Default)]
-struct Api {
+struct FakeApi {
     status: Mutex<Value>,
-    /// So many writes of a status fail.
+    /// Number of status writes to fail.
     failures: AtomicU32,
     deleted: watch::Sender<bool>,
     seen: watch::Sender<Value>,
 }
 
 #[async_trait]
-impl Transport for Api {
+impl Transport for FakeApi {
     async fn send(&self, request: http::Request<Bytes>) -> Result<http::Response<Body>, BoxError> {
         let path = request.uri().path().to_owned();
-        let mut answer = json!({"metadata": {"name": "x"}});
+        let mut response = json!({"metadata": {"name": "x"}});
         let mut code = http::StatusCode::OK;
-        let less = |left: u32| left.checked_sub(1);
+        let decrement = |left: u32| left.checked_sub(1);
         if !path.ends_with("/pods/p/status") {
             if path.ends_with("/pods/p") && request.method() == http::Method::DELETE {
                 self.deleted.send_replace(true);
             }
-        } else if self.failures.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok() {
+        } else if self.failures.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok() {
             code = http::StatusCode::INTERNAL_SERVER_ERROR;
         } else {
             let patch: Value = serde_json::from_slice(request.body())?;
             *self.status.lock().unwrap() = patch["status"].clone();
             self.seen.send_replace(patch["status"].clone());
-            answer = json!({"metadata": {"name": "p"}, "status": patch["status"]});
+            response = json!({"metadata": {"name": "p"}, "status": patch["status"]});
         }
-        let body = Full::new(Bytes::from(answer.to_string())).map_err(|never| match never {});
+        let body = Full::new(Bytes::from(response.to_string())).map_err(|never| match never {});
         Ok(http::Response::builder().status(code).body(Body::new(body))?)
     }
 }
 
-/// Containers that end when they are told to.
+/// An engine whose containers exit on request.
 #[derive(Default)]
-struct Fake {
-    ends: Mutex<HashMap<String, watch::Sender<Option<i32>>>>,
+struct FakeEngine {
+    exit_codes: Mutex<HashMap<String, watch::Sender<Option<i32>>>>,
     started: watch::Sender<u32>,
     /// IPC and PID namespaces that the newest container joined.
     joined: Mutex<[Option<PathBuf>; 2]>,
-    /// Whether there is a container that holds the processes of a Pod.
-    paused: watch::Sender<bool>,
-    missing: bool,
-    /// Containers do not end when they are told to.
-    deaf: AtomicBool,
+    /// Whether a pause container is running.
+    pause_running: watch::Sender<bool>,
+    image_missing: bool,
+    /// Whether containers ignore the stop signal.
+    ignores_stop: AtomicBool,
 }
 
-impl Fake {
-    fn end(&self, id: &str, code: i32) {
-        self.ends.lock().unwrap()[id].send_replace(Some(code));
+impl FakeEngine {
+    fn exit(&self, id: &str, code: i32) {
+        self.exit_codes.lock().unwrap()[id].send_replace(Some(code));
     }
 }
 
 #[async_trait]
-impl Engine for Fake {
+impl Engine for FakeEngine {
     async fn find_image(&self, _: &str) -> Result<Option<PreparedImage>, String> {
         Ok(None)
     }
 
     async fn pull_image(&self, _: &str, _: Vec<RegistryAuth>, _: Warn<'_>) -> Result<PreparedImage, String> {
-        if self.missing {
+        if self.image_missing {
             return Err("not there".into());
         }
         Ok(PreparedImage {
@@ -103,12 +103,12 @@ impl Engine for Fake {
             *count += 1;
             id = count.to_string();
         });
-        self.ends.lock().unwrap().insert(id.clone(), watch::Sender::new(None));
+        self.exit_codes.lock().unwrap().insert(id.clone(), watch::Sender::new(None));
         Ok(Started { id, pid: 1 })
     }
 
     async fn pause(&self, _: String, _: Option<PathBuf>, _: PathBuf) -> Result<String, String> {
-        self.paused.send_replace(true);
+        self.pause_running.send_replace(true);
         Ok("pause".into())
     }
 
@@ -116,29 +116,29 @@ impl Engine for Fake {
         Ok(format!("{id}/{kind}").into())
     }
 
-    fn written(&self, _: &str) -> Option<PathBuf> {
+    fn writable_layer(&self, _: &str) -> Option<PathBuf> {
         None
     }
 
     async fn wait(&self, id: &str) -> Option<ExitStatus> {
-        let mut end = self.ends.lock().unwrap().get(id)?.subscribe();
-        let code = (*end.wait_for(Option::is_some).await.ok()?)?;
+        let mut exit = self.exit_codes.lock().unwrap().get(id)?.subscribe();
+        let code = (*exit.wait_for(Option::is_some).await.ok()?)?;
         Some(ExitStatus { code, signal: None, oom_killed: false, finished_at: Timestamp::now() })
     }
 
     fn stop(&self, id: &str) {
-        if !self.deaf.load(Ordering::Relaxed) {
-            self.end(id, 143);
+        if !self.ignores_stop.load(Ordering::Relaxed) {
+            self.exit(id, 143);
         }
     }
 
     fn kill(&self, id: &str) {
-        self.end(id, 137);
+        self.exit(id, 137);
     }
 
     async fn remove(&self, id: &str) {
         if id == "pause" {
-            self.paused.send_replace(false);
+            self.pause_running.send_replace(false);
         }
     }
 
@@ -147,9 +147,9 @@ impl Engine for Fake {
     }
 }
 
-struct Stack {
-    api: Arc<Api>,
-    engine: Arc<Fake>,
+struct Harness {
+    api: Arc<FakeApi>,
+    engine: Arc<FakeEngine>,
     desired: watch::Sender<Desired>,
     task: tokio::task::JoinHandle<()>,
     dir: tempfile::TempDir,
@@ -159,9 +159,9 @@ fn pod(spec: Value) -> Pod {
     test_support::from_value(json!({"metadata": {"name": "p", "namespace": "d", "uid": "u"}, "spec": spec})).unwrap()
 }
 
-fn stack(spec: Value, missing: bool) -> Stack {
-    let api = Arc::new(Api::default());
-    let engine = Arc::new(Fake { missing, ..Fake::default() });
+fn harness(spec: Value, image_missing: bool) -> Harness {
+    let api = Arc::new(FakeApi::default());
+    let engine = Arc::new(FakeEngine { image_missing, ..FakeEngine::default() });
     let dir = tempfile::tempdir().unwrap();
     let client = Client::new(api.clone(), "c");
     let (recorder, events) = recorder(client.clone(), "n".into(), EventOptions::default());
@@ -186,32 +186,32 @@ fn stack(spec: Value, missing: bool) -> Stack {
     };
     let (desired, receiver) = watch::channel(Desired { pod: Arc::new(pod(spec)), gone: false, evicted: None });
     let task = tokio::spawn(run(Arc::new(context), receiver));
-    Stack { api, engine, desired, task, dir }
+    Harness { api, engine, desired, task, dir }
 }
 
-const LIMIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-impl Stack {
-    async fn status(&self, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
+impl Harness {
+    async fn status(&self, description: &str, predicate: impl Fn(&Value) -> bool) -> Value {
         let mut seen = self.api.seen.subscribe();
-        match tokio::time::timeout(LIMIT, seen.wait_for(|status| holds(status))).await {
+        match tokio::time::timeout(TIMEOUT, seen.wait_for(|status| predicate(status))).await {
             Ok(status) => status.unwrap().clone(),
-            Err(_) => panic!("{what} was not seen; last: {}", self.api.status.lock().unwrap()),
+            Err(_) => panic!("{description} was not seen; last: {}", self.api.status.lock().unwrap()),
         }
     }
 
-    fn change(&self, how: impl FnOnce(&mut Pod)) {
-        self.desired.send_modify(|desired| how(Arc::make_mut(&mut desired.pod)));
+    fn change(&self, edit: impl FnOnce(&mut Pod)) {
+        self.desired.send_modify(|desired| edit(Arc::make_mut(&mut desired.pod)));
     }
 
     async fn deleted(&self) {
         let mut deleted = self.api.deleted.subscribe();
-        tokio::time::timeout(LIMIT, deleted.wait_for(|deleted| *deleted)).await.unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, deleted.wait_for(|deleted| *deleted)).await.unwrap().unwrap();
     }
 
     async fn started(&self, count: u32) {
         let mut started = self.engine.started.subscribe();
-        tokio::time::timeout(LIMIT, started.wait_for(|now| *now >= count)).await.unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, started.wait_for(|now| *now >= count)).await.unwrap().unwrap();
     }
 }
 
@@ -224,67 +224,67 @@ fn simple(policy: &str) -> Value {
 
 #[tokio::test]
 async fn a_pod_runs_restarts_and_is_deleted() {
-    let stack = stack(simple("Always"), false);
-    let status = stack.status("Ready", |status| status["phase"] == "Running").await;
+    let harness = harness(simple("Always"), false);
+    let status = harness.status("Ready", |status| status["phase"] == "Running").await;
     assert_eq!(status["containerStatuses"][0]["ready"], true);
     assert_eq!(status["containerStatuses"][0]["imageID"], "sha256:1");
-    assert!(stack.dir.path().join("pods/u/volumes/v").is_dir());
-    stack.engine.end("1", 3);
-    stack.started(2).await;
-    let status = stack
+    assert!(harness.dir.path().join("pods/u/volumes/v").is_dir());
+    harness.engine.exit("1", 3);
+    harness.started(2).await;
+    let status = harness
         .status("the restart", |status| {
-            let own = &status["containerStatuses"][0];
-            own["restartCount"] == 1 && own["state"]["running"].is_object()
+            let container = &status["containerStatuses"][0];
+            container["restartCount"] == 1 && container["state"]["running"].is_object()
         })
         .await;
     assert_eq!(status["containerStatuses"][0]["lastState"]["terminated"]["exitCode"], 3);
-    stack.engine.end("2", 4);
-    stack
+    harness.engine.exit("2", 4);
+    harness
         .status("CrashLoopBackOff", |status| {
             status["containerStatuses"][0]["state"]["waiting"]["reason"] == "CrashLoopBackOff"
         })
         .await;
-    stack.change(|pod| pod.metadata.deletion_timestamp = Some(Time(Timestamp::now())));
-    stack.deleted().await;
-    stack.desired.send_modify(|desired| desired.gone = true);
-    tokio::time::timeout(LIMIT, stack.task).await.unwrap().unwrap();
-    assert!(!stack.dir.path().join("pods/u").exists());
+    harness.change(|pod| pod.metadata.deletion_timestamp = Some(Time(Timestamp::now())));
+    harness.deleted().await;
+    harness.desired.send_modify(|desired| desired.gone = true);
+    tokio::time::timeout(TIMEOUT, harness.task).await.unwrap().unwrap();
+    assert!(!harness.dir.path().join("pods/u").exists());
 }
 
 #[tokio::test]
-async fn a_pod_that_a_finalizer_holds_says_how_it_ended() {
-    let stack = stack(simple("Never"), false);
-    stack.status("Running", |status| status["phase"] == "Running").await;
-    stack.api.failures.store(20, Ordering::Relaxed);
-    stack.change(|pod| pod.metadata.deletion_timestamp = Some(Time(Timestamp::now())));
-    stack.deleted().await;
-    assert_eq!(stack.api.status.lock().unwrap()["phase"], "Failed");
-    // What changes while it is held is not lost.
-    stack.change(|pod| pod.metadata.generation = Some(2));
-    stack.status("the change", |status| status["observedGeneration"] == 2).await;
-    stack.desired.send_modify(|desired| desired.gone = true);
-    tokio::time::timeout(LIMIT, stack.task).await.unwrap().unwrap();
+async fn final_status_is_written_before_deletion() {
+    let harness = harness(simple("Never"), false);
+    harness.status("Running", |status| status["phase"] == "Running").await;
+    harness.api.failures.store(20, Ordering::Relaxed);
+    harness.change(|pod| pod.metadata.deletion_timestamp = Some(Time(Timestamp::now())));
+    harness.deleted().await;
+    assert_eq!(harness.api.status.lock().unwrap()["phase"], "Failed");
+    // The worker still handles updates while a finalizer holds the Pod.
+    harness.change(|pod| pod.metadata.generation = Some(2));
+    harness.status("the change", |status| status["observedGeneration"] == 2).await;
+    harness.desired.send_modify(|desired| desired.gone = true);
+    tokio::time::timeout(TIMEOUT, harness.task).await.unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn a_pod_that_is_to_run_once_succeeds_or_fails() {
+async fn exit_code_sets_the_phase_without_restarts() {
     for (code, phase) in [(0, "Succeeded"), (1, "Failed")] {
-        let stack = stack(simple("Never"), false);
-        stack.status("Running", |status| status["phase"] == "Running").await;
-        stack.engine.end("1", code);
-        let status = stack.status(phase, |status| status["phase"] == phase).await;
+        let harness = harness(simple("Never"), false);
+        harness.status("Running", |status| status["phase"] == "Running").await;
+        harness.engine.exit("1", code);
+        let status = harness.status(phase, |status| status["phase"] == phase).await;
         assert_eq!(status["containerStatuses"][0]["state"]["terminated"]["exitCode"], code);
-        // Deleted without grace: the object is gone, and so is everything here.
-        stack.desired.send_modify(|desired| desired.gone = true);
-        tokio::time::timeout(LIMIT, stack.task).await.unwrap().unwrap();
-        assert!(!*stack.api.deleted.borrow());
+        // After a forced deletion, the worker exits without sending its own delete request.
+        harness.desired.send_modify(|desired| desired.gone = true);
+        tokio::time::timeout(TIMEOUT, harness.task).await.unwrap().unwrap();
+        assert!(!*harness.api.deleted.borrow());
     }
 }
 
 #[tokio::test]
-async fn a_container_is_added_to_look_into_a_running_pod() {
-    let stack = stack(simple("Always"), false);
-    stack.status("Running", |status| status["phase"] == "Running").await;
+async fn ephemeral_container_joins_its_target() {
+    let harness = harness(simple("Always"), false);
+    harness.status("Running", |status| status["phase"] == "Running").await;
     for (id, added, joined) in [
         ("2", json!([{"name": "a", "image": "i"}]), [None, None]),
         (
@@ -295,76 +295,77 @@ async fn a_container_is_added_to_look_into_a_running_pod() {
     ] {
         let mut spec = simple("Always");
         spec["ephemeralContainers"] = added.clone();
-        stack.desired.send_modify(|desired| desired.pod = Arc::new(pod(spec)));
+        harness.desired.send_modify(|desired| desired.pod = Arc::new(pod(spec)));
         let newest = added.as_array().unwrap().len() - 1;
         let state = |status: &Value| status["ephemeralContainerStatuses"][newest]["state"].clone();
-        stack.status("the added one", |status| state(status)["running"].is_object()).await;
-        assert_eq!(*stack.engine.joined.lock().unwrap(), joined);
-        stack.engine.end(id, 3);
-        let status = stack.status("its end", |status| state(status)["terminated"]["exitCode"] == 3).await;
+        harness.status("the ephemeral container", |status| state(status)["running"].is_object()).await;
+        assert_eq!(*harness.engine.joined.lock().unwrap(), joined);
+        harness.engine.exit(id, 3);
+        let status = harness.status("termination", |status| state(status)["terminated"]["exitCode"] == 3).await;
         assert_eq!(status["containerStatuses"][0]["ready"], true);
     }
-    assert_eq!(*stack.engine.started.borrow(), 3);
-    stack.task.abort();
+    assert_eq!(*harness.engine.started.borrow(), 3);
+    harness.task.abort();
 }
 
 #[tokio::test]
-async fn a_pod_that_is_told_to_end_is_ready_while_it_serves() {
-    let stack = stack(simple("Always"), false);
-    stack.status("Running", |status| status["phase"] == "Running").await;
-    stack.engine.deaf.store(true, Ordering::Relaxed);
-    stack.change(|pod| {
+async fn terminating_container_stays_ready_until_exit() {
+    let harness = harness(simple("Always"), false);
+    harness.status("Running", |status| status["phase"] == "Running").await;
+    harness.engine.ignores_stop.store(true, Ordering::Relaxed);
+    harness.change(|pod| {
         pod.metadata.deletion_timestamp = Some(Time(Timestamp::now()));
         pod.metadata.deletion_grace_period_seconds = Some(1);
     });
     let ended = |status: &Value| {
-        let own = &status["containerStatuses"][0];
-        assert!(own["state"]["running"].is_null() || own["ready"] == true, "{own}");
-        own["state"]["terminated"]["exitCode"] == 137
+        let container = &status["containerStatuses"][0];
+        assert!(container["state"]["running"].is_null() || container["ready"] == true, "{container}");
+        container["state"]["terminated"]["exitCode"] == 137
     };
-    stack.status("its end", ended).await;
+    harness.status("termination", ended).await;
 }
 
 #[tokio::test]
-async fn containers_share_what_the_pod_says() {
-    for (said, joined) in [
+async fn containers_join_the_namespaces_in_the_pod_spec() {
+    for (field, joined) in [
         ("shareProcessNamespace", [None, Some("pause/pid".into())]),
         ("hostPID", [None, Some("/proc/self/ns/pid".into())]),
         ("hostIPC", [Some("/proc/self/ns/ipc".into()), None]),
     ] {
         let mut spec = simple("Always");
-        spec[said] = json!(true);
-        let stack = stack(spec, false);
-        stack.status("Running", |status| status["phase"] == "Running").await;
-        assert_eq!(*stack.engine.joined.lock().unwrap(), joined, "{said}");
-        assert_eq!(*stack.engine.paused.borrow(), said == "shareProcessNamespace");
-        stack.desired.send_modify(|desired| desired.gone = true);
-        tokio::time::timeout(LIMIT, stack.task).await.unwrap().unwrap();
-        assert!(!*stack.engine.paused.borrow(), "nothing is left");
+        spec[field] = json!(true);
+        let harness = harness(spec, false);
+        harness.status("Running", |status| status["phase"] == "Running").await;
+        assert_eq!(*harness.engine.joined.lock().unwrap(), joined, "{field}");
+        assert_eq!(*harness.engine.pause_running.borrow(), field == "shareProcessNamespace");
+        harness.desired.send_modify(|desired| desired.gone = true);
+        tokio::time::timeout(TIMEOUT, harness.task).await.unwrap().unwrap();
+        assert!(!*harness.engine.pause_running.borrow(), "the pause container is removed");
     }
 }
 
 #[tokio::test]
-async fn a_missing_image_is_waited_for() {
-    let stack = stack(simple("Always"), true);
+async fn failed_pull_backs_off() {
+    let harness = harness(simple("Always"), true);
     for reason in ["ErrImagePull", "ImagePullBackOff"] {
-        let status =
-            stack.status(reason, |status| status["containerStatuses"][0]["state"]["waiting"]["reason"] == reason).await;
+        let status = harness
+            .status(reason, |status| status["containerStatuses"][0]["state"]["waiting"]["reason"] == reason)
+            .await;
         assert_eq!(status["phase"], "Pending");
     }
-    stack.task.abort();
+    harness.task.abort();
 }
 
 #[tokio::test]
-async fn a_deleted_pod_runs_its_hook_and_ends_by_the_signal() {
+async fn pod_with_pre_stop_hook_receives_the_stop_signal() {
     let spec =
         json!({"containers": [{"name": "c", "image": "i", "lifecycle": {"preStop": {"exec": {"command": ["x"]}}}}]});
-    let stack = stack(spec, false);
-    stack.status("Running", |status| status["phase"] == "Running").await;
-    stack.change(|pod| pod.metadata.deletion_timestamp = Some(Time(Timestamp::now())));
+    let harness = harness(spec, false);
+    harness.status("Running", |status| status["phase"] == "Running").await;
+    harness.change(|pod| pod.metadata.deletion_timestamp = Some(Time(Timestamp::now())));
     let status =
-        stack.status("the end", |status| status["containerStatuses"][0]["state"]["terminated"].is_object()).await;
+        harness.status("termination", |status| status["containerStatuses"][0]["state"]["terminated"].is_object()).await;
     assert_eq!(status["containerStatuses"][0]["state"]["terminated"]["exitCode"], 143);
-    stack.desired.send_modify(|desired| desired.gone = true);
-    tokio::time::timeout(LIMIT, stack.task).await.unwrap().unwrap();
+    harness.desired.send_modify(|desired| desired.gone = true);
+    tokio::time::timeout(TIMEOUT, harness.task).await.unwrap().unwrap();
 }

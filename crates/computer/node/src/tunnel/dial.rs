@@ -1,18 +1,17 @@
-//! Connections to a port inside a Pod, and to an address that the node reaches.
+//! Opens TCP connections for port forwarding and proxying.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Longest wait for the Pod to accept.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Connects to a port on the loopback of a network namespace; without one, of the node.
+/// Connects to a loopback port in a network namespace, or on the node if `namespace` is `None`.
 pub(super) async fn connect(namespace: Option<PathBuf>, port: u16) -> io::Result<tokio::net::TcpStream> {
-    let at = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let target = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let (sender, receiver) = tokio::sync::oneshot::channel();
-    // A thread of its own, as it changes its namespace; the socket stays in the one it was made in.
+    // setns(2) affects the whole thread, so use a dedicated one. The socket stays in the Pod's namespace.
     std::thread::Builder::new().name("portforward".into()).spawn(move || {
         let connected = (|| {
             if let Some(path) = namespace {
@@ -22,25 +21,25 @@ pub(super) async fn connect(namespace: Option<PathBuf>, port: u16) -> io::Result
                     Some(rustix::thread::LinkNameSpaceType::Network),
                 )?;
             }
-            let stream = TcpStream::connect_timeout(&at, CONNECT_TIMEOUT)?;
+            let stream = TcpStream::connect_timeout(&target, CONNECT_TIMEOUT)?;
             stream.set_nonblocking(true)?;
             io::Result::Ok(stream)
         })();
         let _ = sender.send(connected);
     })?;
-    let stream = receiver.await.map_err(|_| io::Error::other("the connection was lost track of"))??;
+    let stream = receiver.await.map_err(|_| io::Error::other("the connecting thread panicked"))??;
     tokio::net::TcpStream::from_std(stream)
 }
 
 /// Connects to an address from the node's own network.
-pub(super) async fn address(at: SocketAddr) -> io::Result<tokio::net::TcpStream> {
-    let connected = tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(at)).await;
+pub(super) async fn address(target: SocketAddr) -> io::Result<tokio::net::TcpStream> {
+    let connected = tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(target)).await;
     let stream = connected.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
     stream.set_nodelay(true)?;
     Ok(stream)
 }
 
-/// Why there is no connection, in the words that Kubernetes' users know.
+/// Formats a connection error as Kubernetes does.
 pub(super) fn reason(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "connect: connection refused".to_owned(),

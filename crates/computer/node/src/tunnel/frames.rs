@@ -1,4 +1,4 @@
-//! Exec and attach: a session's streams as frames, both ways.
+//! Multiplexes the streams of an exec or attach session as frames.
 
 use super::reply::{Body, stream};
 use crate::container::{Control, Session};
@@ -11,16 +11,15 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 
-/// Pieces of output that wait for a slow client.
+/// Number of output chunks buffered for a slow client.
 const BACKLOG: usize = 8;
-/// Bytes read at once.
-const PIECE: usize = 16 * 1024;
+/// Size of a read buffer.
+const CHUNK_BYTES: usize = 16 * 1024;
 
 type Sender = mpsc::Sender<Result<Bytes, BoxError>>;
 
-/// Carries a session's streams in the body of a request and of its answer. `command` tells whether
-/// the session's end says how the command ended.
-pub(super) fn carry<B>(session: Session, input: B, command: bool) -> Response<Body>
+/// Connects a session to a request body and a response body. If `report_exit_code` is true, the final status has the exit code.
+pub(super) fn stream_session<B>(session: Session, input: B, report_exit_code: bool) -> Response<Body>
 where
     B: hyper::body::Body<Data = Bytes, Error: Send> + Send + Unpin + 'static,
 {
@@ -35,9 +34,9 @@ where
             () = output.closed() => None,
         };
         let status = match status {
-            Some(status) if command => end(status.code),
-            Some(_) => end(0),
-            None => failure("InternalError", "the command was lost track of", json!({})),
+            Some(status) if report_exit_code => exit_status(status.code),
+            Some(_) => exit_status(0),
+            None => failure("InternalError", "the command's exit status is unavailable", json!({})),
         };
         send(&output, Channel::Error, status.to_string().into()).await;
         reading.abort();
@@ -45,8 +44,8 @@ where
     response
 }
 
-/// How a command ended, as a `Status`.
-pub(super) fn end(code: i32) -> Value {
+/// Converts an exit code to a `Status`.
+pub(super) fn exit_status(code: i32) -> Value {
     if code == 0 {
         return json!({"metadata": {}, "status": "Success"});
     }
@@ -64,23 +63,22 @@ async fn send(output: &Sender, channel: Channel, payload: Bytes) -> bool {
     output.send(Ok(bytes.freeze())).await.is_ok()
 }
 
-/// Sends a stream until it ends. When nobody reads any more, the rest is thrown away, so that the
-/// process is not blocked.
+/// Forwards a stream until EOF. After the client disconnects, discards the output so that the process does not block.
 async fn pump(from: Option<impl AsyncRead + Unpin>, channel: Channel, output: &Sender) {
     let Some(mut from) = from else { return };
-    let mut buffer = vec![0; PIECE];
-    let mut wanted = true;
+    let mut buffer = vec![0; CHUNK_BYTES];
+    let mut connected = true;
     while let Ok(length) = from.read(&mut buffer).await {
         if length == 0 {
             break;
         }
-        if wanted {
-            wanted = send(output, channel, Bytes::copy_from_slice(&buffer[..length])).await;
+        if connected {
+            connected = send(output, channel, Bytes::copy_from_slice(&buffer[..length])).await;
         }
     }
 }
 
-/// Takes the client's frames until it ends or breaks the format.
+/// Handles the client's frames until EOF or a malformed frame.
 async fn read<B>(mut input: B, mut stdin: Option<crate::container::Writer>, control: Control)
 where
     B: hyper::body::Body<Data = Bytes> + Unpin,
@@ -94,7 +92,7 @@ where
                 Ok(Some(frame)) => frame,
                 Ok(None) => break,
                 Err(error) => {
-                    tracing::debug!(%error, "a stream broke its format");
+                    tracing::debug!(%error, "received a malformed frame");
                     return;
                 }
             };
@@ -118,7 +116,7 @@ where
     }
 }
 
-/// Columns and rows of a resize.
+/// Parses a resize message into columns and rows.
 pub(super) fn size(payload: &[u8]) -> Option<(u16, u16)> {
     let value: Value = serde_json::from_slice(payload).ok()?;
     let field = |name: &str| value[name].as_u64().and_then(|value| u16::try_from(value).ok());

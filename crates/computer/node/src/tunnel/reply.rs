@@ -1,4 +1,4 @@
-//! Bodies and errors of answers.
+//! Builds the tunnel's HTTP responses.
 
 use api_values::status::ApiError;
 use bytes::Bytes;
@@ -9,31 +9,34 @@ use hyper::body::Frame;
 use runtime::BoxError;
 use tokio::sync::mpsc;
 
-/// An answer's body.
+/// A response body.
 pub(crate) type Body = UnsyncBoxBody<Bytes, BoxError>;
 
-/// An answer that is known whole.
-pub(super) fn whole(status: StatusCode, kind: &'static str, bytes: impl Into<Bytes>) -> Response<Body> {
+/// Builds a response with a complete body.
+pub(super) fn full(status: StatusCode, content_type: &'static str, bytes: impl Into<Bytes>) -> Response<Body> {
     let mut response = Response::new(Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync());
     *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(kind));
+    response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(content_type));
     response
 }
 
 /// An error as a `Status`.
 pub(super) fn error(code: u16, reason: &str, message: impl Into<String>) -> Response<Body> {
     let status = ApiError::new(code, reason, message).to_status().to_string();
-    whole(StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), "application/json", status)
+    full(StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), "application/json", status)
 }
 
-/// An answer that goes on for as long as the sender lives.
-pub(super) fn stream(kind: &'static str, buffer: usize) -> (mpsc::Sender<Result<Bytes, BoxError>>, Response<Body>) {
+/// Builds a streaming response, which ends when the sender is dropped.
+pub(super) fn stream(
+    content_type: &'static str,
+    buffer: usize,
+) -> (mpsc::Sender<Result<Bytes, BoxError>>, Response<Body>) {
     let (sender, receiver) = mpsc::channel(buffer);
-    let pieces = futures_util::stream::unfold(receiver, |mut receiver| async move {
-        let piece: Result<Bytes, BoxError> = receiver.recv().await?;
-        Some((piece.map(Frame::data), receiver))
+    let chunks = futures_util::stream::unfold(receiver, |mut receiver| async move {
+        let chunk: Result<Bytes, BoxError> = receiver.recv().await?;
+        Some((chunk.map(Frame::data), receiver))
     });
-    let mut response = Response::new(StreamBody::new(pieces).boxed_unsync());
-    response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(kind));
+    let mut response = Response::new(StreamBody::new(chunks).boxed_unsync());
+    response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(content_type));
     (sender, response)
 }

@@ -1,10 +1,10 @@
-//! Which request is which, from its method and path.
+//! Parses the paths and queries of tunnel requests.
 
 use serde::de::DeserializeOwned;
 
-/// A container that a request is about.
+/// The Pod or container that a request addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct Target {
     pub(super) namespace: String,
     pub(super) pod: String,
     pub(super) uid: String,
@@ -12,35 +12,35 @@ pub(super) struct Place {
     pub(super) container: String,
 }
 
-/// What a request asks for.
+/// An endpoint of the tunnel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Route {
     Health,
     Flush,
-    Logs(Place),
-    Exec(Place),
-    Attach(Place),
-    PortForward(Place),
+    Logs(Target),
+    Exec(Target),
+    Attach(Target),
+    PortForward(Target),
 }
 
-/// Reads a path. `None` is no path that the tunnel serves.
+/// Returns the route of a path, or `None` if it is unknown.
 pub(super) fn route(path: &str) -> Option<Route> {
     let parts: Vec<String> = path.trim_start_matches('/').split('/').map(decode).collect::<Option<_>>()?;
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
-    let place = |namespace: &str, pod: &str, uid: &str, container: &str| Place {
+    let target = |namespace: &str, pod: &str, uid: &str, container: &str| Target {
         namespace: namespace.to_owned(),
         pod: pod.to_owned(),
         uid: uid.to_owned(),
         container: container.to_owned(),
     };
     match parts.as_slice() {
-        // What a kubelet answers is below a path of its own, open to whoever may use the node's proxy.
+        // Kubelet endpoints have their own prefix, because any user of `nodes/proxy` can reach them.
         ["healthz"] | ["kubelet", "healthz"] => Some(Route::Health),
         ["flush"] => Some(Route::Flush),
-        ["logs", namespace, pod, uid, container] => Some(Route::Logs(place(namespace, pod, uid, container))),
-        ["exec", namespace, pod, uid, container] => Some(Route::Exec(place(namespace, pod, uid, container))),
-        ["attach", namespace, pod, uid, container] => Some(Route::Attach(place(namespace, pod, uid, container))),
-        ["portforward", namespace, pod, uid] => Some(Route::PortForward(place(namespace, pod, uid, ""))),
+        ["logs", namespace, pod, uid, container] => Some(Route::Logs(target(namespace, pod, uid, container))),
+        ["exec", namespace, pod, uid, container] => Some(Route::Exec(target(namespace, pod, uid, container))),
+        ["attach", namespace, pod, uid, container] => Some(Route::Attach(target(namespace, pod, uid, container))),
+        ["portforward", namespace, pod, uid] => Some(Route::PortForward(target(namespace, pod, uid, ""))),
         _ => None,
     }
 }
@@ -53,7 +53,7 @@ pub(super) fn parameter(query: Option<&str>, name: &str) -> Option<String> {
     })
 }
 
-/// The JSON in the parameter `options`; nothing is the default.
+/// Parses the JSON in the `options` parameter. Returns the default if it is absent.
 pub(super) fn options<T: DeserializeOwned + Default>(query: Option<&str>) -> Result<T, String> {
     match parameter(query, "options") {
         Some(text) => serde_json::from_str(&text).map_err(|error| format!("bad options: {error}")),

@@ -1,10 +1,10 @@
-//! Answers the API server's requests: logs, exec, attach, port forwards, connections, health.
+//! Handles the API server's requests: logs, exec, attach, port forwarding, CONNECT and health checks.
 
-// Errors are whole answers.
+// The error type is an HTTP response.
 #![allow(clippy::result_large_err)]
 
-use super::reply::{Body, error, stream, whole};
-use super::route::{Place, Route, options, parameter, route};
+use super::reply::{Body, error, full, stream};
+use super::route::{Route, Target, options, parameter, route};
 use super::{dial, frames};
 use crate::container::{ExecSpec, Runtime, logs};
 use crate::pod::views::{ContainerView, PodView, Views};
@@ -18,12 +18,12 @@ use node_api::tunnel::{ExecOptions, LogOptions};
 use std::path::PathBuf;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Pieces of output that wait for a slow client.
+/// Number of output chunks buffered for a slow client.
 const BACKLOG: usize = 8;
-/// Bytes forwarded at once.
-const PIECE: usize = 16 * 1024;
+/// Size of a read buffer.
+const CHUNK_BYTES: usize = 16 * 1024;
 
-/// What requests are answered from. Cheap to clone.
+/// The tunnel's request handler. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Streams {
     pub(crate) runtime: Runtime,
@@ -31,11 +31,10 @@ pub(crate) struct Streams {
     pub(crate) log_root: PathBuf,
 }
 
-type Answer = Result<Response<Body>, Response<Body>>;
+type HandlerResult = Result<Response<Body>, Response<Body>>;
 
 impl Streams {
-    /// Answers one request.
-    pub(crate) async fn answer<B>(&self, request: Request<B>) -> Response<Body>
+    pub(crate) async fn handle<B>(&self, request: Request<B>) -> Response<Body>
     where
         B: hyper::body::Body<Data = Bytes, Error: Send> + Send + Unpin + 'static,
     {
@@ -44,86 +43,86 @@ impl Streams {
         }
         let (parts, body) = request.into_parts();
         let query = parts.uri.query();
-        let answer = match route(parts.uri.path()) {
-            Some(Route::Health) => Ok(whole(StatusCode::OK, "text/plain", "ok")),
+        let result = match route(parts.uri.path()) {
+            Some(Route::Health) => Ok(full(StatusCode::OK, "text/plain", "ok")),
             Some(Route::Flush) => match crate::pod::persistent::flush_all().await {
-                Ok(()) => Ok(whole(StatusCode::OK, "text/plain", "ok")),
+                Ok(()) => Ok(full(StatusCode::OK, "text/plain", "ok")),
                 Err(cause) => Err(error(500, "InternalError", cause.to_string())),
             },
-            Some(Route::Logs(place)) => self.logs(&place, query).await,
-            Some(Route::Exec(place)) => self.exec(&place, query, body).await,
-            Some(Route::Attach(place)) => self.attach(&place, query, body),
-            Some(Route::PortForward(place)) => self.forward(&place, query, body).await,
+            Some(Route::Logs(target)) => self.logs(&target, query).await,
+            Some(Route::Exec(target)) => self.exec(&target, query, body).await,
+            Some(Route::Attach(target)) => self.attach(&target, query, body),
+            Some(Route::PortForward(target)) => self.forward(&target, query, body).await,
             None => Err(error(404, "NotFound", "the node has no such path")),
         };
-        answer.unwrap_or_else(|error| error)
+        result.unwrap_or_else(|error| error)
     }
 
-    fn find(&self, place: &Place) -> Result<PodView, Response<Body>> {
-        self.views.get(&place.namespace, &place.pod, &place.uid).ok_or_else(|| {
+    fn find(&self, target: &Target) -> Result<PodView, Response<Body>> {
+        self.views.get(&target.namespace, &target.pod, &target.uid).ok_or_else(|| {
             error(
                 404,
                 "NotFound",
-                format!("pod {:?} is not on this node", format!("{}_{}", place.pod, place.namespace)),
+                format!("pod {:?} is not on this node", format!("{}_{}", target.pod, target.namespace)),
             )
         })
     }
 
-    fn container(&self, place: &Place) -> Result<ContainerView, Response<Body>> {
-        self.find(place)?.containers.get(&place.container).cloned().ok_or_else(|| {
-            error(400, "BadRequest", format!("container {} is not valid for pod {}", place.container, place.pod))
+    fn container(&self, target: &Target) -> Result<ContainerView, Response<Body>> {
+        self.find(target)?.containers.get(&target.container).cloned().ok_or_else(|| {
+            error(400, "BadRequest", format!("container {} is not valid for pod {}", target.container, target.pod))
         })
     }
 
-    fn running(&self, place: &Place) -> Result<(String, ContainerView), Response<Body>> {
-        let view = self.container(place)?;
+    fn running(&self, target: &Target) -> Result<(String, ContainerView), Response<Body>> {
+        let view = self.container(target)?;
         match view.id.clone() {
             Some(id) => Ok((id, view)),
-            None => Err(error(400, "BadRequest", format!("container not found ({:?})", place.container))),
+            None => Err(error(400, "BadRequest", format!("container not found ({:?})", target.container))),
         }
     }
 
-    async fn logs(&self, place: &Place, query: Option<&str>) -> Answer {
-        let bad = |message: String| error(400, "BadRequest", message);
-        let view = self.container(place)?;
-        let wanted: LogOptions = options(query).map_err(bad)?;
-        let (container, pod) = (&place.container, &place.pod);
-        let attempt = if wanted.previous {
-            view.attempt
-                .checked_sub(1)
-                .ok_or_else(|| bad(format!("previous terminated container {container:?} in pod {pod:?} not found")))?
-        } else if view.begun {
+    async fn logs(&self, target: &Target, query: Option<&str>) -> HandlerResult {
+        let bad_request = |message: String| error(400, "BadRequest", message);
+        let view = self.container(target)?;
+        let requested: LogOptions = options(query).map_err(bad_request)?;
+        let (container, pod) = (&target.container, &target.pod);
+        let attempt = if requested.previous {
+            view.attempt.checked_sub(1).ok_or_else(|| {
+                bad_request(format!("previous terminated container {container:?} in pod {pod:?} not found"))
+            })?
+        } else if view.has_started {
             view.attempt
         } else {
-            let why = match view.waits.as_str() {
+            let reason = match view.waiting_reason.as_str() {
                 "ErrImagePull" => "image can't be pulled",
                 "ImagePullBackOff" => "trying and failing to pull image",
                 reason => reason,
             };
-            return Err(bad(format!("container {container:?} in pod {pod:?} is waiting to start: {why}")));
+            return Err(bad_request(format!("container {container:?} in pod {pod:?} is waiting to start: {reason}")));
         };
-        let since = match (wanted.since_seconds, &wanted.since_time) {
+        let since = match (requested.since_seconds, &requested.since_time) {
             (Some(seconds), _) => {
                 let seconds = SignedDuration::from_secs(i64::try_from(seconds).unwrap_or(i64::MAX));
                 Timestamp::now().checked_sub(seconds).ok()
             }
-            (None, Some(time)) => Some(time.parse().map_err(|error| bad(format!("bad sinceTime: {error}")))?),
+            (None, Some(time)) => Some(time.parse().map_err(|error| bad_request(format!("bad sinceTime: {error}")))?),
             (None, None) => None,
         };
         let read = logs::LogOptions {
-            follow: wanted.follow,
-            tail_lines: wanted.tail_lines,
+            follow: requested.follow,
+            tail_lines: requested.tail_lines,
             since,
-            timestamps: wanted.timestamps,
-            limit_bytes: wanted.limit_bytes,
+            timestamps: requested.timestamps,
+            limit_bytes: requested.limit_bytes,
             stream: None,
         };
-        let path = logs::path(&self.log_root, &place.namespace, pod, &place.uid, container, attempt);
+        let path = logs::path(&self.log_root, &target.namespace, pod, &target.uid, container, attempt);
         // During a rotation only the directory exists.
         if !path.parent().is_some_and(std::path::Path::exists) {
             return Err(error(404, "NotFound", format!("container {container:?} in pod {pod:?} has no log")));
         }
-        let id = if wanted.previous { None } else { view.id.as_deref() };
+        let id = if requested.previous { None } else { view.id.as_deref() };
         let mut lines = self
             .runtime
             .logs(&path, id, read)
@@ -132,12 +131,12 @@ impl Streams {
         let (sender, response) = stream("text/plain", BACKLOG);
         runtime::spawn(async move {
             loop {
-                let piece = tokio::select! {
-                    piece = lines.next() => piece,
+                let chunk = tokio::select! {
+                    chunk = lines.next() => chunk,
                     () = sender.closed() => return,
                 };
-                let Some(piece) = piece else { return };
-                if sender.send(piece.map_err(Into::into)).await.is_err() {
+                let Some(chunk) = chunk else { return };
+                if sender.send(chunk.map_err(Into::into)).await.is_err() {
                     return;
                 }
             }
@@ -145,41 +144,41 @@ impl Streams {
         Ok(response)
     }
 
-    async fn exec<B>(&self, place: &Place, query: Option<&str>, body: B) -> Answer
+    async fn exec<B>(&self, target: &Target, query: Option<&str>, body: B) -> HandlerResult
     where
         B: hyper::body::Body<Data = Bytes, Error: Send> + Send + Unpin + 'static,
     {
-        let wanted: ExecOptions = options(query).map_err(|message| error(400, "BadRequest", message))?;
-        let (id, _) = self.running(place)?;
-        let spec = ExecSpec { command: wanted.command, tty: wanted.tty, stdin: wanted.stdin };
+        let requested: ExecOptions = options(query).map_err(|message| error(400, "BadRequest", message))?;
+        let (id, _) = self.running(target)?;
+        let spec = ExecSpec { command: requested.command, tty: requested.tty, stdin: requested.stdin };
         let mut session = self
             .runtime
             .exec(&id, &spec)
             .await
             .map_err(|failure| error(500, "InternalError", runtime::error_chain(&failure).to_string()))?;
-        drop_unwanted(&mut session, wanted.stdout, wanted.stderr);
-        Ok(frames::carry(session, body, true))
+        discard_unrequested(&mut session, requested.stdout, requested.stderr);
+        Ok(frames::stream_session(session, body, true))
     }
 
-    fn attach<B>(&self, place: &Place, query: Option<&str>, body: B) -> Answer
+    fn attach<B>(&self, target: &Target, query: Option<&str>, body: B) -> HandlerResult
     where
         B: hyper::body::Body<Data = Bytes, Error: Send> + Send + Unpin + 'static,
     {
-        let wanted: ExecOptions = options(query).map_err(|message| error(400, "BadRequest", message))?;
-        let (id, view) = self.running(place)?;
+        let requested: ExecOptions = options(query).map_err(|message| error(400, "BadRequest", message))?;
+        let (id, view) = self.running(target)?;
         let mut session = self
             .runtime
-            .attach(&id, wanted.stdin && view.stdin)
+            .attach(&id, requested.stdin && view.stdin)
             .map_err(|failure| error(500, "InternalError", runtime::error_chain(&failure).to_string()))?;
-        drop_unwanted(&mut session, wanted.stdout, wanted.stderr);
-        Ok(frames::carry(session, body, false))
+        discard_unrequested(&mut session, requested.stdout, requested.stderr);
+        Ok(frames::stream_session(session, body, false))
     }
 
-    async fn forward<B>(&self, place: &Place, query: Option<&str>, mut body: B) -> Answer
+    async fn forward<B>(&self, target: &Target, query: Option<&str>, mut body: B) -> HandlerResult
     where
         B: hyper::body::Body<Data = Bytes, Error: Send> + Send + Unpin + 'static,
     {
-        let view = self.find(place)?;
+        let view = self.find(target)?;
         let port: u16 = parameter(query, "port")
             .and_then(|port| port.parse().ok())
             .ok_or_else(|| error(400, "BadRequest", "the port is missing or not a number"))?;
@@ -198,7 +197,7 @@ impl Streams {
             let _ = to.shutdown().await;
         });
         runtime::spawn(async move {
-            let mut buffer = vec![0; PIECE];
+            let mut buffer = vec![0; CHUNK_BYTES];
             loop {
                 let read = tokio::select! {
                     read = from.read(&mut buffer) => read,
@@ -223,29 +222,28 @@ impl Streams {
     }
 }
 
-/// A TCP connection to the address that the request names, for as long as both ends want it.
-pub(super) async fn connect<B>(mut request: Request<B>) -> Answer {
+/// Handles `CONNECT` by proxying a TCP connection to the requested address.
+pub(super) async fn connect<B>(mut request: Request<B>) -> HandlerResult {
     let address = request.uri().authority().and_then(|authority| authority.as_str().parse().ok());
     let address = address.ok_or_else(|| error(400, "BadRequest", "the target is not an address with a port"))?;
     let mut connection = dial::address(address).await.map_err(|failure| {
-        let why = dial::reason(&failure);
-        error(503, "ServiceUnavailable", format!("dial tcp {address}: {why}"))
+        let reason = dial::reason(&failure);
+        error(503, "ServiceUnavailable", format!("dial tcp {address}: {reason}"))
     })?;
     let upgrade = hyper::upgrade::on(&mut request);
     runtime::spawn(async move {
         if let Ok(tunnel) = upgrade.await {
-            // Either end may break off at any time.
+            // Either peer may disconnect at any time.
             let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(tunnel), &mut connection).await;
         }
     });
-    Ok(whole(StatusCode::OK, "application/octet-stream", Bytes::new()))
+    Ok(full(StatusCode::OK, "application/octet-stream", Bytes::new()))
 }
 
-/// Output that the client does not want is read all the same, by nobody's account: a stream that is
-/// dropped would break the process.
-fn drop_unwanted(session: &mut crate::container::Session, stdout: bool, stderr: bool) {
-    for (wanted, stream) in [(stdout, &mut session.stdout), (stderr, &mut session.stderr)] {
-        if !wanted && let Some(mut stream) = stream.take() {
+/// Drains the output streams that the client did not request. Closing them would cause SIGPIPE in the process.
+fn discard_unrequested(session: &mut crate::container::Session, stdout: bool, stderr: bool) {
+    for (requested, stream) in [(stdout, &mut session.stdout), (stderr, &mut session.stderr)] {
+        if !requested && let Some(mut stream) = stream.take() {
             runtime::spawn(async move {
                 let _ = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
             });

@@ -1,7 +1,7 @@
-//! Paths, options and frames of the tunnel.
+//! Tests of the tunnel's routes, frames and CONNECT handler.
 
-use super::frames::{end, size};
-use super::route::{Place, Route, options, parameter, route};
+use super::frames::{exit_status, size};
+use super::route::{Route, Target, options, parameter, route};
 use super::service::connect;
 use bytes::Bytes;
 use http::Request;
@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 #[test]
 fn paths_name_pods_and_containers() {
-    let place = |container: &str| Place {
+    let target = |container: &str| Target {
         namespace: "d".into(),
         pod: "p".into(),
         uid: "u".into(),
@@ -24,10 +24,10 @@ fn paths_name_pods_and_containers() {
         ("/healthz", Some(Route::Health)),
         ("/kubelet/healthz", Some(Route::Health)),
         ("/kubelet/logs/d/p/u/c", None),
-        ("/logs/d/p/u/c%20d", Some(Route::Logs(place("c d")))),
-        ("/exec/d/p/u/c", Some(Route::Exec(place("c")))),
-        ("/attach/d/p/u/c", Some(Route::Attach(place("c")))),
-        ("/portforward/d/p/u", Some(Route::PortForward(place("")))),
+        ("/logs/d/p/u/c%20d", Some(Route::Logs(target("c d")))),
+        ("/exec/d/p/u/c", Some(Route::Exec(target("c")))),
+        ("/attach/d/p/u/c", Some(Route::Attach(target("c")))),
+        ("/portforward/d/p/u", Some(Route::PortForward(target("")))),
         ("/logs/d/p/u", None),
         ("/logs/d/p/u/c/x", None),
         ("/logs/d/p/u/%zz", None),
@@ -44,14 +44,14 @@ fn options_are_json_in_the_query() {
     assert!(read.follow && read.tail_lines == Some(3));
     assert_eq!(parameter(Some(query), "port").as_deref(), Some("80"));
     assert_eq!(options::<ExecOptions>(None).unwrap(), ExecOptions::default());
-    assert!(options::<ExecOptions>(Some("options=%7B")).is_err());
+    assert!(options::<ExecOptions>(Some("options=%7B")).unwrap_err().starts_with("bad options"));
 }
 
 #[test]
-fn the_end_of_a_command_is_a_status() {
-    assert_eq!(end(0)["status"], "Success");
-    assert_eq!(end(3)["reason"], "NonZeroExitCode");
-    assert_eq!(end(3)["details"]["causes"][0]["message"], "3");
+fn exit_codes_convert_to_statuses() {
+    assert_eq!(exit_status(0)["status"], "Success");
+    assert_eq!(exit_status(3)["reason"], "NonZeroExitCode");
+    assert_eq!(exit_status(3)["details"]["causes"][0]["message"], "3");
 }
 
 #[test]
@@ -62,14 +62,14 @@ fn sizes_are_columns_and_rows() {
 }
 
 #[tokio::test]
-async fn connections_go_both_ways_until_they_end() {
+async fn connect_proxies_both_directions_until_eof() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (ours, theirs) = tokio::io::duplex(1 << 16);
-    let answer = hyper::service::service_fn(|request| async {
+    let service = hyper::service::service_fn(|request| async {
         Ok::<_, std::convert::Infallible>(connect(request).await.unwrap_or_else(|error| error))
     });
-    tokio::spawn(server::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(theirs), answer));
+    tokio::spawn(server::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(theirs), service));
     let (mut sender, connection) = client::handshake(TokioExecutor::new(), TokioIo::new(ours)).await.unwrap();
     tokio::spawn(connection);
 
@@ -80,23 +80,23 @@ async fn connections_go_both_ways_until_they_end() {
     let (mut backend, _) = listener.accept().await.unwrap();
     tunnel.write_all(b"question").await.unwrap();
     tunnel.shutdown().await.unwrap();
-    let mut heard = String::new();
-    backend.read_to_string(&mut heard).await.unwrap();
-    assert_eq!(heard, "question");
+    let mut received = String::new();
+    backend.read_to_string(&mut received).await.unwrap();
+    assert_eq!(received, "question");
     backend.write_all(b"answer").await.unwrap();
     drop(backend);
-    heard.clear();
-    tunnel.read_to_string(&mut heard).await.unwrap();
-    assert_eq!(heard, "answer");
+    received.clear();
+    tunnel.read_to_string(&mut received).await.unwrap();
+    assert_eq!(received, "answer");
 
     drop(listener);
-    for (address, status, why) in [
+    for (address, status, message) in [
         (address.to_string(), 503, format!("dial tcp {address}: connect: connection refused")),
         ("example.com:80".to_owned(), 400, "the target is not an address with a port".to_owned()),
     ] {
         let refused = sender.send_request(to(&address)).await.unwrap();
         assert_eq!(refused.status(), status);
         let body = refused.into_body().collect().await.unwrap().to_bytes();
-        assert!(String::from_utf8_lossy(&body).contains(&why), "{body:?}");
+        assert!(String::from_utf8_lossy(&body).contains(&message), "{body:?}");
     }
 }

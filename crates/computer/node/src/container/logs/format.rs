@@ -1,4 +1,4 @@
-//! One line of a log file, and the bytes of a file turned into what a reader asked for.
+//! Encodes, parses and filters CRI log lines.
 
 use jiff::Timestamp;
 
@@ -20,7 +20,7 @@ impl Stream {
     }
 }
 
-/// Appends a line; `full` says that the process ended it with a newline.
+/// Appends a log line. `full` is true if the text ended with a newline.
 pub(super) fn write_line(out: &mut Vec<u8>, time: Timestamp, stream: Stream, full: bool, text: &[u8]) {
     out.extend_from_slice(format!("{time:.9} {} {} ", stream.name(), if full { 'F' } else { 'P' }).as_bytes());
     out.extend_from_slice(text);
@@ -37,7 +37,7 @@ pub(super) struct Line<'a> {
     pub(super) text: &'a [u8],
 }
 
-/// Reads a line without its newline; `None` if it is not of the format.
+/// Parses a line without its newline. Returns `None` if it is malformed.
 pub(super) fn parse_line(line: &[u8]) -> Option<Line<'_>> {
     let mut parts = line.splitn(4, |byte| *byte == b' ');
     let time_text = parts.next()?;
@@ -55,7 +55,7 @@ pub(super) fn parse_line(line: &[u8]) -> Option<Line<'_>> {
     Some(Line { time_text, time, stream, full, text: parts.next()? })
 }
 
-/// What of a log is shown, and how.
+/// Selects and formats log lines.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Filter {
     pub(super) since: Option<Timestamp>,
@@ -64,7 +64,7 @@ pub(super) struct Filter {
     pub(super) limit_bytes: Option<u64>,
 }
 
-/// Turns the bytes of log files, in any pieces, into what is shown of them.
+/// Converts arbitrary chunks of a log file to the output for a client.
 pub(super) struct Formatter {
     filter: Filter,
     pending: Vec<u8>,
@@ -72,26 +72,26 @@ pub(super) struct Formatter {
     written: u64,
 }
 
-/// No line that the writer makes is longer; a longer one is not a log line and is left out.
-const MAX_LINE: usize = 64 << 10;
+/// Longer lines are dropped. The writer never produces them.
+const MAX_LINE_BYTES: usize = 64 << 10;
 
 impl Formatter {
     pub(super) fn new(filter: Filter) -> Self {
         Self { filter, pending: Vec::new(), within_line: false, written: 0 }
     }
 
-    /// Whether the limit was reached, after which nothing more is shown.
+    /// Whether the byte limit has been reached.
     pub(super) fn done(&self) -> bool {
         self.filter.limit_bytes.is_some_and(|limit| self.written >= limit)
     }
 
-    /// Takes bytes of a file and appends what is shown of them.
+    /// Consumes bytes of a log file and appends the formatted output to `out`.
     pub(super) fn feed(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
-        for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
-            if self.pending.len() + piece.len() <= MAX_LINE {
-                self.pending.extend_from_slice(piece);
+        for chunk in bytes.split_inclusive(|byte| *byte == b'\n') {
+            if self.pending.len() + chunk.len() <= MAX_LINE_BYTES {
+                self.pending.extend_from_slice(chunk);
             }
-            if piece.ends_with(b"\n") {
+            if chunk.ends_with(b"\n") {
                 let line = std::mem::take(&mut self.pending);
                 self.line(line.strip_suffix(b"\n").unwrap_or(&line), out);
             }

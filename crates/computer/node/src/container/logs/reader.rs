@@ -1,4 +1,4 @@
-//! Reads a log, also while it is written and rotated.
+//! Reads a log, following appends and rotations.
 
 use std::io::{self, SeekFrom};
 use std::os::unix::fs::MetadataExt;
@@ -16,24 +16,24 @@ use tokio::sync::{mpsc, watch};
 use super::files;
 use super::format::{Filter, Formatter, Stream};
 
-/// What of a log to show, as in `PodLogOptions`.
+/// Options for reading a log, as in `PodLogOptions`.
 #[derive(Debug, Clone, Default)]
 pub struct LogOptions {
-    /// Go on with what is written later, until the container ends.
+    /// Keep streaming until the container exits.
     pub follow: bool,
-    /// Only so many last lines.
+    /// Number of lines to return from the end of the log.
     pub tail_lines: Option<u64>,
-    /// Only lines written then or later.
+    /// Skip lines written before this time.
     pub since: Option<Timestamp>,
-    /// Begin each line with its time.
+    /// Prefix each line with its timestamp.
     pub timestamps: bool,
-    /// Only so many bytes.
+    /// Maximum number of bytes to return.
     pub limit_bytes: Option<u64>,
     /// Only this stream.
     pub stream: Option<Stream>,
 }
 
-/// The text of a log. Dropping it ends the reading.
+/// A stream of log output. Dropping it stops the reader task.
 pub struct LogStream(mpsc::Receiver<io::Result<Bytes>>);
 
 impl futures_util::Stream for LogStream {
@@ -44,11 +44,11 @@ impl futures_util::Stream for LogStream {
     }
 }
 
-/// Pieces read ahead of a slow client.
+/// Number of chunks buffered for a slow client.
 const BACKLOG: usize = 4;
-const PIECE: usize = 32 << 10;
+const CHUNK_BYTES: usize = 32 << 10;
 
-/// Opens a log. When following, `ended` turns true at the container's end, after its last line.
+/// Opens a log. `ended` must become true after the container has exited and its last line is written.
 pub async fn read(
     path: &Path,
     options: LogOptions,
@@ -100,7 +100,7 @@ impl Reader {
 
     async fn copy(&mut self) -> io::Result<()> {
         loop {
-            // Seen before the end of the file, so that nothing written before the end is missed.
+            // Check for exit before draining, so that the last lines are not missed.
             let ended = *self.ended.borrow() || self.ended.has_changed().is_err();
             if !self.drain().await? {
                 return Ok(());
@@ -119,32 +119,32 @@ impl Reader {
         }
     }
 
-    /// Copies up to the end of the file; false if nobody wants more.
+    /// Copies to EOF. Returns false if the client has disconnected or the byte limit is reached.
     async fn drain(&mut self) -> io::Result<bool> {
-        let mut piece = vec![0; PIECE];
+        let mut chunk = vec![0; CHUNK_BYTES];
         loop {
             if self.formatter.done() {
                 return Ok(false);
             }
-            let count = self.file.read(&mut piece).await?;
+            let count = self.file.read(&mut chunk).await?;
             if count == 0 {
                 return Ok(true);
             }
             let mut out = Vec::new();
-            self.formatter.feed(&piece[..count], &mut out);
+            self.formatter.feed(&chunk[..count], &mut out);
             if !out.is_empty() && self.sender.send(Ok(out.into())).await.is_err() {
                 return Ok(false);
             }
         }
     }
 
-    /// Goes on with the file after this one, if this one is no longer written.
+    /// Switches to the next file if the current one has been rotated.
     async fn next_file(&mut self) -> io::Result<bool> {
         let current = inode(&self.file.metadata().await?);
         let path = self.path.clone();
         let next = blocking(move || next(&path, current)).await?;
         let Some(next) = next else { return Ok(false) };
-        // Written to between the last read and the rotation.
+        // Drain the lines written between the last read and the rotation.
         if !self.drain().await? {
             return Ok(true);
         }
@@ -153,7 +153,7 @@ impl Reader {
                 self.file = file;
                 Ok(true)
             }
-            // Rotated once more in between: look again.
+            // The log was rotated again; retry.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
             Err(error) => Err(error),
         }
@@ -168,7 +168,7 @@ fn inode(metadata: &std::fs::Metadata) -> (u64, u64) {
     (metadata.dev(), metadata.ino())
 }
 
-/// The file after the one with this inode; `None` if that one is still written or all are gone.
+/// Returns the file that follows the one with this inode, if any.
 fn next(path: &Path, current: (u64, u64)) -> io::Result<Option<PathBuf>> {
     let files = match files(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -177,20 +177,20 @@ fn next(path: &Path, current: (u64, u64)) -> io::Result<Option<PathBuf>> {
     let is_current = |file: &PathBuf| std::fs::metadata(file).is_ok_and(|metadata| inode(&metadata) == current);
     Ok(match files.iter().position(is_current) {
         Some(index) => files.into_iter().nth(index + 1),
-        // It was removed while it was read: the oldest one left follows.
+        // The current file was deleted, so continue with the oldest remaining one.
         None => files.into_iter().next(),
     })
 }
 
-/// Where to begin so that only so many lines follow.
+/// Returns the file and offset at which the last `tail_lines` lines start.
 fn start(path: &Path, tail_lines: Option<u64>) -> io::Result<(PathBuf, u64)> {
     let files = files(path)?;
     let not_found = || io::Error::from(io::ErrorKind::NotFound);
-    let Some(mut wanted) = tail_lines else {
+    let Some(mut remaining) = tail_lines else {
         return Ok((files.into_iter().next().ok_or_else(not_found)?, 0));
     };
     for file in files.iter().rev() {
-        match tail(file, &mut wanted)? {
+        match tail(file, &mut remaining)? {
             Some(offset) => return Ok((file.clone(), offset)),
             None => continue,
         }
@@ -198,36 +198,36 @@ fn start(path: &Path, tail_lines: Option<u64>) -> io::Result<(PathBuf, u64)> {
     Ok((files.into_iter().next().ok_or_else(not_found)?, 0))
 }
 
-/// The offset after which `wanted` lines follow; `None`, and `wanted` less, if there are fewer.
-fn tail(file: &Path, wanted: &mut u64) -> io::Result<Option<u64>> {
+/// Returns the offset of the last `remaining` lines. If the file has fewer, subtracts them and returns `None`.
+fn tail(file: &Path, remaining: &mut u64) -> io::Result<Option<u64>> {
     use std::io::{Read, Seek};
     let mut file = std::fs::File::open(file)?;
     let mut end = file.metadata()?.len();
-    if *wanted == 0 {
+    if *remaining == 0 {
         return Ok(Some(end));
     }
     let size = end;
-    let mut piece = vec![0; PIECE];
+    let mut chunk = vec![0; CHUNK_BYTES];
     while end > 0 {
-        let begin = end.saturating_sub(PIECE as u64);
-        let count = usize::try_from(end - begin).unwrap_or(PIECE);
+        let begin = end.saturating_sub(CHUNK_BYTES as u64);
+        let count = usize::try_from(end - begin).unwrap_or(CHUNK_BYTES);
         file.seek(SeekFrom::Start(begin))?;
-        file.read_exact(&mut piece[..count])?;
-        for (index, _) in piece[..count].iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
+        file.read_exact(&mut chunk[..count])?;
+        for (index, _) in chunk[..count].iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
             let after = begin + index as u64 + 1;
             if after == size {
                 continue; // ends the last line
             }
-            *wanted -= 1;
-            if *wanted == 0 {
+            *remaining -= 1;
+            if *remaining == 0 {
                 return Ok(Some(after));
             }
         }
         end = begin;
     }
     if size > 0 {
-        *wanted -= 1; // the first line of the file
-        if *wanted == 0 {
+        *remaining -= 1; // the first line of the file
+        if *remaining == 0 {
             return Ok(Some(0));
         }
     }

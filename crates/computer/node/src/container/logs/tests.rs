@@ -1,4 +1,4 @@
-//! Logs are written, rotated and read as the log subresource wants them.
+//! Tests of writing, rotating and reading container logs.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,22 +10,22 @@ use super::format::{Filter, Formatter, parse_line};
 use super::{LogOptions, LogStream, LogWriter, Stream, files, path, read};
 
 const INTERVAL: Duration = Duration::from_millis(5);
-const PATIENCE: Duration = Duration::from_secs(20);
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
-async fn all(mut stream: LogStream) -> String {
+async fn read_to_string(mut stream: LogStream) -> String {
     let mut text = Vec::new();
-    while let Some(piece) = tokio::time::timeout(PATIENCE, stream.next()).await.expect("the log ends") {
-        text.extend_from_slice(&piece.unwrap());
+    while let Some(chunk) = tokio::time::timeout(READ_TIMEOUT, stream.next()).await.expect("the log ends") {
+        text.extend_from_slice(&chunk.unwrap());
     }
     String::from_utf8(text).unwrap()
 }
 
 async fn text(log: &Path, options: LogOptions) -> String {
     let (_sender, ended) = watch::channel(true);
-    all(read(log, options, ended, INTERVAL).await.unwrap()).await
+    read_to_string(read(log, options, ended, INTERVAL).await.unwrap()).await
 }
 
-fn log_of(directory: &Path, lines: usize, max_bytes: u64) -> std::path::PathBuf {
+fn write_log(directory: &Path, lines: usize, max_bytes: u64) -> std::path::PathBuf {
     let log = path(directory, "default", "web", "1-2", "main", 3);
     let mut writer = LogWriter::open(&log, max_bytes, 3).unwrap();
     for line in 0..lines {
@@ -41,7 +41,7 @@ fn the_path_is_the_one_that_log_collectors_expect() {
 }
 
 #[tokio::test]
-async fn lines_carry_time_and_stream_and_the_last_needs_no_newline() {
+async fn records_have_a_timestamp_and_stream_and_finish_flushes() {
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("0.log");
     let mut writer = LogWriter::open(&log, 1 << 20, 5).unwrap();
@@ -65,7 +65,7 @@ async fn lines_carry_time_and_stream_and_the_last_needs_no_newline() {
 }
 
 #[tokio::test]
-async fn long_lines_are_parted_and_joined_again() {
+async fn long_lines_are_split_and_rejoined() {
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("0.log");
     let long = "x".repeat(40_000);
@@ -74,7 +74,7 @@ async fn long_lines_are_parted_and_joined_again() {
     let raw = std::fs::read_to_string(&log).unwrap();
     assert_eq!(raw.lines().filter(|line| line.contains(" stdout P ")).count(), 2);
     assert_eq!(text(&log, LogOptions::default()).await, format!("{long}\nshort\n"));
-    // One time at the beginning of the joined line.
+    // A joined line has a single timestamp.
     let with_times = text(&log, LogOptions { timestamps: true, ..LogOptions::default() }).await;
     assert_eq!(with_times.lines().count(), 2);
     for line in with_times.lines() {
@@ -85,13 +85,13 @@ async fn long_lines_are_parted_and_joined_again() {
 #[tokio::test]
 async fn files_are_rotated_and_read_as_one() {
     let directory = tempfile::tempdir().unwrap();
-    let log = log_of(directory.path(), 100, 1000);
+    let log = write_log(directory.path(), 100, 1000);
     let sizes: Vec<_> = files(&log).unwrap().iter().map(|file| file.metadata().unwrap().len()).collect();
     assert_eq!(sizes.len(), 3);
     assert!(sizes.iter().all(|size| *size <= 1000), "{sizes:?}");
     let text = text(&log, LogOptions::default()).await;
     assert!(text.ends_with("line 98\nline 99\n"));
-    // The oldest are gone; what is left has no gap.
+    // The oldest lines are deleted, and the rest are contiguous.
     let first: usize = text.lines().next().unwrap()["line ".len()..].parse().unwrap();
     let expected: String = (first..100).map(|line| format!("line {line}\n")).collect();
     assert_eq!(text, expected);
@@ -99,9 +99,9 @@ async fn files_are_rotated_and_read_as_one() {
 }
 
 #[tokio::test]
-async fn the_tail_reaches_over_files() {
+async fn tail_spans_rotated_files() {
     let directory = tempfile::tempdir().unwrap();
-    let log = log_of(directory.path(), 100, 1000);
+    let log = write_log(directory.path(), 100, 1000);
     for (tail, first) in [(1, 99), (20, 80), (35, 65)] {
         let options = LogOptions { tail_lines: Some(tail), ..LogOptions::default() };
         let expected: String = (first..100).map(|line| format!("line {line}\n")).collect();
@@ -113,9 +113,9 @@ async fn the_tail_reaches_over_files() {
 }
 
 #[tokio::test]
-async fn bytes_are_limited_and_old_lines_left_out() {
+async fn limit_bytes_and_since_filter_the_output() {
     let directory = tempfile::tempdir().unwrap();
-    let log = log_of(directory.path(), 3, 1 << 20);
+    let log = write_log(directory.path(), 3, 1 << 20);
     assert_eq!(text(&log, LogOptions { limit_bytes: Some(9), ..LogOptions::default() }).await, "line 0\nli");
     let hour = jiff::SignedDuration::from_hours(1);
     let later = LogOptions { since: Some(jiff::Timestamp::now() + hour), ..LogOptions::default() };
@@ -125,14 +125,14 @@ async fn bytes_are_limited_and_old_lines_left_out() {
 }
 
 #[tokio::test]
-async fn following_goes_on_over_rotations_until_the_container_ends() {
+async fn follow_continues_across_rotations_until_exit() {
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("0.log");
     let mut writer = LogWriter::open(&log, 400, 100).unwrap();
     let (sender, ended) = watch::channel(false);
     writer.write(Stream::Stdout, b"line 0\n").unwrap();
     let mut stream = read(&log, LogOptions { follow: true, ..LogOptions::default() }, ended, INTERVAL).await.unwrap();
-    let first = tokio::time::timeout(PATIENCE, stream.next()).await.unwrap().unwrap().unwrap();
+    let first = tokio::time::timeout(READ_TIMEOUT, stream.next()).await.unwrap().unwrap().unwrap();
     assert_eq!(&first[..], b"line 0\n");
     for line in 1..200 {
         writer.write(Stream::Stdout, format!("line {line}\n").as_bytes()).unwrap();
@@ -142,16 +142,16 @@ async fn following_goes_on_over_rotations_until_the_container_ends() {
     }
     sender.send_replace(true);
     let expected: String = (1..200).map(|line| format!("line {line}\n")).collect();
-    assert_eq!(all(stream).await, expected);
+    assert_eq!(read_to_string(stream).await, expected);
 }
 
 #[tokio::test]
 async fn following_with_a_limit_ends_at_the_limit() {
     let directory = tempfile::tempdir().unwrap();
-    let log = log_of(directory.path(), 3, 1 << 20);
+    let log = write_log(directory.path(), 3, 1 << 20);
     let (_sender, ended) = watch::channel(false);
     let options = LogOptions { follow: true, limit_bytes: Some(6), ..LogOptions::default() };
-    assert_eq!(all(read(&log, options, ended, INTERVAL).await.unwrap()).await, "line 0");
+    assert_eq!(read_to_string(read(&log, options, ended, INTERVAL).await.unwrap()).await, "line 0");
 }
 
 #[tokio::test]
@@ -163,7 +163,7 @@ async fn a_log_that_does_not_exist_is_an_error() {
 }
 
 #[test]
-fn what_is_no_log_line_is_left_out() {
+fn malformed_lines_are_skipped() {
     let mut formatter = Formatter::new(Filter::default());
     let mut out = Vec::new();
     formatter.feed(b"garbage\n2026-01-01T00:00:00Z stdout F good\n2026-01-01T00:00:00Z nowhere F bad\n", &mut out);

@@ -1,4 +1,4 @@
-//! Writes what a process prints to its log, and begins a new file when one is full.
+//! Writes a container's output to its log, and rotates full files.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -8,8 +8,8 @@ use jiff::Timestamp;
 
 use super::format::{Stream, write_line};
 
-/// Text after which a line without newline is written in parts, as other runtimes do.
-const MAX_TEXT: usize = 16 << 10;
+/// Longer lines are split into partial records, as in other runtimes.
+const MAX_TEXT_BYTES: usize = 16 << 10;
 
 /// Appends to one log.
 pub(in crate::container) struct LogWriter {
@@ -23,7 +23,7 @@ pub(in crate::container) struct LogWriter {
 }
 
 impl LogWriter {
-    /// Opens or makes the log with its directories.
+    /// Opens the log, creating it and its parent directories if necessary.
     pub(in crate::container) fn open(path: &Path, max_bytes: u64, max_files: usize) -> io::Result<Self> {
         if let Some(directory) = path.parent() {
             fs::create_dir_all(directory)?;
@@ -41,14 +41,14 @@ impl LogWriter {
             Stream::Stdout => &mut self.stdout,
             Stream::Stderr => &mut self.stderr,
         };
-        for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
-            let (text, full) = match piece.strip_suffix(b"\n") {
+        for chunk in bytes.split_inclusive(|byte| *byte == b'\n') {
+            let (text, full) = match chunk.strip_suffix(b"\n") {
                 Some(text) => (text, true),
-                None => (piece, false),
+                None => (chunk, false),
             };
             pending.extend_from_slice(text);
-            while pending.len() > MAX_TEXT {
-                let rest = pending.split_off(MAX_TEXT);
+            while pending.len() > MAX_TEXT_BYTES {
+                let rest = pending.split_off(MAX_TEXT_BYTES);
                 write_line(&mut out, time, stream, false, pending);
                 *pending = rest;
             }
@@ -60,7 +60,7 @@ impl LogWriter {
         self.append(&out)
     }
 
-    /// Writes what was not ended with a newline.
+    /// Flushes unterminated lines.
     pub(in crate::container) fn finish(&mut self) -> io::Result<()> {
         let mut out = Vec::new();
         for (stream, pending) in [(Stream::Stdout, &mut self.stdout), (Stream::Stderr, &mut self.stderr)] {
@@ -72,7 +72,7 @@ impl LogWriter {
     }
 
     fn append(&mut self, lines: &[u8]) -> io::Result<()> {
-        // Cut between lines only, so that every file can be read on its own.
+        // Rotate only between lines, so that each file can be parsed on its own.
         let mut start = 0;
         let mut end = 0;
         for line in lines.split_inclusive(|byte| *byte == b'\n') {

@@ -18,17 +18,17 @@ use super::resolver;
 use crate::image::tests::{Tar, documents, gzip};
 use crate::image::{Digest, Error, ImageOptions, Images, PullPolicy, RegistryAuth};
 
-/// What the registry has and what it was asked.
+/// The content, behaviour and request log of the test registry.
 #[derive(Default)]
 struct Content {
     paths: HashMap<String, Vec<u8>>,
-    /// Blobs are sent from another path than they are asked at.
+    /// Whether blob requests are redirected.
     redirect: bool,
-    /// A token is needed, which this user and password give.
+    /// If set, requests need a token that is issued for this password.
     password: Option<&'static str>,
-    /// Layers are cut short this many times.
-    cuts: usize,
-    asked: Vec<String>,
+    /// Number of layer responses to truncate.
+    truncations: usize,
+    requests: Vec<String>,
 }
 
 struct TestRegistry {
@@ -57,8 +57,8 @@ impl TestRegistry {
         Self { address, content }
     }
 
-    fn asked(&self, part: &str) -> usize {
-        self.content.lock().unwrap().asked.iter().filter(|path| path.contains(part)).count()
+    fn requests(&self, part: &str) -> usize {
+        self.content.lock().unwrap().requests.iter().filter(|path| path.contains(part)).count()
     }
 
     fn images(&self, change: impl FnOnce(&mut ImageOptions)) -> (tempfile::TempDir, Images) {
@@ -73,15 +73,15 @@ impl TestRegistry {
 
 fn answer(content: &mut Content, address: SocketAddr, request: &Request<Incoming>) -> Response<Full<Bytes>> {
     let path = request.uri().path().to_owned();
-    content.asked.push(format!("{} {path}", request.method()));
+    content.requests.push(format!("{} {path}", request.method()));
     let status = |status: StatusCode| Response::builder().status(status);
     let empty = Full::new(Bytes::new());
     let authorization = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     if path == "/token" {
         // "user:right"
-        let right = authorization == Some("Basic dXNlcjpyaWdodA==")
+        let authorized = authorization == Some("Basic dXNlcjpyaWdodA==")
             && request.uri().query().is_some_and(|query| query.contains("scope=repository:team/app:pull"));
-        return match right {
+        return match authorized {
             true => Response::new(Full::new(Bytes::from_static(br#"{"token":"abc"}"#))),
             false => status(StatusCode::UNAUTHORIZED).body(empty).unwrap(),
         };
@@ -102,14 +102,14 @@ fn answer(content: &mut Content, address: SocketAddr, request: &Request<Incoming
         let moved = status(StatusCode::TEMPORARY_REDIRECT).header(header::LOCATION, format!("/elsewhere{path}"));
         return moved.body(empty).unwrap();
     }
-    if path.contains("/blobs/") && bytes.starts_with(&[0x1f, 0x8b]) && content.cuts > 0 {
-        content.cuts -= 1;
+    if path.contains("/blobs/") && bytes.starts_with(&[0x1f, 0x8b]) && content.truncations > 0 {
+        content.truncations -= 1;
         return Response::new(Full::new(Bytes::from(bytes[..bytes.len() / 2].to_vec())));
     }
     status(StatusCode::OK).header("docker-content-digest", Digest::of(&bytes).as_str()).body(bytes.into()).unwrap()
 }
 
-/// An image `team/app:1` behind an index, and its id.
+/// Returns the registry paths and the ID of the multi-platform image `team/app:1`.
 fn image() -> (HashMap<String, Vec<u8>>, String) {
     let layers = vec![Tar::new().file("a", b"1").done(), Tar::new().file("b", &vec![7; 200_000]).done()];
     let blobs: Vec<_> = layers.iter().map(|layer| gzip(layer)).collect();
@@ -134,7 +134,7 @@ fn image() -> (HashMap<String, Vec<u8>>, String) {
 }
 
 #[tokio::test]
-async fn an_image_is_pulled_once_unless_it_always_must() {
+async fn cached_layers_are_not_pulled_again() {
     let (paths, id) = image();
     let registry = TestRegistry::start(Content { paths, redirect: true, ..Content::default() }).await;
     let (_directory, images) = registry.images(|_| {});
@@ -144,15 +144,15 @@ async fn an_image_is_pulled_once_unless_it_always_must() {
     assert_eq!(std::fs::read(image.layers[0].join("a")).unwrap(), b"1");
     assert_eq!(std::fs::read(image.layers[1].join("b")).unwrap().len(), 200_000);
     assert_eq!(image.size, 200_001);
-    let asked = registry.asked("");
+    let requests = registry.requests("");
     images.ensure(&name, PullPolicy::IfNotPresent, None).await.unwrap();
-    assert_eq!(registry.asked(""), asked);
-    // Asked again, but the layers are there.
+    assert_eq!(registry.requests(""), requests);
+    // The tag is resolved again, but the layers are cached.
     images.ensure(&name, PullPolicy::Always, None).await.unwrap();
-    assert_eq!(registry.asked("HEAD /v2/team/app/manifests/1"), 2);
-    assert_eq!(registry.asked(""), asked + 1);
-    assert_eq!(registry.asked("/elsewhere"), 3);
-    // By digest it is the same image.
+    assert_eq!(registry.requests("HEAD /v2/team/app/manifests/1"), 2);
+    assert_eq!(registry.requests(""), requests + 1);
+    assert_eq!(registry.requests("/elsewhere"), 3);
+    // Pulling by digest returns the same image.
     let by_digest = image.repo_digest.unwrap();
     assert_eq!(images.ensure(&by_digest, PullPolicy::Always, None).await.unwrap().id, id);
 }
@@ -170,11 +170,11 @@ async fn a_token_is_fetched_with_the_password() {
     }
     let image = images.ensure(&name, PullPolicy::Always, Some(&login("right"))).await.unwrap();
     assert_eq!(image.id, id);
-    assert_eq!(registry.asked("/token"), 3);
+    assert_eq!(registry.requests("/token"), 3);
 }
 
 #[tokio::test]
-async fn what_is_not_there_is_told_apart_from_what_is_broken() {
+async fn missing_and_malformed_images_have_distinct_errors() {
     let (mut paths, _) = image();
     paths.insert("/v2/team/app/manifests/broken".into(), b"{".to_vec());
     paths.insert(format!("/v2/team/app/manifests/{}", Digest::of(b"{")), b"{".to_vec());
@@ -190,7 +190,7 @@ async fn what_is_not_there_is_told_apart_from_what_is_broken() {
 }
 
 #[tokio::test]
-async fn content_that_changed_is_refused() {
+async fn digest_mismatch_is_rejected() {
     let (mut paths, _) = image();
     let blob = paths.iter().find(|(path, bytes)| path.contains("/blobs/") && bytes.len() > 300).unwrap().0.clone();
     let other = gzip(&Tar::new().file("b", b"evil").done());
@@ -205,10 +205,10 @@ async fn content_that_changed_is_refused() {
 }
 
 #[tokio::test]
-async fn a_transfer_that_was_cut_is_begun_again_a_few_times() {
-    for (cuts, succeeds) in [(2, true), (3, false)] {
+async fn truncated_download_is_retried_up_to_the_limit() {
+    for (truncations, succeeds) in [(2, true), (3, false)] {
         let (paths, _) = image();
-        let registry = TestRegistry::start(Content { paths, cuts, ..Content::default() }).await;
+        let registry = TestRegistry::start(Content { paths, truncations, ..Content::default() }).await;
         let (_directory, images) = registry.images(|options| options.retries = 2);
         let pulled = images.ensure(&format!("{}/team/app:1", registry.address), PullPolicy::Always, None).await;
         assert_eq!(pulled.is_ok(), succeeds, "{:?}", pulled.err());
@@ -216,7 +216,7 @@ async fn a_transfer_that_was_cut_is_begun_again_a_few_times() {
 }
 
 #[tokio::test]
-async fn a_mirror_is_asked_first_and_without_the_password() {
+async fn mirrors_are_tried_first_without_credentials() {
     let (paths, id) = image();
     let empty = TestRegistry::start(Content::default()).await;
     let mirror = TestRegistry::start(Content { paths, ..Content::default() }).await;
@@ -228,7 +228,7 @@ async fn a_mirror_is_asked_first_and_without_the_password() {
     let auth = RegistryAuth::Bearer("secret".into());
     let image = images.ensure("example.org/team/app:1", PullPolicy::Always, Some(&auth)).await.unwrap();
     assert_eq!(image.id, id);
-    assert_eq!(empty.asked("/manifests/1"), 1);
+    assert_eq!(empty.requests("/manifests/1"), 1);
 }
 
 #[tokio::test]
@@ -247,21 +247,23 @@ async fn only_old_unused_images_are_collected_and_only_under_disk_pressure() {
 }
 
 #[test]
-fn name_server_answers_are_read() {
-    let question = resolver::question([1, 2], "example.org").unwrap();
-    assert_eq!(&question[12..], b"\x07example\x03org\x00\x00\x01\x00\x01");
-    let mut answer = question.clone();
+fn dns_responses_are_parsed() {
+    let query = resolver::query([1, 2], "example.org").unwrap();
+    assert_eq!(&query[12..], b"\x07example\x03org\x00\x00\x01\x00\x01");
+    let mut answer = query.clone();
     answer[2] = 0x81;
     answer[7] = 2;
-    // A name that stands for another, then its address.
+    // A CNAME record, then an A record.
     answer.extend_from_slice(b"\xc0\x0c\x00\x05\x00\x01\x00\x00\x00\x00\x00\x02\xc0\x0c");
     answer.extend_from_slice(b"\xc0\x0c\x00\x01\x00\x01\x00\x00\x00\x00\x00\x04\x0a\x00\x00\x01");
     assert_eq!(resolver::addresses(&answer, [1, 2]), Some(vec![[10, 0, 0, 1].into()]));
     assert_eq!(resolver::addresses(&answer, [1, 3]), None);
-    assert_eq!(resolver::addresses(&question, [1, 2]), None);
+    assert_eq!(resolver::addresses(&query, [1, 2]), None);
     for length in 0..answer.len() {
         assert_eq!(resolver::addresses(&answer[..length], [1, 2]), None, "{length}");
     }
-    assert!(resolver::question([0, 0], "a..b").is_err());
-    assert!(resolver::question([0, 0], &"a".repeat(64)).is_err());
+    assert!(resolver::query([0, 0], "a..b").is_err_and(|error| error.kind() == std::io::ErrorKind::InvalidInput));
+    assert!(
+        resolver::query([0, 0], &"a".repeat(64)).is_err_and(|error| error.kind() == std::io::ErrorKind::InvalidInput)
+    );
 }

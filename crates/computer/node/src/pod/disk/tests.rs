@@ -1,6 +1,6 @@
-//! Who has to go, by what it takes.
+//! Tests of eviction for disk usage.
 
-use super::{Disk, Usage, excess, greediest};
+use super::{Disk, Usage, largest_consumer, limit_violation};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
@@ -25,7 +25,7 @@ fn usage(volume: u64, container: u64) -> Usage {
 }
 
 #[test]
-fn a_pod_keeps_to_its_limits() {
+fn exceeding_a_storage_limit_causes_eviction() {
     let limited = json!({"limits": {"ephemeral-storage": "8Mi"}});
     for (limit, resources, used, expected) in [
         (None, json!({}), usage(1000, 1000), None),
@@ -41,24 +41,24 @@ fn a_pod_keeps_to_its_limits() {
             Some("Pod ephemeral local storage usage exceeds the total limit of containers 8Mi. "),
         ),
     ] {
-        assert_eq!(excess(&pod(limit, resources), &used).as_deref(), expected);
+        assert_eq!(limit_violation(&pod(limit, resources), &used).as_deref(), expected);
     }
 }
 
 #[test]
-fn who_has_most_beyond_its_request_goes_when_the_disk_is_low() {
-    let modest = pod(None, json!({"requests": {"ephemeral-storage": "60Mi"}}));
-    let greedy = pod(None, json!({}));
+fn disk_pressure_evicts_the_pod_furthest_over_its_request() {
+    let within_request = pod(None, json!({"requests": {"ephemeral-storage": "60Mi"}}));
+    let over_request = pod(None, json!({}));
     let disk = Disk { size: 100 * MIB, free: 5 * MIB };
     assert!(disk.is_low() && !Disk { free: 10 * MIB, ..disk }.is_low());
-    let used = [(&modest, usage(30, 30)), (&greedy, usage(0, 20))];
-    let (found, why) = greediest(&used, disk).unwrap();
-    assert!(std::ptr::eq(found, &greedy));
+    let used = [(&within_request, usage(30, 30)), (&over_request, usage(0, 20))];
+    let (found, message) = largest_consumer(&used, disk).unwrap();
+    assert!(std::ptr::eq(found, &over_request));
     assert_eq!(
-        why,
+        message,
         "The node was low on resource: ephemeral-storage. Threshold quantity: 10Mi, available: 5Mi. Container c was using \
          20Mi, request is 0, has larger consumption of ephemeral-storage. "
     );
-    // The end of those who have next to nothing would not help.
-    assert_eq!(greediest(&[(&modest, usage(30, 30)), (&greedy, usage(2, 2))], disk), None);
+    // Evicting a Pod that uses little space would not help.
+    assert_eq!(largest_consumer(&[(&within_request, usage(30, 30)), (&over_request, usage(2, 2))], disk), None);
 }

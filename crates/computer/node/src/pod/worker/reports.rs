@@ -1,16 +1,15 @@
-//! What a Pod's tasks tell its worker, and what that changes.
+//! Applies the reports of a Pod's tasks to the worker's state.
 
 use super::{ProbeKind, Report, Worker, signed};
 use crate::container::ExitStatus;
-use crate::pod::model::{Ended, Phase, Role, Sandbox, container};
-use crate::pod::plan::{MAX_GRACE, crash_delay, is_finished, is_terminating, policy, restarts, retry_delay};
+use crate::pod::model::{Phase, Role, Sandbox, Terminated, container};
+use crate::pod::plan::{MAX_GRACE_SECONDS, crash_delay, is_finished, is_terminating, policy, restarts, retry_delay};
 use crate::pod::start::message_file;
 use crate::pod::stop;
 use jiff::{SignedDuration, Timestamp};
 
 impl Worker {
-    /// Takes a report in.
-    pub(super) fn take(&mut self, report: Report, now: Timestamp) {
+    pub(super) fn handle_report(&mut self, report: Report, now: Timestamp) {
         match report {
             Report::SetUp(Ok(sandbox)) => {
                 self.state.address = sandbox.network.as_ref().map(|network| network.address);
@@ -26,29 +25,29 @@ impl Worker {
             Report::TornDown => self.state.sandbox = Sandbox::Removed,
             Report::Refreshed => {}
             Report::Pulled { name, image_id } => {
-                let own = self.own(&name);
-                own.image_id = image_id;
-                own.phase = Phase::Starting { pulled: true };
+                let observed = self.container_mut(&name);
+                observed.image_id = image_id;
+                observed.phase = Phase::Starting { pulled: true };
             }
-            Report::CalledOff { name } => {
-                self.own(&name).phase = Phase::Waiting { reason: String::new(), message: String::new() };
+            Report::Cancelled { name } => {
+                self.container_mut(&name).phase = Phase::Waiting { reason: String::new(), message: String::new() };
             }
             Report::StartFailed { name, reason, message } => {
-                let own = self.own(&name);
-                own.failures = own.failures.saturating_add(1);
-                own.retry_at = Some(now + retry_delay(own.failures));
-                own.phase = Phase::Waiting { reason: reason.to_owned(), message };
+                let observed = self.container_mut(&name);
+                observed.failures = observed.failures.saturating_add(1);
+                observed.retry_at = Some(now + retry_delay(observed.failures));
+                observed.phase = Phase::Waiting { reason: reason.to_owned(), message };
             }
             Report::NotStarted { name, message } => {
-                self.ended(&name, String::new(), 128, None, "StartError", message, now, now);
+                self.record_termination(&name, String::new(), 128, None, "StartError", message, now, now);
             }
-            Report::Started { name, id, at } => self.started(&name, id, at),
-            Report::Exited { name, id, status, message } => self.exited(&name, &id, status, message, now),
-            Report::Probe { name, id, kind, verdict, message } => self.probed(&name, &id, kind, verdict, &message),
+            Report::Started { name, id, at } => self.on_started(&name, id, at),
+            Report::Exited { name, id, status, message } => self.on_exited(&name, &id, status, message, now),
+            Report::Probe { name, id, kind, verdict, message } => self.on_probe(&name, &id, kind, verdict, &message),
         }
     }
 
-    fn started(&mut self, name: &str, id: String, at: Timestamp) {
+    fn on_started(&mut self, name: &str, id: String, at: Timestamp) {
         let spec = container(&self.pod, name).map(|(_, spec)| spec);
         let has = |kind: ProbeKind| {
             spec.as_ref().is_some_and(|spec| match kind {
@@ -57,13 +56,14 @@ impl Worker {
                 ProbeKind::Readiness => spec.readiness_probe.is_some(),
             })
         };
-        let (waits, ready) = (has(ProbeKind::Startup), !has(ProbeKind::Readiness));
-        let own = self.own(name);
-        own.phase = Phase::Running { id: id.clone(), started_at: at, started: !waits, ready, stopping: false };
+        let (has_startup_probe, ready) = (has(ProbeKind::Startup), !has(ProbeKind::Readiness));
+        let observed = self.container_mut(name);
+        observed.phase =
+            Phase::Running { id: id.clone(), started_at: at, started: !has_startup_probe, ready, stopping: false };
         let kinds: &[ProbeKind] =
-            if waits { &[ProbeKind::Startup] } else { &[ProbeKind::Liveness, ProbeKind::Readiness] };
+            if has_startup_probe { &[ProbeKind::Startup] } else { &[ProbeKind::Liveness, ProbeKind::Readiness] };
         self.probe(name, &id, kinds);
-        let attempt = self.own(name).restarts;
+        let attempt = self.container_mut(name).restarts;
         let file = message_file(&self.context.pod_dir(&self.uid()), name, attempt);
         let (context, reports, name) = (self.context.clone(), self.reports.clone(), name.to_owned());
         let uid = self.uid();
@@ -79,13 +79,13 @@ impl Worker {
         });
     }
 
-    fn exited(&mut self, name: &str, id: &str, status: Option<ExitStatus>, message: String, now: Timestamp) {
-        let Phase::Running { id: running, started_at, .. } = &self.own(name).phase else { return };
+    fn on_exited(&mut self, name: &str, id: &str, status: Option<ExitStatus>, message: String, now: Timestamp) {
+        let Phase::Running { id: running, started_at, .. } = &self.container_mut(name).phase else { return };
         if running != id {
             return;
         }
         let started_at = *started_at;
-        self.end_probes(name, |_| true);
+        self.abort_probes(name, |_| true);
         let (code, signal, killed, at) = match status {
             Some(status) => (status.code, status.signal, status.oom_killed, status.finished_at),
             None => (137, None, false, now),
@@ -95,11 +95,11 @@ impl Worker {
             (_, 0) => "Completed",
             _ => "Error",
         };
-        self.ended(name, id.to_owned(), code, signal, reason, message, started_at, at);
+        self.record_termination(name, id.to_owned(), code, signal, reason, message, started_at, at);
     }
 
     #[allow(clippy::too_many_arguments)]
-    fn ended(
+    fn record_termination(
         &mut self,
         name: &str,
         id: String,
@@ -111,13 +111,20 @@ impl Worker {
         finished_at: Timestamp,
     ) {
         let stable = signed(self.context.options.stable_after);
-        let own = self.own(name);
-        let lasted = finished_at.duration_since(started_at) >= stable;
-        own.failures = if lasted { 1 } else { own.failures.saturating_add(1) };
-        own.retry_at = Some(finished_at + crash_delay(own.failures));
-        let backs_off = own.failures > 1;
-        own.phase =
-            Phase::Ended(Ended { id, code, signal, reason: reason.to_owned(), message, started_at, finished_at });
+        let observed = self.container_mut(name);
+        let was_stable = finished_at.duration_since(started_at) >= stable;
+        observed.failures = if was_stable { 1 } else { observed.failures.saturating_add(1) };
+        observed.retry_at = Some(finished_at + crash_delay(observed.failures));
+        let backs_off = observed.failures > 1;
+        observed.phase = Phase::Terminated(Terminated {
+            id,
+            code,
+            signal,
+            reason: reason.to_owned(),
+            message,
+            started_at,
+            finished_at,
+        });
         let role = container(&self.pod, name).map_or(Role::App, |(role, _)| role);
         if backs_off
             && restarts(policy(&self.pod), role, code)
@@ -135,9 +142,9 @@ impl Worker {
         }
     }
 
-    fn probed(&mut self, name: &str, id: &str, kind: ProbeKind, verdict: Option<bool>, message: &str) {
-        let own = self.own(name);
-        let Phase::Running { id: running, started, ready, stopping, .. } = &mut own.phase else { return };
+    fn on_probe(&mut self, name: &str, id: &str, kind: ProbeKind, verdict: Option<bool>, message: &str) {
+        let observed = self.container_mut(name);
+        let Phase::Running { id: running, started, ready, stopping, .. } = &mut observed.phase else { return };
         if running != id || *stopping && kind != ProbeKind::Readiness {
             return;
         }
@@ -146,25 +153,25 @@ impl Worker {
             (ProbeKind::Readiness, Some(ok)) => *ready = ok,
             _ => {}
         }
-        let word = match kind {
+        let probe_name = match kind {
             ProbeKind::Startup => "Startup",
             ProbeKind::Liveness => "Liveness",
             ProbeKind::Readiness => "Readiness",
         };
-        let about = Some(name);
+        let container_name = Some(name);
         if !message.is_empty() {
-            let text = format!("{word} probe failed: {message}");
-            self.context.recorder.pod(&self.pod, about, true, "Unhealthy", text);
+            let text = format!("{probe_name} probe failed: {message}");
+            self.context.recorder.pod(&self.pod, container_name, true, "Unhealthy", text);
         }
         if kind == ProbeKind::Startup && verdict == Some(true) {
             self.probe(name, id, &[ProbeKind::Liveness, ProbeKind::Readiness]);
         }
         if verdict == Some(false) && kind != ProbeKind::Readiness {
-            let text = format!("Container {name} failed {} probe, will be restarted", word.to_ascii_lowercase());
-            self.context.recorder.pod(&self.pod, about, false, "Killing", text);
+            let text = format!("Container {name} failed {} probe, will be restarted", probe_name.to_ascii_lowercase());
+            self.context.recorder.pod(&self.pod, container_name, false, "Killing", text);
             let spec = self.pod.spec.as_ref();
             let grace = spec.and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(30);
-            self.stop(name, grace.clamp(1, MAX_GRACE));
+            self.stop(name, grace.clamp(1, MAX_GRACE_SECONDS));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The machine's own images and containers.
+//! Implements [`Engine`] with the node's image manager and container runtime.
 
 use super::engine::Engine;
 use crate::container::{ContainerSpec, ExecSpec, ExitStatus, Runtime, Started, pause_container};
@@ -12,22 +12,22 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 
-/// Output of a command kept for a message, bytes.
-const MAX_OUTPUT: u64 = 8 * 1024;
+/// Maximum output captured from each stream of a command.
+const MAX_OUTPUT_BYTES: u64 = 8 * 1024;
 
-/// The machine's own.
+/// The production [`Engine`].
 #[derive(Clone)]
-pub(crate) struct Machinery {
+pub(crate) struct NodeEngine {
     pub(crate) runtime: Runtime,
     pub(crate) images: Arc<ImageManager>,
-    /// Whether the preloaded images are in.
+    /// Becomes true when the preloaded images have been imported.
     pub(crate) imported: watch::Receiver<bool>,
 }
 
 #[async_trait]
-impl Engine for Machinery {
+impl Engine for NodeEngine {
     async fn find_image(&self, name: &str) -> Result<Option<PreparedImage>, String> {
-        // An image may be among those that are being imported.
+        // The image may be in an archive that is still being imported.
         let _ = self.imported.clone().wait_for(|imported| *imported).await;
         self.images.find(name).await.map_err(|error| runtime::error_chain(&*error))
     }
@@ -53,8 +53,8 @@ impl Engine for Machinery {
         self.runtime.namespace(id, kind).map_err(|error| runtime::error_chain(&error).to_string())
     }
 
-    fn written(&self, id: &str) -> Option<PathBuf> {
-        Some(self.runtime.written(id))
+    fn writable_layer(&self, id: &str) -> Option<PathBuf> {
+        Some(self.runtime.writable_layer(id))
     }
 
     async fn wait(&self, id: &str) -> Option<ExitStatus> {
@@ -88,8 +88,8 @@ impl Engine for Machinery {
         let read = |stream: Option<crate::container::Reader>| async {
             let mut text = Vec::new();
             if let Some(mut stream) = stream {
-                let _ = (&mut stream).take(MAX_OUTPUT).read_to_end(&mut text).await;
-                // The rest must not block the process.
+                let _ = (&mut stream).take(MAX_OUTPUT_BYTES).read_to_end(&mut text).await;
+                // Discard the rest, so that the process does not block on a full pipe.
                 let _ = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
             }
             text
@@ -100,7 +100,7 @@ impl Engine for Machinery {
                 out.extend_from_slice(&error);
                 Ok((status.code, String::from_utf8_lossy(&out).into_owned()))
             }
-            Ok(_) => Err("the command was lost track of".to_owned()),
+            Ok(_) => Err("the command's exit status is unavailable".to_owned()),
             Err(_) => {
                 let _ = control.signal(Signal::KILL);
                 Err(format!("command timed out after {limit:?}"))
