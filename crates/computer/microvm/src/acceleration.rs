@@ -1,4 +1,4 @@
-//! KVM or emulation, decided by booting: a `/dev/kvm` that opens may still hang.
+//! Chooses between KVM and emulation with a test boot, because KVM can hang even if `/dev/kvm` opens.
 
 use crate::kernel::Kernel;
 use crate::options::AccelerationChoice;
@@ -9,15 +9,15 @@ use std::fs::{self, OpenOptions};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-const PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const KVM_DEVICE: &str = "/dev/kvm";
 const MEMORY_MIB: u32 = 256;
-/// What an emulated node needs for translated code, as much of it as it uses. With a quarter of this it translates nearly
-/// everything anew for each Pod, which then takes six times as long.
-pub(crate) const TRANSLATIONS_MIB: u32 = 128;
-const MAX_DETAIL: u64 = 600;
+/// The size of an emulated node's translation cache, which is allocated on demand. With a quarter of this, QEMU
+/// retranslates most code for each Pod, and Pods take six times as long to start.
+pub(crate) const TRANSLATION_CACHE_MIB: u32 = 128;
+const MAX_DETAIL_BYTES: u64 = 600;
 
-/// How guests run.
+/// The accelerator that runs guests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Acceleration {
     /// Hardware virtualisation.
@@ -27,10 +27,10 @@ pub enum Acceleration {
 }
 
 impl Acceleration {
-    pub(crate) fn argument(self, translations_mib: u32) -> String {
+    pub(crate) fn argument(self, translation_cache_mib: u32) -> String {
         match self {
             Self::Kvm => "kvm".to_owned(),
-            Self::Tcg => format!("tcg,thread=multi,tb-size={translations_mib}"),
+            Self::Tcg => format!("tcg,thread=multi,tb-size={translation_cache_mib}"),
         }
     }
 
@@ -42,40 +42,44 @@ impl Acceleration {
     }
 }
 
-/// A probe's result and what it holds for.
+/// A cached probe result and the conditions under which it is valid.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Probed {
+struct CachedProbe {
     boot_id: String,
     kernel_sha256: String,
     kvm_opens: bool,
     acceleration: Acceleration,
 }
 
-/// Decides for this kernel and this boot of the host. The caller holds the cache's lock.
-pub(crate) fn choose(options: &HostOptions, kernel: &Kernel, wanted: &dyn Fn() -> bool) -> Result<Acceleration, Error> {
+/// Selects the accelerator, probing once per kernel and host boot. The caller holds the cache lock.
+pub(crate) fn choose(
+    options: &HostOptions,
+    kernel: &Kernel,
+    should_continue: &dyn Fn() -> bool,
+) -> Result<Acceleration, Error> {
     if let AccelerationChoice::Fixed(acceleration) = options.acceleration {
         return Ok(acceleration);
     }
     let boot_id = os_linux::process::boot_id().map_err(Error::file("read the boot id of", Path::new("/proc")))?;
     let kvm_opens = kvm_opens().is_ok();
     let path = options.cache_dir.join("acceleration.json");
-    let stored = fs::read(&path).ok().and_then(|json| serde_json::from_slice::<Probed>(&json).ok());
+    let stored = fs::read(&path).ok().and_then(|json| serde_json::from_slice::<CachedProbe>(&json).ok());
     if let Some(stored) = stored
         && (stored.boot_id == boot_id, &stored.kernel_sha256, stored.kvm_opens)
             == (true, &kernel.manifest.image_sha256, kvm_opens)
     {
         return Ok(stored.acceleration);
     }
-    let acceleration = probe(options, kernel, kvm_opens, wanted)?;
+    let acceleration = probe(options, kernel, kvm_opens, should_continue)?;
     let kernel_sha256 = kernel.manifest.image_sha256.clone();
-    let result = Probed { boot_id, kernel_sha256, kvm_opens, acceleration };
+    let result = CachedProbe { boot_id, kernel_sha256, kvm_opens, acceleration };
     let json = serde_json::to_vec(&result).map_err(|error| Error::Kernel(error.to_string()))?;
     files::write_atomically(&path, &[&json])?;
     tracing::info!(acceleration = acceleration.name(), "probed how microVMs run on this host");
     Ok(acceleration)
 }
 
-/// Whether the device can be opened; the error says why not.
+/// Checks that `/dev/kvm` can be opened.
 pub(crate) fn kvm_opens() -> std::io::Result<()> {
     OpenOptions::new().read(true).write(true).open(KVM_DEVICE).map(drop)
 }
@@ -84,9 +88,9 @@ fn probe(
     options: &HostOptions,
     kernel: &Kernel,
     kvm_opens: bool,
-    wanted: &dyn Fn() -> bool,
+    should_continue: &dyn Fn() -> bool,
 ) -> Result<Acceleration, Error> {
-    let boot = |acceleration, proof, limit| boot(options, kernel, acceleration, (proof, limit), wanted);
+    let boot = |acceleration, marker, timeout| boot(options, kernel, acceleration, (marker, timeout), should_continue);
     if kvm_opens {
         match boot(Acceleration::Kvm, "Kernel panic", options.kvm_probe_timeout) {
             Ok(()) => return Ok(Acceleration::Kvm),
@@ -98,18 +102,18 @@ fn probe(
     Ok(Acceleration::Tcg)
 }
 
-/// Boots the kernel without a root until it prints the proof, for so long. Without a root a boot that works ends in
-/// a panic.
+/// Boots the kernel until it prints a marker or a timeout expires. There is no root file system, so a successful boot
+/// ends in a panic.
 fn boot(
     options: &HostOptions,
     kernel: &Kernel,
     acceleration: Acceleration,
     until: (&str, Duration),
-    wanted: &dyn Fn() -> bool,
+    should_continue: &dyn Fn() -> bool,
 ) -> Result<(), Error> {
-    let dir = files::unfinished(&options.cache_dir);
-    files::make_dir(&dir)?;
-    let result = boot_in(&dir, options, kernel, acceleration, until, wanted);
+    let dir = files::temp_path(&options.cache_dir);
+    files::create_dir(&dir)?;
+    let result = boot_in(&dir, options, kernel, acceleration, until, should_continue);
     files::remove(&dir)?;
     result
 }
@@ -119,13 +123,13 @@ fn boot_in(
     options: &HostOptions,
     kernel: &Kernel,
     acceleration: Acceleration,
-    (proof, limit): (&str, Duration),
-    wanted: &dyn Fn() -> bool,
+    (marker, timeout): (&str, Duration),
+    should_continue: &dyn Fn() -> bool,
 ) -> Result<(), Error> {
     let guest = Guest {
         name: format!("socialweb-probe-{}", std::process::id()),
         acceleration,
-        translations_mib: TRANSLATIONS_MIB,
+        translation_cache_mib: TRANSLATION_CACHE_MIB,
         cpus: 1,
         memory_mib: MEMORY_MIB,
         memory: Memory::Empty,
@@ -142,28 +146,28 @@ fn boot_in(
     let process = qemu::start(&guest, options)?;
     let failed = |detail: String| Error::Boot { acceleration: acceleration.name(), detail };
     let result = loop {
-        // Asked before the console is read, so that the last words of one that ends are seen.
-        let ended = process.wait_ended(PAUSE).map_err(|error| failed(error.to_string()))?;
+        // Check for exit before reading the console, so that the final output is included.
+        let exited = process.wait_ended(POLL_INTERVAL).map_err(|error| failed(error.to_string()))?;
         let console = files::tail(&guest.console, options.max_log_bytes).unwrap_or_default();
-        if console.contains(proof) {
+        if console.contains(marker) {
             break Ok(());
         }
-        let log = files::tail(&guest.log, MAX_DETAIL).unwrap_or_default();
-        if ended {
-            break Err(failed(format!("QEMU ended: {}", log.trim().replace('\n', "; "))));
+        let log = files::tail(&guest.log, MAX_DETAIL_BYTES).unwrap_or_default();
+        if exited {
+            break Err(failed(format!("QEMU exited: {}", log.trim().replace('\n', "; "))));
         }
-        if !wanted() {
+        if !should_continue() {
             break Err(Error::ShuttingDown);
         }
-        if start.elapsed() >= limit {
-            break Err(failed(format!("not within {limit:?}; QEMU said: {:?}", log.trim())));
+        if start.elapsed() >= timeout {
+            break Err(failed(format!("timed out after {timeout:?}; QEMU output: {:?}", log.trim())));
         }
     };
     process.kill().map_err(|error| failed(error.to_string()))?;
     if !process.wait_ended(options.release_timeout).map_err(|error| failed(error.to_string()))? {
-        tracing::warn!(pid = process.id().pid, "a probe's QEMU does not end");
+        tracing::warn!(pid = process.id().pid, "the probe's QEMU did not exit");
     }
-    // The end is collected so that no zombie stays; how it ended is known.
+    // Reap the zombie. Its status is irrelevant.
     let _ = process.reap();
     result
 }

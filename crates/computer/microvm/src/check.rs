@@ -1,4 +1,4 @@
-//! Says whether this host can run machines, and what to do when it cannot.
+//! Checks whether this host can run microVMs, and suggests fixes.
 
 use crate::sandbox::{self, Mode, cgroup};
 use crate::{HostOptions, acceleration, files, initramfs, kernel, network, program};
@@ -8,12 +8,12 @@ use std::time::Duration;
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How much a finding matters.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
-    /// As it should be.
+    /// The check passed.
     Ok,
-    /// Works, worse than it could.
+    /// Machines run with reduced speed or isolation.
     Warning,
     /// Machines cannot run.
     Error,
@@ -29,21 +29,20 @@ impl std::fmt::Display for Severity {
     }
 }
 
-/// One fact about the host.
+/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// What was looked at.
+    /// The name of the check.
     pub name: &'static str,
-    /// How much it matters.
+    /// Whether it passed.
     pub severity: Severity,
-    /// What was found.
+    /// A description of the result.
     pub detail: String,
-    /// What to do about it.
+    /// A suggested fix.
     pub fix: Option<String>,
 }
 
-/// Looks at everything that machines need. Changes nothing but for empty directories, and boots
-/// nothing.
+/// Checks all prerequisites without booting a VM. It may create empty directories, but changes nothing else.
 #[must_use]
 pub fn check_host(options: &HostOptions) -> Vec<Finding> {
     vec![
@@ -64,14 +63,14 @@ fn ok(name: &'static str, detail: String) -> Finding {
     Finding { name, severity: Severity::Ok, detail, fix: None }
 }
 
-fn bad(name: &'static str, severity: Severity, detail: String, fix: impl Into<String>) -> Finding {
+fn problem(name: &'static str, severity: Severity, detail: String, fix: impl Into<String>) -> Finding {
     Finding { name, severity, detail, fix: Some(fix.into()) }
 }
 
 fn mke2fs() -> Finding {
     match os_linux::ext4::mke2fs() {
         Ok(path) => ok("mke2fs", path.display().to_string()),
-        Err(_) => bad("mke2fs", Severity::Error, "not found; it formats disks".to_owned(), "install e2fsprogs"),
+        Err(_) => problem("mke2fs", Severity::Error, "not found; it formats disks".to_owned(), "install e2fsprogs"),
     }
 }
 
@@ -79,21 +78,24 @@ fn isolation() -> Finding {
     const NAME: &str = "isolation";
     match sandbox::mode() {
         Ok(Mode::OwnUser) => ok(NAME, "each VMM has its own uid and its own mount and network namespaces".to_owned()),
-        Ok(Mode::UserNamespace) => bad(
+        Ok(Mode::UserNamespace) => problem(
             NAME,
             Severity::Warning,
             "each VMM has its own user, mount and network namespaces, but runs with this user's uid".to_owned(),
             "run `serve` as root to give each VMM its own uid",
         ),
-        Ok(Mode::Unconfined(reason)) => bad(
+        Ok(Mode::Unconfined(reason)) => problem(
             NAME,
             Severity::Warning,
             format!("cannot create namespaces ({reason}); VMMs have only their seccomp and egress filters"),
             "run `serve` as root, or enable unprivileged user namespaces",
         ),
-        Err(error) => {
-            bad(NAME, Severity::Error, format!("cannot start a confined process: {error}"), "check the host's limits")
-        }
+        Err(error) => problem(
+            NAME,
+            Severity::Error,
+            format!("cannot start a confined process: {error}"),
+            "check the host's limits",
+        ),
     }
 }
 
@@ -102,7 +104,7 @@ fn cgroups() -> Finding {
     let controllers = cgroup::available_controllers();
     if controllers.is_empty() {
         let fix = "run `serve` as root, or in a delegated cgroup (`systemd-run --user`)";
-        return bad(NAME, Severity::Warning, "this process cannot create cgroups for VMMs".to_owned(), fix);
+        return problem(NAME, Severity::Warning, "this process cannot create cgroups for VMMs".to_owned(), fix);
     }
     ok(NAME, controllers.join(", "))
 }
@@ -111,11 +113,11 @@ fn egress(options: &HostOptions) -> Finding {
     const NAME: &str = "egress filter";
     let rules = match network::egress_rules(options, &[]) {
         Ok(rules) => rules,
-        Err(error) => return bad(NAME, Severity::Error, runtime::error_chain(&error), "mount /proc"),
+        Err(error) => return problem(NAME, Severity::Error, runtime::error_chain(&error), "mount /proc"),
     };
     if let Err(error) = network::Links::pair(&rules) {
         let detail = format!("the kernel rejects a filter of {} rules: {error}", rules.len());
-        return bad(NAME, Severity::Error, detail, "allow fewer ports and networks, or raise net.core.optmem_max");
+        return problem(NAME, Severity::Error, detail, "allow fewer ports and networks, or raise net.core.optmem_max");
     }
     let rules: Vec<String> = rules.iter().map(ToString::to_string).collect();
     ok(NAME, format!("allow the API server and configured registries, {}, allow the rest", rules.join(", ")))
@@ -123,8 +125,8 @@ fn egress(options: &HostOptions) -> Finding {
 
 fn kvm() -> Finding {
     match acceleration::kvm_opens() {
-        Ok(()) => ok("kvm", "/dev/kvm opens; whether it works is found out by booting".to_owned()),
-        Err(error) => bad(
+        Ok(()) => ok("kvm", "/dev/kvm opens; a test boot will verify that it works".to_owned()),
+        Err(error) => problem(
             "kvm",
             Severity::Warning,
             format!("/dev/kvm cannot be opened ({error}); machines are emulated, several times slower"),
@@ -138,7 +140,7 @@ fn qemu(options: &HostOptions) -> Finding {
     command.arg("--version");
     match program::run(&mut command, &std::env::temp_dir(), CHECK_TIMEOUT) {
         Ok(text) => ok("qemu", text.lines().next().unwrap_or_default().to_owned()),
-        Err(error) => bad("qemu", Severity::Error, runtime::error_chain(&error), qemu_fix(has_apt())),
+        Err(error) => problem("qemu", Severity::Error, runtime::error_chain(&error), qemu_fix(has_apt())),
     }
 }
 
@@ -157,7 +159,7 @@ fn qemu_fix(has_apt: bool) -> &'static str {
 fn agent(options: &HostOptions) -> Finding {
     match initramfs::read_agent(&options.agent_binary) {
         Ok(bytes) => ok("node agent", format!("{}, {} KiB", options.agent_binary.display(), bytes.len() >> 10)),
-        Err(error) => bad(
+        Err(error) => problem(
             "node agent",
             Severity::Error,
             runtime::error_chain(&error),
@@ -174,7 +176,7 @@ fn kernel_package(options: &HostOptions) -> Finding {
         }
         Ok(None) => {}
         Err(error) => {
-            return bad(NAME, Severity::Error, runtime::error_chain(&error), "check --cache and --kernel");
+            return problem(NAME, Severity::Error, runtime::error_chain(&error), "check --cache and --kernel");
         }
     }
     match kernel::check_source(options, &std::env::temp_dir()) {
@@ -182,12 +184,12 @@ fn kernel_package(options: &HostOptions) -> Finding {
         Ok(None) => {}
         Err(error) => {
             let fix = "install curl, gpgv, tar, xz and Debian's archive keyring, or pass --kernel";
-            return bad(NAME, Severity::Error, runtime::error_chain(&error), fix);
+            return problem(NAME, Severity::Error, runtime::error_chain(&error), fix);
         }
     }
     match kernel::available(options, &std::env::temp_dir()) {
         Ok(package) => ok(NAME, format!("{package} can be fetched")),
-        Err(error) => bad(
+        Err(error) => problem(
             NAME,
             Severity::Warning,
             format!("the package lists do not have it ({}); fresh ones will be tried", runtime::error_chain(&error)),
@@ -202,23 +204,28 @@ fn disk(options: &HostOptions) -> Finding {
     for (dir, needed) in
         [(&options.state_dir, options.min_free_state_mib), (&options.cache_dir, options.min_free_cache_mib)]
     {
-        let place = existing(dir);
-        match files::free_mib(&place) {
+        let ancestor = existing_ancestor(dir);
+        match files::free_mib(&ancestor) {
             Ok(free) if free >= needed => details.push(format!("{free} MiB free for {}", dir.display())),
             Ok(free) => {
                 let detail = format!("{free} MiB free for {}, {needed} MiB needed", dir.display());
-                return bad(NAME, Severity::Error, detail, format!("free space on the disk of {}", place.display()));
+                return problem(
+                    NAME,
+                    Severity::Error,
+                    detail,
+                    format!("free space on the disk of {}", ancestor.display()),
+                );
             }
             Err(error) => {
-                return bad(NAME, Severity::Error, runtime::error_chain(&error), "make the directory accessible");
+                return problem(NAME, Severity::Error, runtime::error_chain(&error), "make the directory accessible");
             }
         }
     }
     ok(NAME, details.join(", "))
 }
 
-/// The nearest directory above that exists.
-fn existing(dir: &Path) -> PathBuf {
+/// Returns the nearest existing ancestor of `dir`, or `dir` itself.
+fn existing_ancestor(dir: &Path) -> PathBuf {
     let found = dir.ancestors().find(|dir| dir.is_dir());
     found.map_or_else(|| PathBuf::from("."), Path::to_path_buf)
 }
@@ -228,17 +235,19 @@ fn memory(options: &HostOptions) -> Finding {
     let needed = u64::from(options.min_memory_mib) + options.memory_overhead_mib + options.memory_reserve_mib;
     match available_memory_mib() {
         Some(free) if free >= needed => ok(NAME, format!("{free} MiB available")),
-        Some(free) => bad(
+        Some(free) => problem(
             NAME,
             Severity::Error,
             format!("{free} MiB available, {needed} MiB needed for the smallest machine"),
             "free memory, or use a larger host",
         ),
-        None => bad(NAME, Severity::Warning, "/proc/meminfo does not say".to_owned(), "mount /proc"),
+        None => {
+            problem(NAME, Severity::Warning, "cannot read MemAvailable from /proc/meminfo".to_owned(), "mount /proc")
+        }
     }
 }
 
-/// What the host can still give, or `None` when it does not say.
+/// Reads `MemAvailable` from `/proc/meminfo`.
 pub(crate) fn available_memory_mib() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/meminfo").ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;

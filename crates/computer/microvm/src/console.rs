@@ -1,6 +1,6 @@
-//! Reads a guest's serial console as it grows, for the words that decide: ready or fatal.
+//! Scans a guest's serial console for status lines.
 //!
-//! What a guest prints is not trusted: it is bounded and made printable before anyone sees it.
+//! Guest output is untrusted, so lines are truncated and stripped of control characters.
 
 #[cfg(test)]
 mod tests;
@@ -15,19 +15,19 @@ const WAITING: &str = "socialweb-node: waiting";
 const FATAL: &str = "socialweb-node: fatal:";
 const PANIC: &str = "Kernel panic - not syncing";
 
-/// Longest line that is kept, bytes.
-const MAX_LINE: usize = 1024;
-/// How much one look reads at a time.
-const CHUNK: usize = 64 * 1024;
+/// Longer lines are truncated.
+const MAX_LINE_BYTES: usize = 1024;
+/// Size of the read buffer.
+const CHUNK_BYTES: usize = 64 * 1024;
 
-/// What a console has said so far.
+/// The boot status parsed from the console so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Words {
-    /// The agent said that it is ready.
+pub(crate) struct ConsoleStatus {
+    /// The agent has reported that it is ready.
     pub ready: bool,
-    /// The agent said that it waits to be copied.
+    /// The agent has reported that it can be snapshotted.
     pub waiting: bool,
-    /// The first words of an end, the agent's or the kernel's.
+    /// The first fatal error of the agent or kernel panic.
     pub fatal: Option<String>,
     /// The last line that is not empty.
     pub last: String,
@@ -38,20 +38,19 @@ pub(crate) struct Words {
 pub(crate) struct Scanner {
     offset: u64,
     line: Vec<u8>,
-    /// What was found.
-    pub words: Words,
+    pub status: ConsoleStatus,
 }
 
 impl Scanner {
-    /// Reads what was added, up to `max` bytes, and cuts the file when it is longer than `max`.
-    pub(crate) fn look(&mut self, path: &Path, max: u64) -> Result<(), Error> {
+    /// Scans new output, and rotates the file if it exceeds `max` bytes.
+    pub(crate) fn poll(&mut self, path: &Path, max: u64) -> Result<(), Error> {
         let mut file = File::open(path).map_err(Error::file("read", path))?;
         let length = file.metadata().map_err(Error::file("read", path))?.len();
         if length < self.offset {
             self.offset = 0;
         }
         file.seek(SeekFrom::Start(self.offset)).map_err(Error::file("read", path))?;
-        let mut buffer = vec![0; CHUNK.min(usize::try_from(max).unwrap_or(CHUNK))];
+        let mut buffer = vec![0; CHUNK_BYTES.min(usize::try_from(max).unwrap_or(CHUNK_BYTES))];
         loop {
             let count = file.read(&mut buffer).map_err(Error::file("read", path))?;
             if count == 0 {
@@ -60,36 +59,36 @@ impl Scanner {
             self.feed(&buffer[..count]);
             self.offset += count as u64;
         }
-        // The words may come without an end of line, as the last thing a guest says.
+        // The guest's last status line may lack a newline.
         let line = printable(&self.line);
-        self.words.ready |= line.contains(READY);
-        self.words.waiting |= line.contains(WAITING);
+        self.status.ready |= line.contains(READY);
+        self.status.waiting |= line.contains(WAITING);
         if self.offset > max {
-            cut(path, max / 4)?;
+            rotate(path, max / 4)?;
             self.offset = 0;
         }
         Ok(())
     }
 
-    /// Takes an unfinished last line as finished; for a guest that has ended.
-    pub(crate) fn end(&mut self) {
+    /// Scans an unterminated last line after the guest has exited.
+    pub(crate) fn finish(&mut self) {
         let line = std::mem::take(&mut self.line);
-        self.words.line(&line);
+        self.status.line(&line);
     }
 
     fn feed(&mut self, bytes: &[u8]) {
         for part in bytes.split_inclusive(|byte| *byte == b'\n') {
-            let room = MAX_LINE.saturating_sub(self.line.len());
-            self.line.extend(&part[..part.len().min(room)]);
+            let remaining = MAX_LINE_BYTES.saturating_sub(self.line.len());
+            self.line.extend(&part[..part.len().min(remaining)]);
             if part.ends_with(b"\n") {
                 let line = std::mem::take(&mut self.line);
-                self.words.line(&line);
+                self.status.line(&line);
             }
         }
     }
 }
 
-impl Words {
+impl ConsoleStatus {
     fn line(&mut self, line: &[u8]) {
         let line = printable(line);
         if line.is_empty() {
@@ -98,8 +97,8 @@ impl Words {
         self.ready |= line.contains(READY);
         self.waiting |= line.contains(WAITING);
         if self.fatal.is_none() {
-            // Firmware writes to the same line, so the words may start anywhere in it.
-            self.fatal = [FATAL, PANIC].iter().find_map(|words| Some(line[line.find(words)?..].to_owned()));
+            // Firmware output may precede the marker on the same line.
+            self.fatal = [FATAL, PANIC].iter().find_map(|marker| Some(line[line.find(marker)?..].to_owned()));
         }
         self.last = line;
     }
@@ -107,15 +106,19 @@ impl Words {
 
 /// Text without control characters, trimmed.
 pub(crate) fn printable(bytes: &[u8]) -> String {
-    let text: String = String::from_utf8_lossy(bytes).chars().filter(|c| !c.is_control()).take(MAX_LINE).collect();
+    let text: String =
+        String::from_utf8_lossy(bytes).chars().filter(|c| !c.is_control()).take(MAX_LINE_BYTES).collect();
     text.trim().to_owned()
 }
 
-/// Keeps the newest `keep` bytes beside the log as `<name>.old` and empties the log, to which its
-/// writer appends.
-fn cut(path: &Path, keep: u64) -> Result<(), Error> {
+/// Saves the last `keep` bytes as `<name>.old` and truncates the log. Its writer uses append mode.
+fn rotate(path: &Path, keep: u64) -> Result<(), Error> {
     let newest = files::tail(path, keep).map_err(Error::file("read", path))?;
-    OpenOptions::new().write(true).open(path).and_then(|file| file.set_len(0)).map_err(Error::file("cut", path))?;
+    OpenOptions::new()
+        .write(true)
+        .open(path)
+        .and_then(|file| file.set_len(0))
+        .map_err(Error::file("truncate", path))?;
     let old = path.with_extension("old");
     fs::write(&old, newest).map_err(Error::file("write", &old))
 }

@@ -1,44 +1,44 @@
-//! What can go wrong on the host, in words that say what to do about it.
+//! Errors of the microVM provider.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Why the host could not do what it was asked.
+/// An error while preparing the host or managing a machine.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Two providers over one state directory.
+    /// Another provider holds the state directory.
     #[error("the state directory {} is in use by another process", .0.display())]
     InUse(PathBuf),
-    /// Another process prepares the same cache for too long.
+    /// Waiting for the cache lock timed out.
     #[error("another process has held {} for longer than {limit:?}", path.display())]
     Locked {
         /// The lock file.
         path: PathBuf,
-        /// How long was waited.
+        /// The timeout.
         limit: Duration,
     },
-    /// A write found the disk full.
+    /// A write failed because the disk is full.
     #[error("no space is left on the disk that holds {}", .0.display())]
     DiskFull(PathBuf),
-    /// The disk would become full.
+    /// The disk has less than the required free space.
     #[error("the disk that holds {} has {free_mib} MiB free, and {needed_mib} MiB are needed", path.display())]
     LowDisk {
         /// A directory on the disk.
         path: PathBuf,
-        /// What it has.
+        /// The free space.
         free_mib: u64,
-        /// What it must have.
+        /// The required free space.
         needed_mib: u64,
     },
-    /// Any other trouble with a file.
+    /// Another file operation failed.
     #[error("cannot {action} {}", path.display())]
     File {
-        /// What was tried.
+        /// The operation.
         action: &'static str,
-        /// On which file.
+        /// The path that it accessed.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
     /// A program could not be started.
@@ -46,49 +46,49 @@ pub enum Error {
     Program {
         /// Its name.
         program: String,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A program ended in failure.
+    /// A program failed or timed out.
     #[error("{program} failed: {detail}")]
     ProgramFailed {
-        /// Its name and what it was to do.
+        /// The program's name.
         program: String,
-        /// What it said.
+        /// Its error output or exit status.
         detail: String,
     },
-    /// The node agent is not fit to be PID 1.
+    /// The node agent's executable cannot run as PID 1.
     #[error("the node agent {} cannot be used: {why}", path.display())]
     Agent {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The reason.
         why: String,
     },
     /// No usable kernel.
     #[error("no usable kernel: {0}")]
     Kernel(String),
-    /// The kernel does not boot here.
+    /// The test boot failed.
     #[error("QEMU did not boot the kernel ({acceleration}): {detail}")]
     Boot {
-        /// How it was tried.
+        /// The accelerator that was used.
         acceleration: &'static str,
-        /// What it said.
+        /// The cause, with QEMU's output.
         detail: String,
     },
-    /// No machine could be made that others start as copies of, or a copy does not start.
-    #[error("cannot copy a machine that has booted: {0}")]
+    /// Creating or restoring a snapshot failed.
+    #[error("cannot create or restore a VM snapshot: {0}")]
     Template(String),
-    /// A request that no machine on this host can fulfil.
+    /// The node request is invalid on this host.
     #[error("the request is not valid: {0}")]
     Request(String),
-    /// The runtime is going down.
-    #[error("the work was cut off because the runtime is shutting down")]
+    /// The async runtime is shutting down.
+    #[error("the operation was cancelled because the runtime is shutting down")]
     ShuttingDown,
 }
 
 impl Error {
-    /// For `map_err` on a file operation; tells a full disk apart.
+    /// Returns a `map_err` adapter for a file operation. It reports a full disk as [`Error::DiskFull`].
     pub(crate) fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::DiskFull(path.to_owned()),

@@ -1,4 +1,4 @@
-//! Files: written whole or not at all, locked, hashed; free space.
+//! File helpers: atomic writes, locks, hashes and free space checks.
 
 use crate::Error;
 use ring::digest;
@@ -10,39 +10,39 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-/// Prefix of names that are being written.
-pub(crate) const UNFINISHED: &str = ".unfinished-";
+/// The name prefix of temporary files and directories.
+pub(crate) const TEMP_PREFIX: &str = ".unfinished-";
 
-const LOCK_PAUSE: Duration = Duration::from_millis(100);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A name beside others in `dir` that no one else uses.
-pub(crate) fn unfinished(dir: &Path) -> PathBuf {
+/// Returns a unique temporary path in `dir`.
+pub(crate) fn temp_path(dir: &Path) -> PathBuf {
     static COUNT: AtomicU64 = AtomicU64::new(0);
-    dir.join(format!("{UNFINISHED}{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed)))
+    dir.join(format!("{TEMP_PREFIX}{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed)))
 }
 
-/// Removes what processes left in a directory that ended in the middle; the caller knows that none is at work.
-pub(crate) fn remove_unfinished(dir: &Path) -> Result<(), Error> {
+/// Removes temporary files left by interrupted processes. The caller must ensure that none is in use.
+pub(crate) fn remove_temp_files(dir: &Path) -> Result<(), Error> {
     let Ok(entries) = fs::read_dir(dir) else { return Ok(()) };
     for entry in entries {
         let entry = entry.map_err(Error::file("read", dir))?;
-        if entry.file_name().to_string_lossy().starts_with(UNFINISHED) {
+        if entry.file_name().to_string_lossy().starts_with(TEMP_PREFIX) {
             remove(&entry.path())?;
         }
     }
     Ok(())
 }
 
-/// Makes a directory, and those above it, readable to its owner only.
-pub(crate) fn make_dir(path: &Path) -> Result<(), Error> {
+/// Creates a directory and its parents with mode 0700.
+pub(crate) fn create_dir(path: &Path) -> Result<(), Error> {
     use std::os::unix::fs::DirBuilderExt;
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(Error::file("make the directory", path))
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(Error::file("create the directory", path))
 }
 
-/// Writes a file as a whole: after a crash it has the old content or the new.
+/// Replaces a file atomically and durably.
 pub(crate) fn write_atomically(path: &Path, parts: &[&[u8]]) -> Result<(), Error> {
     let dir = path.parent().unwrap_or(Path::new("."));
-    let temporary = unfinished(dir);
+    let temporary = temp_path(dir);
     let written = (|| {
         let mut file = create(&temporary, 0o600)?;
         for part in parts {
@@ -53,13 +53,13 @@ pub(crate) fn write_atomically(path: &Path, parts: &[&[u8]]) -> Result<(), Error
         sync_dir(dir)
     })();
     if written.is_err() {
-        // The error that matters is the first.
+        // Report the original error even if cleanup fails.
         let _ = fs::remove_file(&temporary);
     }
     written
 }
 
-/// Makes a new file of this mode.
+/// Creates a file with this mode. Fails if it exists.
 pub(crate) fn create(path: &Path, mode: u32) -> Result<File, Error> {
     OpenOptions::new().write(true).create_new(true).mode(mode).open(path).map_err(Error::file("create", path))
 }
@@ -69,7 +69,7 @@ pub(crate) fn sync_dir(dir: &Path) -> Result<(), Error> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(Error::file("sync the directory", dir))
 }
 
-/// Removes a file, or a directory and all in it; absence is a success.
+/// Removes a file or directory tree. Succeeds if it does not exist.
 pub(crate) fn remove(path: &Path) -> Result<(), Error> {
     let removed = match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() => fs::remove_dir_all(path),
@@ -82,7 +82,7 @@ pub(crate) fn remove(path: &Path) -> Result<(), Error> {
     }
 }
 
-/// Removes all of a directory but `keep` and the newest others, `max` together.
+/// Removes the oldest entries of `dir`, except `keep`, until at most `max` remain.
 pub(crate) fn keep_newest(dir: &Path, keep: &Path, max: usize) -> Result<(), Error> {
     let mut others = Vec::new();
     for entry in fs::read_dir(dir).map_err(Error::file("read", dir))? {
@@ -95,16 +95,16 @@ pub(crate) fn keep_newest(dir: &Path, keep: &Path, max: usize) -> Result<(), Err
     others.sort();
     let surplus = (others.len() + 1).saturating_sub(max.max(1));
     others.iter().take(surplus).try_for_each(|(_, path)| {
-        // Nobody finds a half of it.
-        let going = unfinished(dir);
-        fs::rename(path, &going).map_err(Error::file("remove", path))?;
-        remove(&going)
+        // Rename first, so that readers never see a partly deleted entry.
+        let temporary = temp_path(dir);
+        fs::rename(path, &temporary).map_err(Error::file("remove", path))?;
+        remove(&temporary)
     })
 }
 
-/// Takes an exclusive lock that ends with the returned file, or with this process. Waits at most
-/// `limit`, and only while it is `wanted`; `None` when another holds it still.
-pub(crate) fn lock(path: &Path, limit: Duration, wanted: &dyn Fn() -> bool) -> Result<Option<File>, Error> {
+/// Acquires an exclusive lock, which lasts until the file is closed. Returns `None` after `limit`, and fails if
+/// `should_continue` returns false while waiting.
+pub(crate) fn lock(path: &Path, limit: Duration, should_continue: &dyn Fn() -> bool) -> Result<Option<File>, Error> {
     let file = OpenOptions::new()
         .create(true)
         .append(true)
@@ -115,15 +115,15 @@ pub(crate) fn lock(path: &Path, limit: Duration, wanted: &dyn Fn() -> bool) -> R
     loop {
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(Some(file)),
-            Err(rustix::io::Errno::WOULDBLOCK) if !wanted() => return Err(Error::ShuttingDown),
-            Err(rustix::io::Errno::WOULDBLOCK) if start.elapsed() < limit => std::thread::sleep(LOCK_PAUSE),
+            Err(rustix::io::Errno::WOULDBLOCK) if !should_continue() => return Err(Error::ShuttingDown),
+            Err(rustix::io::Errno::WOULDBLOCK) if start.elapsed() < limit => std::thread::sleep(LOCK_POLL_INTERVAL),
             Err(rustix::io::Errno::WOULDBLOCK) => return Ok(None),
             Err(error) => return Err(Error::file("lock", path)(error.into())),
         }
     }
 }
 
-/// Refuses when the disk of `dir` has less than this free.
+/// Fails if the disk of `dir` has less than `needed_mib` free.
 pub(crate) fn require_free(dir: &Path, needed_mib: u64) -> Result<(), Error> {
     let free_mib = free_mib(dir)?;
     if free_mib < needed_mib {
@@ -159,12 +159,12 @@ pub(crate) fn sha256(data: &[u8]) -> String {
 fn hex(bytes: &[u8]) -> String {
     use std::fmt::Write;
     bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("a String takes all writes");
+        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
         text
     })
 }
 
-/// The end of a text file, at most `limit` bytes of it, made printable.
+/// Reads the last `limit` bytes of a file as lossy UTF-8.
 pub(crate) fn tail(path: &Path, limit: u64) -> std::io::Result<String> {
     use std::io::{Seek, SeekFrom};
     let mut file = File::open(path)?;
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_newest_stay() {
+    fn oldest_entries_are_removed() {
         let dir = tempfile::tempdir().unwrap();
         let paths: Vec<PathBuf> = (0..4).map(|index| dir.path().join(index.to_string())).collect();
         for (index, path) in paths.iter().enumerate() {

@@ -1,6 +1,6 @@
-//! What the machine of a node is to QEMU: the files in its directory, its drives and its cards.
+//! The files and QEMU configuration of a node's VM.
 
-use crate::acceleration::TRANSLATIONS_MIB;
+use crate::acceleration::TRANSLATION_CACHE_MIB;
 use crate::prepared::Prepared;
 use crate::qemu::{Drive, Guest, Memory};
 use crate::{Error, HostOptions, files};
@@ -17,7 +17,7 @@ pub(crate) const LOG: &str = "qemu.log";
 
 const COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 cryptomgr.notests";
 
-/// Processors and memory of a machine.
+/// The CPUs and memory of a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Size {
     /// Virtual CPUs.
@@ -42,18 +42,18 @@ pub(crate) fn create_disk(dir: &Path, disk_mib: u32) -> Result<(), Error> {
         .map_err(Error::file("format", &path))
 }
 
-/// The name of a machine's QEMU: no other directory has the same.
+/// Returns a QEMU process name that is unique to the directory.
 pub(crate) fn process_name(dir: &Path) -> String {
     format!("sw-{}", &files::sha256(dir.as_os_str().as_encoded_bytes())[..24])
 }
 
-/// Writes what a machine is told.
+/// Writes the seed and join drives.
 pub(crate) fn write_drives(dir: &Path, seed: &[u8], join: &[u8]) -> Result<(), Error> {
     files::write_atomically(&dir.join(SEED), &[seed])?;
     files::write_atomically(&dir.join(JOIN), &[join])
 }
 
-/// The machine in this directory.
+/// Builds the configuration of the VM in `dir`.
 pub(crate) fn guest(dir: &Path, size: Size, memory: Memory, prepared: &Prepared, options: &HostOptions) -> Guest {
     let drive = |serial: String, path: PathBuf| Drive { serial, path, writable: false };
     let mut drives = vec![drive("cidata".to_owned(), dir.join(SEED)), drive("join".to_owned(), dir.join(JOIN))];
@@ -64,7 +64,7 @@ pub(crate) fn guest(dir: &Path, size: Size, memory: Memory, prepared: &Prepared,
     Guest {
         name: process_name(dir),
         acceleration: prepared.acceleration,
-        translations_mib: TRANSLATIONS_MIB,
+        translation_cache_mib: TRANSLATION_CACHE_MIB,
         cpus: size.cpus,
         memory_mib: size.memory_mib,
         memory,

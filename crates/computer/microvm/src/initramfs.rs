@@ -1,5 +1,5 @@
-//! The guests' root: a `newc` archive with the node agent as `/init` and the kernel modules, cached
-//! by the hash of what is in it.
+//! Builds the guest initramfs: a `newc` cpio archive with the node agent as `/init` and the kernel modules. It is
+//! cached by content hash.
 
 #[cfg(test)]
 mod tests;
@@ -13,8 +13,8 @@ const DIRECTORY: u32 = 0o040_755;
 const EXECUTABLE: u32 = 0o100_755;
 const PLAIN: u32 = 0o100_644;
 
-/// An agent is one small binary; a larger file is something else.
-const MAX_AGENT: u64 = 256 << 20;
+/// A sanity limit on the size of the agent.
+const MAX_AGENT_BYTES: u64 = 256 << 20;
 
 /// The archive for this agent and kernel. The caller holds the cache's lock.
 pub(crate) fn ensure(options: &HostOptions, kernel: &Kernel) -> Result<PathBuf, Error> {
@@ -36,52 +36,54 @@ pub(crate) fn ensure(options: &HostOptions, kernel: &Kernel) -> Result<PathBuf, 
     let bytes = archive.finish();
 
     let dir = options.cache_dir.join("initramfs");
-    files::make_dir(&dir)?;
+    files::create_dir(&dir)?;
     let path = dir.join(format!("{}.cpio", files::sha256(&bytes)));
-    // The name is the hash of the content, so a file that is whole is right.
-    let same = fs::metadata(&path).is_ok_and(|found| found.len() == bytes.len() as u64)
+    // The name is the content hash, so it also verifies an existing file.
+    let is_cached = fs::metadata(&path).is_ok_and(|found| found.len() == bytes.len() as u64)
         && path.file_stem().and_then(|stem| stem.to_str()) == Some(files::sha256_file(&path)?.as_str());
-    if !same {
+    if !is_cached {
         files::write_atomically(&path, &[&bytes])?;
     }
     files::keep_newest(&dir, &path, options.max_initramfs)?;
     Ok(path)
 }
 
-/// Reads and checks the agent: what is not a static x86-64 executable would only panic the kernel.
+/// Reads the agent and checks that it is a static x86-64 executable. Any other file would cause a kernel panic.
 pub(crate) fn read_agent(path: &Path) -> Result<Vec<u8>, Error> {
-    let unfit = |why: String| Error::Agent { path: path.to_owned(), why };
-    let metadata = fs::metadata(path).map_err(|error| unfit(error.to_string()))?;
-    if !metadata.is_file() || metadata.len() > MAX_AGENT {
-        return Err(unfit(format!("it is not a file of at most {} MiB", MAX_AGENT >> 20)));
+    let invalid = |why: String| Error::Agent { path: path.to_owned(), why };
+    let metadata = fs::metadata(path).map_err(|error| invalid(error.to_string()))?;
+    if !metadata.is_file() || metadata.len() > MAX_AGENT_BYTES {
+        return Err(invalid(format!("it is not a file of at most {} MiB", MAX_AGENT_BYTES >> 20)));
     }
-    let bytes = fs::read(path).map_err(|error| unfit(error.to_string()))?;
-    match static_executable(&bytes) {
+    let bytes = fs::read(path).map_err(|error| invalid(error.to_string()))?;
+    match check_static_executable(&bytes) {
         Ok(()) => Ok(bytes),
-        Err(why) => Err(unfit(why.to_owned())),
+        Err(why) => Err(invalid(why.to_owned())),
     }
 }
 
-fn static_executable(elf: &[u8]) -> Result<(), &'static str> {
-    const NOT: &str = "it is not an x86-64 Linux executable";
-    let half = |at: usize| elf.get(at..at + 2).map(|field| usize::from(field[0]) | usize::from(field[1]) << 8);
-    if elf.get(..6) != Some(b"\x7fELF\x02\x01") || half(0x12) != Some(62) || !matches!(half(0x10), Some(2 | 3)) {
-        return Err(NOT);
+fn check_static_executable(elf: &[u8]) -> Result<(), &'static str> {
+    const INVALID_ELF: &str = "it is not an x86-64 Linux executable";
+    let read_u16 =
+        |offset: usize| elf.get(offset..offset + 2).map(|field| usize::from(field[0]) | usize::from(field[1]) << 8);
+    if elf.get(..6) != Some(b"\x7fELF\x02\x01") || read_u16(0x12) != Some(62) || !matches!(read_u16(0x10), Some(2 | 3))
+    {
+        return Err(INVALID_ELF);
     }
-    let table = elf.get(0x20..0x28).and_then(|field| field.first_chunk::<8>()).ok_or(NOT)?;
-    let table = usize::try_from(u64::from_le_bytes(*table)).map_err(|_| NOT)?;
-    let (size, count) = (half(0x36).ok_or(NOT)?, half(0x38).ok_or(NOT)?);
+    let table = elf.get(0x20..0x28).and_then(|field| field.first_chunk::<8>()).ok_or(INVALID_ELF)?;
+    let table = usize::try_from(u64::from_le_bytes(*table)).map_err(|_| INVALID_ELF)?;
+    let (size, count) = (read_u16(0x36).ok_or(INVALID_ELF)?, read_u16(0x38).ok_or(INVALID_ELF)?);
     for index in 0..count {
-        let at = table.checked_add(index * size).ok_or(NOT)?;
-        // PT_INTERP: it asks for a dynamic loader.
-        if elf.get(at..).and_then(|rest| rest.first_chunk::<4>()).ok_or(NOT)? == &[3, 0, 0, 0] {
+        let offset = table.checked_add(index * size).ok_or(INVALID_ELF)?;
+        // PT_INTERP means that it needs a dynamic loader.
+        if elf.get(offset..).and_then(|rest| rest.first_chunk::<4>()).ok_or(INVALID_ELF)? == &[3, 0, 0, 0] {
             return Err("it is linked dynamically; build it with the target feature crt-static");
         }
     }
     Ok(())
 }
 
-/// A `newc` archive in the making.
+/// A builder for `newc` cpio archives.
 #[derive(Default)]
 pub(crate) struct Archive {
     bytes: Vec<u8>,

@@ -21,7 +21,7 @@ pub(crate) struct File<'a> {
     pub content: &'a [u8],
 }
 
-/// The image, or `None` when the names do not fit into one sector of directory.
+/// Builds the image. Returns `None` if the directory does not fit in one sector.
 pub(crate) fn image(label: &str, files: &[File<'_>]) -> Option<Vec<u8>> {
     let mut extents = Vec::new();
     let mut next = FILES;
@@ -53,7 +53,7 @@ fn descriptor(label: &str, total: u32, joliet: bool) -> Vec<u8> {
     out[0] = if joliet { 2 } else { 1 };
     out[1..7].copy_from_slice(b"CD001\x01");
     let (root, tables) = if joliet { (JOLIET_ROOT, PATH_TABLES + 2) } else { (ROOT, PATH_TABLES) };
-    // Identifier fields: system, volume, then from 190 on set, publisher, preparer and application.
+    // Identifier fields: system, volume, and from offset 190 volume set, publisher, preparer and application.
     for range in [8..40, 40..72, 190..813] {
         fill(&mut out[range], joliet);
     }
@@ -72,7 +72,7 @@ fn descriptor(label: &str, total: u32, joliet: bool) -> Vec<u8> {
     out[140..144].copy_from_slice(&tables.to_le_bytes());
     out[148..152].copy_from_slice(&(tables + 1).to_be_bytes());
     out[156..190].copy_from_slice(&record(&[0], root, SECTOR as u32, true, &[]));
-    // Dates: no date is sixteen digits zero and a zero offset.
+    // An unspecified date is sixteen ASCII zeros and a zero offset.
     for start in [813, 830, 847, 864] {
         out[start..start + 16].fill(b'0');
     }
@@ -96,7 +96,7 @@ fn path_table(root: u32, big_endian: bool) -> Vec<u8> {
 
 fn directory(files: &[File<'_>], extents: &[u32], joliet: bool) -> Option<Vec<u8>> {
     let root = if joliet { JOLIET_ROOT } else { ROOT };
-    // The first record announces the system use sharing protocol, which Rock Ridge rides on.
+    // The first record announces the System Use Sharing Protocol, which Rock Ridge requires.
     let sharing: &[u8] = if joliet { &[] } else { b"SP\x07\x01\xbe\xef\x00" };
     let mut out = record(&[0], root, SECTOR as u32, true, sharing);
     out.extend(record(&[1], root, SECTOR as u32, true, &[]));
@@ -122,7 +122,7 @@ fn directory(files: &[File<'_>], extents: &[u32], joliet: bool) -> Option<Vec<u8
     Some(out)
 }
 
-/// A regular file that all may read, and its name.
+/// Encodes the Rock Ridge name and mode of a world-readable regular file.
 fn rock_ridge(name: &str) -> Option<Vec<u8>> {
     let mut out = b"PX\x24\x01".to_vec();
     for value in [0o100_444, 1, 0, 0] {
@@ -137,7 +137,7 @@ fn record(name: &[u8], extent: u32, length: u32, is_directory: bool, extra: &[u8
     let mut out = vec![0; 33];
     out[2..10].copy_from_slice(&both32(extent));
     out[10..18].copy_from_slice(&both32(length));
-    // 1 January 1970: an image says nothing about when it was made.
+    // A fixed date (1 January 1970) keeps the image reproducible.
     out[18..25].copy_from_slice(&[70, 1, 1, 0, 0, 0, 0]);
     out[25] = if is_directory { 2 } else { 0 };
     out[28..32].copy_from_slice(&both16(1));

@@ -20,7 +20,7 @@ pub(crate) use archive::available;
 pub(crate) use source::check_source;
 pub use source::{KernelMirror, KernelSource};
 
-/// Changes when the layout of the directory does.
+/// The format version of the cache directory.
 const LAYOUT: u32 = 3;
 /// Replaced kernels stay for a while, because a running server boots the one that it started with.
 const MAX_CACHED_KERNELS: usize = 4;
@@ -31,15 +31,13 @@ const IMAGE: &str = "vmlinux";
 /// A kernel in the cache.
 #[derive(Clone, Debug)]
 pub(crate) struct Kernel {
-    /// What QEMU boots.
+    /// The kernel image.
     pub image: PathBuf,
-    /// Where the modules are.
     pub modules_dir: PathBuf,
-    /// What it is.
     pub manifest: Manifest,
 }
 
-/// What the cache says about a kernel.
+/// The metadata of a cached kernel.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     layout: u32,
@@ -78,10 +76,10 @@ type AptFetch = fn(&HostOptions, &Path) -> Result<archive::Package, Error>;
 /// # Errors
 /// When the kernel cannot be fetched or verified, or lacks a module. The cached kernel then stays in use.
 pub fn refresh_kernel(options: &HostOptions) -> Result<RefreshedKernel, Error> {
-    files::make_dir(&options.cache_dir)?;
+    files::create_dir(&options.cache_dir)?;
     let (path, limit) = (options.cache_dir.join("lock"), options.fetch_timeout);
     let _lock = files::lock(&path, limit, &|| true)?.ok_or(Error::Locked { path, limit })?;
-    files::remove_unfinished(&kernels_dir(options))?;
+    files::remove_temp_files(&kernels_dir(options))?;
     let before = cached(options)?;
     let manifest = install(options, archive::fetch_latest)?.manifest;
     let changed = before.is_none_or(|before| before.manifest != manifest);
@@ -95,12 +93,12 @@ pub(crate) fn ensure(options: &HostOptions) -> Result<Kernel, Error> {
 
 fn install(options: &HostOptions, apt: AptFetch) -> Result<Kernel, Error> {
     let (kernels, pointer) = (kernels_dir(options), pointer(options)?);
-    files::make_dir(&kernels)?;
+    files::create_dir(&kernels)?;
     files::require_free(&kernels, options.min_free_cache_mib)?;
-    let work = files::unfinished(&kernels);
-    let made = make(options, apt, &work);
+    let work = files::temp_path(&kernels);
+    let built = build(options, apt, &work);
     files::remove(&work)?;
-    let name = made?;
+    let name = built?;
     files::write_atomically(&pointer, &[name.as_bytes()])?;
     evict(&kernels, &name)?;
     load(&kernels.join(name)).ok_or_else(|| Error::Kernel("the kernel that was just stored does not verify".to_owned()))
@@ -174,20 +172,20 @@ fn obtain(options: &HostOptions, apt: AptFetch, work: &Path) -> Result<(PathBuf,
     Ok((tree, Some(package)))
 }
 
-/// Fetches and reduces a kernel within `work`, moves the result beside it, and returns its name.
-fn make(options: &HostOptions, apt: AptFetch, work: &Path) -> Result<String, Error> {
-    files::make_dir(work)?;
+/// Fetches a kernel into `work`, stores its image and modules in the cache, and returns the entry's name.
+fn build(options: &HostOptions, apt: AptFetch, work: &Path) -> Result<String, Error> {
+    files::create_dir(work)?;
     let (tree, package) = obtain(options, apt, work)?;
     let compressed = find_kernel(&tree.join("boot"))?;
     let release = compressed.file_name().unwrap_or_default().to_string_lossy().replacen("vmlinuz-", "", 1);
     let (package, version) = package.map_or(("local".to_owned(), release), |package| (package.name, package.version));
     let bytes = fs::read(&compressed).map_err(Error::file("read", &compressed))?;
-    // A kernel that is packed another way boots as it is, only slower.
+    // A kernel with another compression format still boots, but more slowly.
     let image = bzimage::uncompressed(&bytes).unwrap_or(bytes);
 
     let result = work.join("result");
     let modules_dir = result.join("modules");
-    files::make_dir(&modules_dir)?;
+    files::create_dir(&modules_dir)?;
     let image_path = result.join(IMAGE);
     files::write_atomically(&image_path, &[&image])?;
     let tree = modules::Tree::read(&tree)?;
@@ -216,13 +214,13 @@ fn make(options: &HostOptions, apt: AptFetch, work: &Path) -> Result<String, Err
     files::write_atomically(&result.join(MANIFEST), &[&json])?;
 
     let name = format!("{}_{}", directory_name(&manifest), &files::sha256(&json)[..12]);
-    let place = kernels_dir(options).join(&name);
-    if load(&place).is_some() {
+    let destination = kernels_dir(options).join(&name);
+    if load(&destination).is_some() {
         // Unchanged, and possibly in use.
         return Ok(name);
     }
-    files::remove(&place)?;
-    fs::rename(&result, &place).map_err(Error::file("move into place", &place))?;
+    files::remove(&destination)?;
+    fs::rename(&result, &destination).map_err(Error::file("move into place", &destination))?;
     files::sync_dir(&kernels_dir(options))?;
     Ok(name)
 }

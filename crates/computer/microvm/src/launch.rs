@@ -44,7 +44,7 @@ impl Launch {
         let (vmm_links, network_links) =
             Links::pair(&rules).map_err(Error::file("create the network links of", dir))?;
 
-        files::make_dir(dir)?;
+        files::create_dir(dir)?;
         let timings = Timings { requested_ms: *requested_ms, ..Timings::default() };
         let mut record =
             Record { boot_id, copy: template.is_some(), process: None, network: None, timings, lost: None };
@@ -72,7 +72,7 @@ impl Launch {
             template.as_ref().map_or(Ok(()), |template| template::resume(template, dir, options))
         });
         if let Err(error) = resumed {
-            // The release that follows reports a process that survives this.
+            // The caller releases the machine next, which reports an error if the process is still running.
             let _ = process.kill();
             let _ = process.wait_ended(options.release_timeout);
             let _ = process.reap();

@@ -1,9 +1,8 @@
-//! Nodes on this host: one QEMU microVM per machine, behind the `NodeProvider` seam.
+//! A `NodeProvider` that runs each node as a QEMU microVM on this host.
 //!
-//! A machine is a directory under the state directory and a QEMU process in a session of its own.
-//! Nothing of it hangs on the process that started it: a new [`HostProvider`] over the same
-//! directory reads the records, finds the processes and goes on. The kernel and the initramfs are
-//! made once ([`HostProvider::prepare`]) and kept in the cache directory.
+//! A machine consists of a directory in the state directory and a detached QEMU process. Machines outlive the provider:
+//! a new [`HostProvider`] reads their records and adopts their processes. The kernel and initramfs are prepared once
+//! ([`HostProvider::prepare`]) and cached.
 
 mod acceleration;
 mod check;

@@ -1,10 +1,10 @@
-//! One machine: its directory, its QEMU, and what can be said of it.
+//! Starts, adopts, observes and releases one machine.
 
-use crate::console::{Scanner, Words};
+use crate::console::{ConsoleStatus, Scanner};
 use crate::guest::{CONSOLE, JOIN, LOG, RECORD, process_name};
 use crate::launch::Launch;
 use crate::monitor::{self, Monitor};
-use crate::record::{Record, Timings, Verdict, judge};
+use crate::record::{Record, Recovery, Timings, plan_recovery};
 use crate::sandbox::cgroup;
 use crate::vmm::LogWriters;
 use crate::{Error, HostOptions, console, files, hotplug, network, qemu};
@@ -19,9 +19,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 const NETWORK_EXITED: &str = "the network process of its cluster has exited";
-const CUT_OFF: &str = "the machine's start was cut off";
-const MAX_ID: usize = 64;
-const MAX_DETAIL: u64 = 1000;
+const START_INTERRUPTED: &str = "the machine's start was interrupted";
+const MAX_ID_BYTES: usize = 64;
+const MAX_DETAIL_BYTES: u64 = 1000;
 
 /// A machine that this provider started or adopted. Every method blocks on files or processes.
 #[derive(Debug)]
@@ -35,28 +35,28 @@ pub(crate) struct Machine {
 #[derive(Debug)]
 struct State {
     record: Option<Record>,
-    hold: Hold,
+    vmm: VmmState,
     scanner: Scanner,
     logs: LogWriters,
-    /// The record has news that its file does not have.
+    /// Whether the record has changes that are not on disk.
     unsaved: bool,
 }
 
 #[derive(Debug)]
-enum Hold {
-    /// Not known yet, and why not.
-    Unjudged(String),
-    /// The process is held.
-    Held(Process),
-    /// Gone, and why.
+enum VmmState {
+    /// The state could not be determined, for this reason.
+    Unknown(String),
+    /// A handle to the QEMU process.
+    Open(Process),
+    /// The machine is lost, for this reason.
     Lost(String),
-    /// Nothing is left.
+    /// The process and files have been removed.
     Released,
 }
 
-/// Whether an id can be a directory's name.
+/// Whether an ID is safe as a directory name.
 pub(crate) fn is_valid_id(id: &str) -> bool {
-    (1..=MAX_ID).contains(&id.len())
+    (1..=MAX_ID_BYTES).contains(&id.len())
         && !id.starts_with('.')
         && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
@@ -68,37 +68,36 @@ pub(crate) fn now_ms() -> u64 {
 }
 
 impl Machine {
-    /// Makes the machine's files and starts its QEMU, as a copy of the template if there is one. On failure nothing is
-    /// left.
+    /// Creates the machine's files and starts QEMU, from a snapshot if there is one. Cleans up on failure.
     pub(crate) fn start(launch: &Launch, options: Arc<HostOptions>) -> Result<Self, Error> {
         files::require_free(&options.state_dir, options.min_free_state_mib)?;
         let machine = Self::new(&launch.request.id, options);
         let launched = launch.run(&machine.dir, &mut machine.lock().logs, &machine.options);
         let (record, process) = launched.inspect_err(|_| {
-            if let Err(left) = machine.release() {
-                tracing::warn!(error = %left, "a machine that failed to start left files");
+            if let Err(error) = machine.release() {
+                tracing::warn!(error = %error, "cannot clean up after a failed machine start");
             }
         })?;
         let mut state = machine.lock();
         // If this fails, the next check retries it, and a later provider finds the process by name.
         state.unsaved = record.write(&machine.dir.join(RECORD)).is_err();
-        (state.record, state.hold) = (Some(record), Hold::Held(process));
+        (state.record, state.vmm) = (Some(record), VmmState::Open(process));
         drop(state);
         Ok(machine)
     }
 
-    /// Takes over a machine that is found in the state directory.
+    /// Adopts a machine that exists in the state directory.
     pub(crate) fn adopt(id: &MachineId, options: Arc<HostOptions>) -> Self {
         let machine = Self::new(id, options);
-        machine.look();
+        machine.poll();
         machine
     }
 
     fn new(id: &MachineId, options: Arc<HostOptions>) -> Self {
         let dir = options.machines_dir().join(&id.0);
-        let hold = Hold::Unjudged("not looked at yet".to_owned());
+        let vmm = VmmState::Unknown("not observed yet".to_owned());
         let state =
-            State { record: None, hold, scanner: Scanner::default(), logs: LogWriters::default(), unsaved: false };
+            State { record: None, vmm, scanner: Scanner::default(), logs: LogWriters::default(), unsaved: false };
         Self { id: id.clone(), dir, options, state: Mutex::new(state) }
     }
 
@@ -128,83 +127,83 @@ impl Machine {
         Monitor::connect(&self.dir, self.options.monitor_timeout)
     }
 
-    /// What is known now: reads what is new on the console and asks after the process.
-    pub(crate) fn look(&self) -> MachineState {
+    /// Checks the process, scans new console output and returns the current state.
+    pub(crate) fn poll(&self) -> MachineState {
         let mut state = self.lock();
-        if matches!(state.hold, Hold::Unjudged(_)) {
-            self.judge(&mut state);
+        if matches!(state.vmm, VmmState::Unknown(_)) {
+            self.recover(&mut state);
         }
-        let now = self.examine(&mut state);
+        let current = self.examine(&mut state);
         if state.unsaved
             && let Some(record) = &state.record
         {
             match record.write(&self.dir.join(RECORD)) {
                 Ok(()) => state.unsaved = false,
-                // Nothing is forgotten while this process lives; the next look tries again.
-                Err(error) => tracing::warn!(error = %runtime::error_chain(&error), "a machine's record is not saved"),
+                // The record stays in memory, and the next poll retries the write.
+                Err(error) => tracing::warn!(error = %runtime::error_chain(&error), "cannot save a machine's record"),
             }
         }
-        now
+        current
     }
 
-    fn judge(&self, state: &mut State) {
+    fn recover(&self, state: &mut State) {
         let record = Record::read(&self.dir.join(RECORD));
-        let verdict = judge(&record, &process::boot_id());
+        let recovery = plan_recovery(&record, &process::boot_id());
         state.record = record.ok().flatten();
-        state.hold = match verdict {
-            Verdict::Lost(reason) => Hold::Lost(reason),
-            Verdict::Unknown(reason) => Hold::Unjudged(reason),
-            Verdict::Hold(id) => match Process::open(id) {
-                Ok(Some(process)) => Hold::Held(process),
-                Ok(None) => Hold::Lost(self.last_words(state, None)),
-                Err(error) => Hold::Unjudged(format!("process {} cannot be examined: {error}", id.pid)),
+        state.vmm = match recovery {
+            Recovery::Lost(reason) => VmmState::Lost(reason),
+            Recovery::Unknown(reason) => VmmState::Unknown(reason),
+            Recovery::Adopt(id) => match Process::open(id) {
+                Ok(Some(process)) => VmmState::Open(process),
+                Ok(None) => VmmState::Lost(self.exit_reason(state, None)),
+                Err(error) => VmmState::Unknown(format!("process {} cannot be examined: {error}", id.pid)),
             },
-            Verdict::Search => match self.strays().map(|mut found| found.pop()) {
+            Recovery::Search => match self.find_processes().map(|mut found| found.pop()) {
                 Ok(Some(process)) => {
                     self.scan(state);
-                    let ready = state.scanner.words.ready;
+                    let ready = state.scanner.status.ready;
                     match &mut state.record {
-                        // Perhaps nobody loaded it. One that is ready has said so.
-                        Some(record) if record.copy && !ready => Hold::Lost(CUT_OFF.to_owned()),
+                        // The restore may never have completed. Only a ready message proves that it did.
+                        Some(record) if record.copy && !ready => VmmState::Lost(START_INTERRUPTED.to_owned()),
                         record => {
                             if let Some(record) = record {
                                 record.process = Some(process.id().into());
                                 state.unsaved = true;
                             }
-                            Hold::Held(process)
+                            VmmState::Open(process)
                         }
                     }
                 }
-                Ok(None) => Hold::Lost(CUT_OFF.to_owned()),
-                Err(error) => Hold::Unjudged(format!("processes cannot be listed: {error}")),
+                Ok(None) => VmmState::Lost(START_INTERRUPTED.to_owned()),
+                Err(error) => VmmState::Unknown(format!("processes cannot be listed: {error}")),
             },
         };
-        self.note_loss(state);
+        self.record_loss(state);
     }
 
     fn examine(&self, state: &mut State) -> MachineState {
-        let ended = match &state.hold {
-            Hold::Unjudged(reason) => return MachineState::Unknown { reason: reason.clone() },
-            Hold::Lost(reason) => return MachineState::Lost { reason: reason.clone() },
-            Hold::Released => return MachineState::Lost { reason: "the machine was released".to_owned() },
-            Hold::Held(process) => process.wait_ended(Duration::ZERO),
+        let ended = match &state.vmm {
+            VmmState::Unknown(reason) => return MachineState::Unknown { reason: reason.clone() },
+            VmmState::Lost(reason) => return MachineState::Lost { reason: reason.clone() },
+            VmmState::Released => return MachineState::Lost { reason: "the machine was released".to_owned() },
+            VmmState::Open(process) => process.wait_ended(Duration::ZERO),
         };
         let ended = match ended {
             Ok(ended) => ended,
             Err(error) => return MachineState::Unknown { reason: format!("its QEMU cannot be examined: {error}") },
         };
         if ended {
-            let how = if let Hold::Held(process) = &state.hold { process.reap() } else { None };
-            let reason = self.last_words(state, how);
-            state.hold = Hold::Lost(reason.clone());
-            self.note_loss(state);
+            let exit = if let VmmState::Open(process) = &state.vmm { process.reap() } else { None };
+            let reason = self.exit_reason(state, exit);
+            state.vmm = VmmState::Lost(reason.clone());
+            self.record_loss(state);
             return MachineState::Lost { reason };
         }
         self.scan(state);
         let network = state.record.as_ref().and_then(|record| record.network);
         let disconnected = network.is_some_and(|network| matches!(Process::open(network.into()), Ok(None)));
-        if let Some(reason) = state.scanner.words.fatal.clone().or(disconnected.then(|| NETWORK_EXITED.to_owned())) {
-            // Its QEMU may linger; releasing the machine ends it.
+        if let Some(reason) = state.scanner.status.fatal.clone().or(disconnected.then(|| NETWORK_EXITED.to_owned())) {
+            // QEMU may keep running until the machine is released.
             if let Some(record) = &mut state.record
                 && record.lost.is_none()
             {
@@ -215,46 +214,46 @@ impl Machine {
         }
         let Some(record) = &mut state.record else { return MachineState::Starting };
         if record.timings.ready_ms.is_none() {
-            if !state.scanner.words.ready {
+            if !state.scanner.status.ready {
                 return MachineState::Starting;
             }
             record.timings.ready_ms = Some(now_ms());
             state.unsaved = true;
-            // Ready means joined.
+            // A ready node has joined, so its secret is no longer needed.
             if let Err(error) = self.remove_join_secret() {
-                tracing::warn!(error = %runtime::error_chain(&error), "a used join secret is not removed yet");
+                tracing::warn!(error = %runtime::error_chain(&error), "cannot remove a used join secret");
             }
         }
         MachineState::Running
     }
 
     fn scan(&self, state: &mut State) {
-        if let Err(error) = state.scanner.look(&self.dir.join(CONSOLE), self.options.max_log_bytes) {
+        if let Err(error) = state.scanner.poll(&self.dir.join(CONSOLE), self.options.max_log_bytes) {
             tracing::warn!(error = %runtime::error_chain(&error), "a machine's console cannot be read");
         }
     }
 
-    /// Why a machine whose QEMU has ended is gone, in its own words where it left some.
-    fn last_words(&self, state: &mut State, how: Option<Ended>) -> String {
+    /// Explains why QEMU exited, using the console and QEMU's log.
+    fn exit_reason(&self, state: &mut State, exit: Option<Ended>) -> String {
         state.logs.finish();
         self.scan(state);
-        state.scanner.end();
-        let Words { fatal, last, .. } = &state.scanner.words;
+        state.scanner.finish();
+        let ConsoleStatus { fatal, last, .. } = &state.scanner.status;
         if let Some(fatal) = fatal {
             return fatal.clone();
         }
-        let how = how.map_or_else(|| "is gone".to_owned(), |how| how.to_string());
-        let log = files::tail(&self.dir.join(LOG), MAX_DETAIL).unwrap_or_default();
-        let said = log.lines().rev().map(|line| console::printable(line.as_bytes())).find(|line| !line.is_empty());
-        match said {
-            Some(said) => format!("its QEMU {how}: {said}"),
-            None if last.is_empty() => format!("its QEMU {how}"),
-            None => format!("its QEMU {how}; last on the console: {last}"),
+        let exit = exit.map_or_else(|| "is gone".to_owned(), |exit| exit.to_string());
+        let log = files::tail(&self.dir.join(LOG), MAX_DETAIL_BYTES).unwrap_or_default();
+        let message = log.lines().rev().map(|line| console::printable(line.as_bytes())).find(|line| !line.is_empty());
+        match message {
+            Some(message) => format!("its QEMU {exit}: {message}"),
+            None if last.is_empty() => format!("its QEMU {exit}"),
+            None => format!("its QEMU {exit}; last on the console: {last}"),
         }
     }
 
-    fn note_loss(&self, state: &mut State) {
-        if let (Hold::Lost(reason), Some(record)) = (&state.hold, &mut state.record)
+    fn record_loss(&self, state: &mut State) {
+        if let (VmmState::Lost(reason), Some(record)) = (&state.vmm, &mut state.record)
             && record.lost.is_none()
         {
             record.lost = Some(reason.clone());
@@ -262,45 +261,45 @@ impl Machine {
         }
     }
 
-    /// Ends the machine and removes all that is kept for it.
+    /// Stops the machine and removes its resources.
     pub(crate) fn release(&self) -> Result<(), Error> {
         let mut state = self.lock();
-        if let Hold::Held(process) = &state.hold {
-            self.end(process)?;
+        if let VmmState::Open(process) = &state.vmm {
+            self.stop(process)?;
         }
-        // Also what no record tells of: a start that was cut off, a record that cannot be read.
-        for stray in self.strays().map_err(Error::file("list the processes of", &self.dir))? {
-            self.end(&stray)?;
+        // Also stop unrecorded processes, which an interrupted start or a corrupt record can leave.
+        for stray in self.find_processes().map_err(Error::file("list the processes of", &self.dir))? {
+            self.stop(&stray)?;
         }
         state.logs.finish();
         cgroup::remove(&process_name(&self.dir));
         network::disconnect(&self.options, &self.id.0)?;
         files::remove(&self.dir)?;
         files::sync_dir(&self.options.machines_dir())?;
-        state.hold = Hold::Released;
+        state.vmm = VmmState::Released;
         state.unsaved = false;
         Ok(())
     }
 
-    fn end(&self, process: &Process) -> Result<(), Error> {
-        let failed = Error::file("end the QEMU of", &self.dir);
-        let end = || {
+    fn stop(&self, process: &Process) -> Result<(), Error> {
+        let failed = Error::file("stop the QEMU of", &self.dir);
+        let stop = || {
             process.terminate()?;
             if !process.wait_ended(self.options.release_timeout)? {
                 process.kill()?;
                 if !process.wait_ended(self.options.release_timeout)? {
                     let pid = process.id().pid;
-                    return Err(std::io::Error::other(format!("process {pid} does not end")));
+                    return Err(std::io::Error::other(format!("process {pid} did not exit")));
                 }
             }
-            // An adopted process is not a child; then there is nothing to collect.
+            // This has no effect on an adopted process, which is not a child.
             let _ = process.reap();
             Ok(())
         };
-        end().map_err(failed)
+        stop().map_err(failed)
     }
 
-    fn strays(&self) -> std::io::Result<Vec<Process>> {
+    fn find_processes(&self) -> std::io::Result<Vec<Process>> {
         qemu::find(&process_name(&self.dir))
     }
 
@@ -321,20 +320,19 @@ impl Machine {
         files::remove(&path)
     }
 
-    /// Readable when the machine's QEMU has ended; `None` when none is held.
-    pub(crate) fn end_signal(&self) -> Option<OwnedFd> {
-        match &self.lock().hold {
-            Hold::Held(process) => process.as_fd().try_clone_to_owned().ok(),
+    /// Returns a pidfd that becomes readable when QEMU exits, if the process is open.
+    pub(crate) fn exit_fd(&self) -> Option<OwnedFd> {
+        match &self.lock().vmm {
+            VmmState::Open(process) => process.as_fd().try_clone_to_owned().ok(),
             _ => None,
         }
     }
 
-    /// When things happened.
     pub(crate) fn timings(&self) -> Option<Timings> {
         self.lock().record.as_ref().map(|record| record.timings)
     }
 
-    /// Where its serial console goes.
+    /// Returns the path of the console log.
     pub(crate) fn console(&self) -> PathBuf {
         self.dir.join(CONSOLE)
     }

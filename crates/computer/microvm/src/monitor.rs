@@ -14,14 +14,13 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-/// The longest answer, bytes.
-const MAX_ANSWER: u64 = 1 << 20;
-const PAUSE: Duration = Duration::from_millis(2);
+const MAX_RESPONSE_BYTES: u64 = 1 << 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// What QEMU calls the stream that it saves to or loads from.
+/// The QMP name of the migration stream's descriptor.
 const STREAM: &str = "devices";
 
-/// A socket for a monitor, and the end that QEMU takes as its input.
+/// Creates a monitor socket pair. The second end becomes QEMU's standard input.
 pub(crate) fn socket() -> io::Result<(UnixStream, Stdio)> {
     let (ours, theirs) = UnixStream::pair()?;
     Ok((ours, OwnedFd::from(theirs).into()))
@@ -40,32 +39,32 @@ fn socket_path(dir: &File) -> String {
     format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd())
 }
 
-/// The monitor of one QEMU. Without it a machine runs on.
+/// A QMP connection. Closing it does not affect the VM.
 #[derive(Debug)]
 pub(crate) struct Monitor {
-    answers: BufReader<UnixStream>,
-    limit: Duration,
+    reader: BufReader<UnixStream>,
+    timeout: Duration,
 }
 
 impl Monitor {
-    /// Over the other end of what QEMU was given. Nothing is waited for longer than `limit`.
-    pub(crate) fn new(socket: UnixStream, limit: Duration) -> io::Result<Self> {
-        socket.set_read_timeout(Some(limit))?;
-        socket.set_write_timeout(Some(limit))?;
-        let mut monitor = Self { answers: BufReader::new(socket), limit };
+    /// Negotiates capabilities on a connected socket. `timeout` applies to each operation.
+    pub(crate) fn new(socket: UnixStream, timeout: Duration) -> io::Result<Self> {
+        socket.set_read_timeout(Some(timeout))?;
+        socket.set_write_timeout(Some(timeout))?;
+        let mut monitor = Self { reader: BufReader::new(socket), timeout };
         monitor.execute("qmp_capabilities", &json!({}), None)?;
         Ok(monitor)
     }
 
     /// Connects to the socket that [`listen`] created in `dir`.
-    pub(crate) fn connect(dir: &Path, limit: Duration) -> io::Result<Self> {
+    pub(crate) fn connect(dir: &Path, timeout: Duration) -> io::Result<Self> {
         use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
         let socket =
             UnixStream::from(socket_with(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?);
         // This also bounds the wait for a place in the listener's backlog.
-        socket.set_write_timeout(Some(limit))?;
+        socket.set_write_timeout(Some(timeout))?;
         connect(&socket, &SocketAddrUnix::new(socket_path(&File::open(dir)?))?)?;
-        Self::new(socket, limit)
+        Self::new(socket, timeout)
     }
 
     /// Resumes the machine if QEMU has paused it because the host's disk was full.
@@ -83,46 +82,48 @@ impl Monitor {
         self.execute("migrate-set-capabilities", &capabilities, None).map(drop)
     }
 
-    /// Stops the machine for good and writes all but its memory.
+    /// Pauses the VM and saves its CPU and device state.
     pub(crate) fn save(&mut self, mut to: File) -> io::Result<()> {
         self.exclude_memory()?;
         self.execute("stop", &json!({}), None)?;
-        // QEMU takes no plain file.
+        // QEMU cannot migrate to a regular file descriptor.
         let (mut stream, end) = UnixStream::pair()?;
         self.execute("getfd", &json!({"fdname": STREAM}), Some(end.into()))?;
         let written = std::thread::spawn(move || io::copy(&mut stream, &mut to));
         self.execute("migrate", &json!({"uri": format!("fd:{STREAM}")}), None)?;
-        self.until("query-migrate", "completed", &["setup", "active", "device"])?;
-        written.join().map_err(|_| io::Error::other("the writing thread ended by a fault"))?.map(drop)
+        self.wait_for_status("query-migrate", "completed", &["setup", "active", "device"])?;
+        written.join().map_err(|_| io::Error::other("the writing thread panicked"))?.map(drop)
     }
 
-    /// Reads what [`save`](Self::save) wrote, and lets the machine run.
+    /// Restores the state that [`save`](Self::save) wrote, and resumes the VM.
     pub(crate) fn load(&mut self, mut from: File) -> io::Result<()> {
         self.exclude_memory()?;
         let (mut stream, end) = UnixStream::pair()?;
         self.execute("getfd", &json!({"fdname": STREAM}), Some(end.into()))?;
-        // It ends when QEMU has read all, or has ended; what went wrong then, QEMU tells.
+        // The thread exits when QEMU has read everything or has exited. QMP reports any failure.
         std::thread::spawn(move || io::copy(&mut from, &mut stream));
         self.execute("migrate-incoming", &json!({"uri": format!("fd:{STREAM}")}), None)?;
-        // It is as it was saved.
-        self.until("query-status", "paused", &["inmigrate"])?;
+        // The VM was paused when it was saved.
+        self.wait_for_status("query-status", "paused", &["inmigrate"])?;
         self.execute("cont", &json!({}), None).map(drop)
     }
 
-    /// Asks until the status is `wanted`, which comes after one of `before`.
-    fn until(&mut self, command: &str, wanted: &str, before: &[&str]) -> io::Result<()> {
+    /// Polls until the status is `expected`. Only the statuses in `pending` may occur meanwhile.
+    fn wait_for_status(&mut self, command: &str, expected: &str, pending: &[&str]) -> io::Result<()> {
         let start = Instant::now();
         loop {
-            let answer = self.execute(command, &json!({}), None)?;
-            match answer["status"].as_str() {
-                Some(status) if status == wanted => return Ok(()),
-                Some(status) if before.contains(&status) && start.elapsed() < self.limit => std::thread::sleep(PAUSE),
-                _ => return Err(io::Error::other(format!("{command} answers {answer}"))),
+            let response = self.execute(command, &json!({}), None)?;
+            match response["status"].as_str() {
+                Some(status) if status == expected => return Ok(()),
+                Some(status) if pending.contains(&status) && start.elapsed() < self.timeout => {
+                    std::thread::sleep(POLL_INTERVAL)
+                }
+                _ => return Err(io::Error::other(format!("{command} returned {response}"))),
             }
         }
     }
 
-    /// Sends a command, with a descriptor if it takes one, and returns the answer.
+    /// Sends a command with an optional descriptor, and returns its result.
     pub(crate) fn execute(&mut self, command: &str, arguments: &Value, passed: Option<OwnedFd>) -> io::Result<Value> {
         let line = json!({"execute": command, "arguments": arguments}).to_string();
         let descriptor = passed.as_ref().map(AsFd::as_fd);
@@ -131,24 +132,24 @@ impl Monitor {
         if let Some(descriptor) = &descriptor {
             control.push(SendAncillaryMessage::ScmRights(std::slice::from_ref(descriptor)));
         }
-        // A command is far shorter than the socket's buffer, so it goes as a whole.
-        sendmsg(self.answers.get_ref(), &[IoSlice::new(line.as_bytes())], &mut control, SendFlags::NOSIGNAL)?;
+        // A command is much smaller than the socket buffer, so the write is never partial.
+        sendmsg(self.reader.get_ref(), &[IoSlice::new(line.as_bytes())], &mut control, SendFlags::NOSIGNAL)?;
         let start = Instant::now();
         loop {
-            if start.elapsed() > self.limit {
+            if start.elapsed() > self.timeout {
                 return Err(io::ErrorKind::TimedOut.into());
             }
             let mut line = String::new();
-            if self.answers.by_ref().take(MAX_ANSWER).read_line(&mut line)? == 0 {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, format!("QEMU ended at {command}")));
+            if self.reader.by_ref().take(MAX_RESPONSE_BYTES).read_line(&mut line)? == 0 {
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, format!("QEMU exited during {command}")));
             }
-            let mut answer: Value = serde_json::from_str(&line).map_err(io::Error::other)?;
-            if let Some(error) = answer.get("error") {
+            let mut response: Value = serde_json::from_str(&line).map_err(io::Error::other)?;
+            if let Some(error) = response.get("error") {
                 return Err(io::Error::other(format!("{command}: {}", error["desc"].as_str().unwrap_or("no reason"))));
             }
-            // Others are its greeting and events.
-            if let Some(answer) = answer.get_mut("return") {
-                return Ok(answer.take());
+            // Skip the greeting and events.
+            if let Some(response) = response.get_mut("return") {
+                return Ok(response.take());
             }
         }
     }

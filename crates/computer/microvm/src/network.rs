@@ -1,6 +1,6 @@
 //! The network of a cluster's machines.
 //!
-//! A VMM has no network access of its own. Each of its two cards is one end of a socket pair. The other ends belong to
+//! A VMM has no network access of its own. Each of its two NICs is one end of a socket pair. The other ends belong to
 //! the cluster's *network process*: a QEMU without a guest, which runs while the cluster has machines on this host.
 //!
 //! ```text
@@ -39,7 +39,7 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    /// Returns the ends of the VMM and the ends of the network process.
+    /// Creates both links. Returns the VMM's ends and the network process's ends.
     pub(crate) fn pair(rules: &[Rule]) -> io::Result<(Self, Self)> {
         let link = |filter: &[Instruction]| -> io::Result<(OwnedFd, OwnedFd)> {
             let (vmm, network) = UnixDatagram::pair()?;
@@ -77,7 +77,7 @@ pub(crate) fn required_endpoints(config: &BootConfig) -> Vec<SocketAddrV4> {
         } else {
             (authority, default_port).to_socket_addrs()
         };
-        // The node reports a name that does not resolve when it connects.
+        // Skip names that do not resolve. The node reports the error when it connects.
         endpoints.extend(resolved.into_iter().flatten().filter_map(|address| match address {
             SocketAddr::V4(address) if !address.ip().is_loopback() => Some(address),
             _ => None,
@@ -91,7 +91,7 @@ pub(crate) fn required_endpoints(config: &BootConfig) -> Vec<SocketAddrV4> {
 pub(crate) fn connect(options: &HostOptions, cluster: &str, machine: &str, links: Links) -> Result<ProcessId, Error> {
     let dir = options.networks_dir().join(&files::sha256(cluster.as_bytes())[..16]);
     let _lock = NetworkLock::acquire(&dir);
-    files::make_dir(&dir.join(MEMBERS))?;
+    files::create_dir(&dir.join(MEMBERS))?;
     files::create(&dir.join(MEMBERS).join(machine), 0o600)?;
     let id = process::ensure(&dir, cluster, options)?;
     let add = || {

@@ -1,4 +1,4 @@
-//! Every path, limit and timeout of the host's provider.
+//! Paths, limits and timeouts of the provider.
 
 use crate::{Acceleration, EgressOptions, KernelSource};
 use std::path::PathBuf;
@@ -7,19 +7,19 @@ use std::time::Duration;
 /// How to decide between hardware virtualisation and emulation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AccelerationChoice {
-    /// Boot a kernel to find out, once per kernel and boot of the host.
+    /// Run a test boot, once per kernel and host boot.
     #[default]
     Probe,
-    /// Take this and do not try.
+    /// Use this accelerator without a test.
     Fixed(Acceleration),
 }
 
 /// Options of a [`HostProvider`](crate::HostProvider).
 #[derive(Clone, Debug)]
 pub struct HostOptions {
-    /// Holds the machines; one provider at a time.
+    /// The directory of the machines. Only one provider can use it at a time.
     pub state_dir: PathBuf,
-    /// Holds kernels and initramfs images; may be shared and may be deleted when nothing starts.
+    /// The cache of kernels and initramfs images. It may be shared, and deleted while no machine is starting.
     pub cache_dir: PathBuf,
     /// The node agent, a static x86-64 executable that becomes PID 1 of each machine.
     pub agent_binary: PathBuf,
@@ -40,13 +40,13 @@ pub struct HostOptions {
     pub kernel_package: String,
     /// The source of the kernel.
     pub kernel_source: KernelSource,
-    /// The most machines at one time; a request beyond is declined.
+    /// Maximum number of machines. Further requests are declined.
     pub max_machines: usize,
-    /// The most virtual CPUs of one machine.
+    /// Maximum virtual CPUs per machine.
     pub max_cpus: u32,
-    /// The least memory of one machine, in MiB.
+    /// Minimum memory per machine, in MiB.
     pub min_memory_mib: u32,
-    /// Memory that a machine takes beside its own, in MiB.
+    /// Host memory that a VMM needs in addition to the guest's, in MiB.
     pub memory_overhead_mib: u64,
     /// Memory that machines must leave to the host, in MiB.
     pub memory_reserve_mib: u64,
@@ -54,15 +54,13 @@ pub struct HostOptions {
     pub min_free_state_mib: u64,
     /// Free space that the cache directory's disk must have before a kernel is fetched, in MiB.
     pub min_free_cache_mib: u64,
-    /// A console or QEMU log longer than this is cut to its newest part, in bytes. While no
-    /// provider runs it can grow to four times that, and no further.
+    /// Size at which a log is rotated. While no provider runs, a log can grow to four times this size.
     pub max_log_bytes: u64,
     /// How many initramfs images to keep.
     pub max_initramfs: usize,
-    /// How many templates to keep that emulated machines start as copies of. Each takes disk for what its machine had in
-    /// memory.
+    /// Number of VM snapshots to cache. Each takes as much disk space as its VM used memory.
     pub max_templates: usize,
-    /// How long to wait for another provider of the state directory to go.
+    /// How long to wait for the lock on the state directory.
     pub open_timeout: Duration,
     /// How long one step of fetching the kernel may take.
     pub fetch_timeout: Duration,
@@ -70,18 +68,18 @@ pub struct HostOptions {
     pub kvm_probe_timeout: Duration,
     /// How long an emulated boot may take before QEMU is considered broken.
     pub tcg_probe_timeout: Duration,
-    /// How long QEMU may take to answer while a machine is saved or loaded.
+    /// Timeout of a QMP operation.
     pub monitor_timeout: Duration,
-    /// How often a machine that starts is looked at.
+    /// How often a starting machine is polled.
     pub starting_interval: Duration,
-    /// How often the console of a running machine is looked at. Its death is noticed at once.
+    /// How often a running machine's console is polled. An exit is detected immediately.
     pub running_interval: Duration,
-    /// How long a machine may take to end after SIGTERM, and again after SIGKILL.
+    /// How long to wait for QEMU to exit after SIGTERM, and again after SIGKILL.
     pub release_timeout: Duration,
 }
 
 impl HostOptions {
-    /// Usual limits over these three paths.
+    /// Creates options with the default limits.
     #[must_use]
     pub fn new(state_dir: impl Into<PathBuf>, cache_dir: impl Into<PathBuf>, agent_binary: impl Into<PathBuf>) -> Self {
         Self {

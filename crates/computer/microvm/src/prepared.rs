@@ -1,64 +1,60 @@
-//! What every machine boots from, made once per provider.
+//! Prepares the boot files that all machines share.
 
 use crate::guest::Hardware;
 use crate::{Acceleration, Error, HostOptions, Size, acceleration, files, initramfs, kernel, template};
 use std::fs::{self, File};
 use std::path::PathBuf;
 
-/// Kernel, root and how to run them.
+/// The kernel, initramfs and accelerator for new machines.
 #[derive(Clone, Debug)]
 pub(crate) struct Prepared {
-    /// What QEMU boots.
     pub kernel: PathBuf,
-    /// The root.
     pub initramfs: PathBuf,
-    /// KVM or emulation.
     pub acceleration: Acceleration,
 }
 
-/// Makes what is missing in the cache, and gives up soon when it is not `wanted` any more. Processes that share a cache
-/// take turns.
-pub(crate) fn prepare(options: &HostOptions, wanted: &dyn Fn() -> bool) -> Result<Prepared, Error> {
-    // The quickest to fail comes first.
+/// Fills the cache while holding its lock. Stops early if `should_continue` returns false.
+pub(crate) fn prepare(options: &HostOptions, should_continue: &dyn Fn() -> bool) -> Result<Prepared, Error> {
+    // Run the cheap checks first.
     initramfs::read_agent(&options.agent_binary)?;
     for archive in &options.image_archives {
         fs::File::open(archive).map_err(Error::file("read the image archive", archive))?;
     }
-    let _lock = lock(options, wanted)?;
+    let _lock = lock(options, should_continue)?;
     let kernel = kernel::ensure(options)?;
     let initramfs = initramfs::ensure(options, &kernel)?;
-    let acceleration = acceleration::choose(options, &kernel, wanted)?;
+    let acceleration = acceleration::choose(options, &kernel, should_continue)?;
     Ok(Prepared { kernel: kernel.image, initramfs, acceleration })
 }
 
-/// Makes everything that the first machine of this size needs, without a state directory. Blocks. The answer is why
-/// machines must boot that could be copies.
+/// Fills the cache for machines of this size, without a state directory. Blocks. Returns `Ok(Some(error))` if only the
+/// snapshot failed, in which case machines boot normally.
 ///
 /// # Errors
-/// Whatever keeps machines from starting on this host.
+/// When this host cannot start machines.
 pub fn prepare_host(options: &HostOptions, size: Size) -> Result<Option<Error>, Error> {
     let prepared = prepare(options, &|| true)?;
     let hardware = Hardware { size, disk_mib: options.default_disk_mib };
     Ok(template::ensure(options, &prepared, hardware, &|| true).err())
 }
 
-/// The kernel and how to run it, for a machine with a root of its own.
+/// Prepares the kernel and accelerator for a VM with its own initramfs.
 pub(crate) fn prepare_kernel(options: &HostOptions) -> Result<(PathBuf, Acceleration), Error> {
-    let wanted = || true;
-    let _lock = lock(options, &wanted)?;
+    let should_continue = || true;
+    let _lock = lock(options, &should_continue)?;
     let kernel = kernel::ensure(options)?;
-    let acceleration = acceleration::choose(options, &kernel, &wanted)?;
+    let acceleration = acceleration::choose(options, &kernel, &should_continue)?;
     Ok((kernel.image, acceleration))
 }
 
-/// Has the cache for this process alone until the answer is dropped.
-fn lock(options: &HostOptions, wanted: &dyn Fn() -> bool) -> Result<File, Error> {
-    files::make_dir(&options.cache_dir)?;
+/// Locks the cache until the returned file is dropped, and removes stale temporary files.
+fn lock(options: &HostOptions, should_continue: &dyn Fn() -> bool) -> Result<File, Error> {
+    files::create_dir(&options.cache_dir)?;
     let path = options.cache_dir.join("lock");
     let limit = options.fetch_timeout + options.kvm_probe_timeout + options.tcg_probe_timeout;
-    let lock = files::lock(&path, limit, wanted)?.ok_or(Error::Locked { path, limit })?;
+    let lock = files::lock(&path, limit, should_continue)?.ok_or(Error::Locked { path, limit })?;
     for dir in ["", "kernels", "initramfs"] {
-        files::remove_unfinished(&options.cache_dir.join(dir))?;
+        files::remove_temp_files(&options.cache_dir.join(dir))?;
     }
     Ok(lock)
 }

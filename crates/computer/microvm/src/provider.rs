@@ -1,4 +1,4 @@
-//! The host's [`NodeProvider`]: which machines there are, one operation at a time on each.
+//! The host's [`NodeProvider`]. It tracks the machines and serializes the operations on each.
 
 use crate::guest::Hardware;
 use crate::launch::Launch;
@@ -36,12 +36,12 @@ struct Inner {
     options: Arc<HostOptions>,
     slots: Mutex<BTreeMap<MachineId, Arc<Slot>>>,
     prepared: OnceCell<Prepared>,
-    /// Set when a machine could not be copied here: then they boot.
-    no_copies: AtomicBool,
+    /// Set after a snapshot has failed. Later machines boot normally.
+    snapshots_disabled: AtomicBool,
     _lock: File,
 }
 
-/// The place of one machine, from the moment it is asked for until it is released.
+/// The entry of one machine, from its request until its release.
 #[derive(Debug, Default)]
 struct Slot {
     /// Held during provision and release; true once the slot is out of the map.
@@ -61,20 +61,20 @@ impl Drop for Slot {
 }
 
 impl Slot {
-    /// Takes the machine in and watches it until it is lost or the slot is dropped.
+    /// Stores the machine and watches it until it is lost or the slot is dropped.
     fn fill(&self, machine: Arc<Machine>, options: &Arc<HostOptions>) {
         let watch = runtime::spawn(watch(machine.clone(), options.clone()));
-        // Both are set here only, by whoever holds the operation.
+        // Both cells are set only here, by the single operation that owns the slot.
         let _ = self.watcher.set(watch.abort_handle());
         let _ = self.machine.set(machine);
     }
 }
 
 impl HostProvider {
-    /// Opens the state directory, alone, and adopts the machines in it.
+    /// Locks the state directory and adopts the machines in it.
     ///
     /// # Errors
-    /// When the directory cannot be used or another process uses it.
+    /// When the directory is inaccessible or locked by another process.
     pub async fn open(options: HostOptions) -> Result<Self, Error> {
         let Opened { options, lock, machines } = blocking(move || open(options)).await??;
         let options = Arc::new(options);
@@ -89,25 +89,24 @@ impl HostProvider {
                 options,
                 slots,
                 prepared: OnceCell::new(),
-                no_copies: AtomicBool::new(false),
+                snapshots_disabled: AtomicBool::new(false),
                 _lock: lock,
             }),
         })
     }
 
-    /// Makes everything that the first machine of this size needs: fetches the kernel, packs the initramfs, finds out
-    /// about KVM, and boots a template where there is none. A machine does it when it was not done before; this only
-    /// does it earlier.
+    /// Fetches the kernel, builds the initramfs, probes KVM and creates a snapshot for machines of this size. Optional:
+    /// otherwise the first provision does this.
     ///
     /// # Errors
-    /// Whatever keeps machines from starting on this host.
+    /// When this host cannot start machines.
     pub async fn prepare(&self, size: Size) -> Result<(), Error> {
         let prepared = self.inner.prepared().await?;
         let hardware = Hardware { size, disk_mib: self.inner.options.default_disk_mib };
         self.inner.template(&prepared, hardware).await.map(drop)
     }
 
-    /// When a machine was asked for, started and ready.
+    /// Returns when a machine was requested, started and ready.
     #[must_use]
     pub fn timings(&self, id: &MachineId) -> Option<Timings> {
         self.inner.slot(id)?.machine.get()?.timings()
@@ -148,34 +147,38 @@ impl Inner {
     async fn prepared(&self) -> Result<Prepared, Error> {
         let make = || async {
             let options = self.options.clone();
-            while_waited_for(move |wanted| prepare(&options, wanted)).await
+            blocking_cancellable(move |should_continue| prepare(&options, should_continue)).await
         };
         self.prepared.get_or_try_init(make).await.cloned()
     }
 
-    /// What machines of this size start as copies of; `None` when they boot.
+    /// Returns the snapshot for this hardware, or `None` if machines must boot.
     async fn template(&self, prepared: &Prepared, hardware: Hardware) -> Result<Option<Template>, Error> {
-        if self.no_copies.load(Ordering::Relaxed) {
+        if self.snapshots_disabled.load(Ordering::Relaxed) {
             return Ok(None);
         }
         let (options, prepared) = (self.options.clone(), prepared.clone());
-        match while_waited_for(move |wanted| template::ensure(&options, &prepared, hardware, wanted)).await {
+        match blocking_cancellable(move |should_continue| {
+            template::ensure(&options, &prepared, hardware, should_continue)
+        })
+        .await
+        {
             Err(Error::ShuttingDown) => Err(Error::ShuttingDown),
-            // Booting takes longer, and less room.
+            // Fall back to booting, which is slower but needs less disk space.
             Err(error) => {
-                self.boots(&error);
+                self.fall_back_to_boot(&error);
                 Ok(None)
             }
             template => template,
         }
     }
 
-    /// Notes why a machine boots that could be a copy.
-    fn boots(&self, why: &Error) {
-        if let Error::Template(_) = why {
-            self.no_copies.store(true, Ordering::Relaxed);
+    /// Logs a fallback to booting, and disables snapshots if they were the cause.
+    fn fall_back_to_boot(&self, cause: &Error) {
+        if let Error::Template(_) = cause {
+            self.snapshots_disabled.store(true, Ordering::Relaxed);
         }
-        tracing::warn!(error = %runtime::error_chain(why), "a machine boots, since it cannot start as a copy");
+        tracing::warn!(error = %runtime::error_chain(cause), "cannot use a VM snapshot; booting instead");
     }
 
     async fn provision(&self, request: NodeRequest, disk_mib: u32) -> Result<Accepted, ProvisionError> {
@@ -200,7 +203,7 @@ impl Inner {
         }
     }
 
-    /// The machine's slot, new if it has none and there is room.
+    /// Returns the machine's slot, creating it if the host has capacity.
     fn slot_for(&self, request: &NodeRequest) -> Result<Arc<Slot>, ProvisionError> {
         let mut slots = self.slots();
         if let Some(slot) = slots.get(&request.id) {
@@ -235,9 +238,9 @@ impl Inner {
         };
         let mut started = start(template.clone()).await.and_then(|started| started);
         if let (Err(error @ Error::Template(_)), Some(template)) = (&started, template) {
-            self.boots(error);
+            self.fall_back_to_boot(error);
             if let Err(error) = template.remove() {
-                tracing::warn!(error = %runtime::error_chain(&error), "a template that cannot be copied stays");
+                tracing::warn!(error = %runtime::error_chain(&error), "cannot remove an unusable VM snapshot");
             }
             started = start(None).await.and_then(|started| started);
         }
@@ -272,7 +275,7 @@ impl NodeProvider for HostProvider {
     ) -> Result<Accepted, ProvisionError> {
         let disk_mib = options.disk_mib.unwrap_or(self.inner.options.default_disk_mib);
         let (inner, request) = (self.inner.clone(), request.clone());
-        // A task of its own, so that a caller who gives up leaves no half of a machine.
+        // Use a separate task, so that cancellation cannot leave a partly created machine.
         let task = runtime::spawn(async move { inner.provision(request, disk_mib).await });
         task.await.map_err(|_| failed(&Error::ShuttingDown))?
     }
@@ -282,7 +285,7 @@ impl NodeProvider for HostProvider {
             return MachineState::Lost { reason: "this host has no such machine".to_owned() };
         };
         let Some(machine) = slot.machine.get().cloned() else { return MachineState::Starting };
-        match blocking(move || machine.look()).await {
+        match blocking(move || machine.poll()).await {
             Ok(state) => state,
             Err(error) => MachineState::Unknown { reason: error.to_string() },
         }
@@ -292,7 +295,7 @@ impl NodeProvider for HostProvider {
         let machine = self.inner.slot(id).and_then(|slot| slot.machine.get().cloned());
         let Some(machine) = machine else { return };
         if let Err(error) = blocking(move || machine.remove_join_secret()).await.and_then(|removed| removed) {
-            tracing::warn!(%id, error = %runtime::error_chain(&error), "a used join secret is not removed");
+            tracing::warn!(%id, error = %runtime::error_chain(&error), "cannot remove a used join secret");
         }
     }
 
@@ -326,14 +329,14 @@ impl DiskAttacher for HostProvider {
     }
 }
 
-/// Looks at a machine until it is lost: at once when its QEMU ends, else from time to time.
+/// Polls a machine until it is lost: periodically, and immediately when QEMU exits.
 async fn watch(machine: Arc<Machine>, options: Arc<HostOptions>) {
     let (mut signal, mut signalled) = (None, false);
     let mut resume_checked = Instant::now();
     loop {
-        let looked = machine.clone();
-        let Ok(state) = blocking(move || looked.look()).await else { return };
-        let pause = match state {
+        let polled = machine.clone();
+        let Ok(state) = blocking(move || polled.poll()).await else { return };
+        let interval = match state {
             MachineState::Lost { .. } => return,
             MachineState::Starting => options.starting_interval,
             MachineState::Running | MachineState::Unknown { .. } => options.running_interval,
@@ -344,47 +347,47 @@ async fn watch(machine: Arc<Machine>, options: Arc<HostOptions>) {
             resume_checked = Instant::now();
         }
         if signal.is_none() {
-            signal = machine.end_signal().and_then(readable);
+            signal = machine.exit_fd().and_then(readable);
         }
         match &signal {
-            // It stays readable, so it is waited for once; the next look should say Lost.
+            // The pidfd stays readable, so wait for it only once. The next poll should return `Lost`.
             Some(signal) if !signalled => {
-                signalled = tokio::time::timeout(pause, signal.readable()).await.is_ok();
+                signalled = tokio::time::timeout(interval, signal.readable()).await.is_ok();
             }
-            _ => tokio::time::sleep(pause).await,
+            _ => tokio::time::sleep(interval).await,
         }
     }
 }
 
-/// A state directory that is held, and what was in it.
+/// A locked state directory and its machines.
 struct Opened {
     options: HostOptions,
     lock: File,
     machines: Vec<(MachineId, Machine)>,
 }
 
-/// Deprecated upstream because a type could change its descriptor while it is registered; an
-/// `OwnedFd` never does.
+/// Registers a descriptor with tokio. The constructor is deprecated because some types can change their descriptor
+/// while registered, which an `OwnedFd` cannot.
 #[allow(deprecated)]
 fn readable(fd: OwnedFd) -> Option<AsyncFd<OwnedFd>> {
     AsyncFd::with_interest(fd, Interest::READABLE).ok()
 }
 
 fn open(mut options: HostOptions) -> Result<Opened, Error> {
-    files::make_dir(&options.state_dir)?;
-    // Names of processes are made from it, so it must always be spelled the same.
+    files::create_dir(&options.state_dir)?;
+    // Process names are derived from this path, so it must be canonical.
     options.state_dir = fs::canonicalize(&options.state_dir).map_err(Error::file("resolve", &options.state_dir))?;
     for path in [&mut options.cache_dir, &mut options.agent_binary].into_iter().chain(&mut options.image_archives) {
-        // QEMU runs elsewhere.
+        // QEMU has a different working directory.
         *path = std::path::absolute(&*path).map_err(Error::file("resolve", path))?;
     }
-    // A provider that was just dropped may still end an operation.
+    // A provider that was just dropped may still be finishing an operation.
     let Some(lock) = files::lock(&options.state_dir.join("host.lock"), options.open_timeout, &|| true)? else {
         return Err(Error::InUse(options.state_dir));
     };
     let dir = options.machines_dir();
-    files::make_dir(&dir)?;
-    files::make_dir(&options.networks_dir())?;
+    files::create_dir(&dir)?;
+    files::create_dir(&options.networks_dir())?;
     let shared = Arc::new(options.clone());
     let adopt = |id: MachineId| {
         let machine = Machine::adopt(&id, shared.clone());
@@ -398,7 +401,7 @@ fn machine_ids(dir: &Path) -> Result<BTreeSet<MachineId>, Error> {
     let mut ids = BTreeSet::new();
     for entry in fs::read_dir(dir).map_err(Error::file("read", dir))? {
         let entry = entry.map_err(Error::file("read", dir))?;
-        // Other names are not ours.
+        // Ignore entries that this provider cannot have created.
         if let Some(name) = entry.file_name().to_str().filter(|name| machine::is_valid_id(name)) {
             ids.insert(MachineId(name.to_owned()));
         }
@@ -407,31 +410,31 @@ fn machine_ids(dir: &Path) -> Result<BTreeSet<MachineId>, Error> {
 }
 
 fn validate(request: &NodeRequest, options: &HostOptions) -> Result<(), Error> {
-    let why = if !machine::is_valid_id(&request.id.0) {
-        format!("{:?} cannot name a machine", request.id.0)
+    let cause = if !machine::is_valid_id(&request.id.0) {
+        format!("{:?} is not a valid machine ID", request.id.0)
     } else if request.cpus == 0 || request.cpus > options.max_cpus {
-        format!("{} CPUs are not between 1 and {}", request.cpus, options.max_cpus)
+        format!("{} CPUs requested; must be between 1 and {}", request.cpus, options.max_cpus)
     } else if request.memory_mib < options.min_memory_mib {
-        format!("{} MiB of memory are less than {}", request.memory_mib, options.min_memory_mib)
+        format!("{} MiB of memory requested; the minimum is {}", request.memory_mib, options.min_memory_mib)
     } else {
         return Ok(());
     };
-    Err(Error::Request(why))
+    Err(Error::Request(cause))
 }
 
 fn failed(error: &Error) -> ProvisionError {
     ProvisionError::Failed(runtime::error_chain(error))
 }
 
-/// Blocking work that can ask whether somebody still waits for it.
-async fn while_waited_for<T: Send + 'static>(
+/// Runs blocking work, and passes it a callback that returns false after this future is dropped.
+async fn blocking_cancellable<T: Send + 'static>(
     work: impl FnOnce(&dyn Fn() -> bool) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    // Dropped with this future, that is when nobody waits any more.
-    let waiting = Arc::new(());
-    let waited_for = Arc::downgrade(&waiting);
-    let done = blocking(move || work(&|| waited_for.strong_count() > 0)).await?;
-    drop(waiting);
+    // Dropping the future drops the only strong reference.
+    let guard = Arc::new(());
+    let weak_guard = Arc::downgrade(&guard);
+    let done = blocking(move || work(&|| weak_guard.strong_count() > 0)).await?;
+    drop(guard);
     done
 }
 

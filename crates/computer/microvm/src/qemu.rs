@@ -1,4 +1,4 @@
-//! QEMU's command line, which holds no secret, and how it is started.
+//! Builds QEMU's command line and starts the process. The command line contains no secrets.
 
 #[cfg(test)]
 mod tests;
@@ -14,7 +14,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// While no provider trims a log it may grow to this many times its usual bound.
+/// While no provider rotates a log, it may grow to this multiple of `max_log_bytes`.
 const LOG_GROWTH: u64 = 4;
 
 /// Arguments of every QEMU process: no default devices, and the seccomp filter.
@@ -42,7 +42,7 @@ pub(crate) struct Descriptors {
 /// A drive that the guest has from the start.
 #[derive(Clone, Debug)]
 pub(crate) struct Drive {
-    /// What the guest knows it by.
+    /// The serial number by which the guest identifies the drive.
     pub serial: String,
     /// The raw image.
     pub path: PathBuf,
@@ -50,37 +50,32 @@ pub(crate) struct Drive {
     pub writable: bool,
 }
 
-/// What a guest finds in its memory, and so whether it boots.
+/// The backing of a guest's memory, which determines whether it boots or is restored.
 #[derive(Clone, Debug)]
 pub(crate) enum Memory {
-    /// Nothing: it boots.
+    /// Anonymous memory. The guest boots.
     Empty,
-    /// What this empty file holds, where it stays. It boots, and its monitor can save it.
+    /// A shared mapping of an empty file. The guest boots and can be snapshotted.
     Template(PathBuf),
-    /// A copy of this file. It does nothing until its monitor loads the rest.
+    /// A private mapping of a snapshot. The guest waits until its device state is loaded.
     Copy(PathBuf),
     /// Like `Copy`, but the file belongs to this guest, which writes to it.
     OwnCopy(PathBuf),
 }
 
-/// One virtual machine.
+/// The configuration of one VM.
 #[derive(Clone, Debug)]
 pub(crate) struct Guest {
     /// Unique on this host; the process is found by [`name_argument`].
     pub name: String,
-    /// KVM or emulation.
     pub acceleration: Acceleration,
-    /// Memory for translated code, MiB, if it is emulated.
-    pub translations_mib: u32,
+    /// Size of the translation cache under emulation.
+    pub translation_cache_mib: u32,
     /// Virtual CPUs.
     pub cpus: u32,
-    /// Memory, MiB.
     pub memory_mib: u32,
-    /// What it finds there.
     pub memory: Memory,
-    /// What is booted.
     pub kernel: PathBuf,
-    /// The root.
     pub initramfs: Option<PathBuf>,
     /// Kernel command line.
     pub command_line: &'static str,
@@ -90,13 +85,13 @@ pub(crate) struct Guest {
     pub descriptors: Option<Descriptors>,
     /// Drives, in order.
     pub drives: Vec<Drive>,
-    /// Takes the serial console.
+    /// The file that receives the serial console.
     pub console: PathBuf,
-    /// Takes QEMU's own words.
+    /// The file that receives QEMU's own output.
     pub log: PathBuf,
 }
 
-/// The argument that tells this guest's process from all others.
+/// Returns the `-name` argument, which identifies the guest's process.
 pub(crate) fn name_argument(name: &str) -> String {
     format!("guest={name},process={name}")
 }
@@ -132,11 +127,11 @@ pub(crate) fn arguments(guest: &Guest) -> Vec<OsString> {
         Memory::Copy(_) | Memory::OwnCopy(_) => add("-incoming", "defer".into()),
     }
     add("-M", machine.into());
-    add("-accel", guest.acceleration.argument(guest.translations_mib).into());
+    add("-accel", guest.acceleration.argument(guest.translation_cache_mib).into());
     add("-cpu", "max".into());
     add("-smp", guest.cpus.to_string().into());
     add("-m", guest.memory_mib.to_string().into());
-    // Appended to, so that cutting the file while QEMU runs leaves no hole.
+    // Append mode avoids a hole when the file is truncated while QEMU runs.
     add("-chardev", with_path("file,id=console,append=on,path=", &source(&guest.console), ""));
     add("-serial", "chardev:console".into());
     add("-kernel", guest.kernel.clone().into());
@@ -178,7 +173,7 @@ pub(crate) fn find(name: &str) -> io::Result<Vec<Process>> {
     find_by_argument(&name_argument(name))?.into_iter().filter_map(|id| Process::open(id).transpose()).collect()
 }
 
-/// The file of a program, found through `PATH` and symbolic links.
+/// Resolves a program name through `PATH` and symbolic links.
 pub(crate) fn resolve(name: &Path) -> PathBuf {
     let search = if name.components().count() == 1 { std::env::var_os("PATH") } else { None };
     std::env::split_paths(&search.unwrap_or_default())
@@ -200,14 +195,14 @@ fn with_path(before: &str, path: &Path, after: &str) -> OsString {
     OsString::from_vec(text)
 }
 
-/// QEMU for a guest.
+/// Builds the QEMU command for a guest.
 pub(crate) fn command(guest: &Guest, options: &HostOptions) -> Command {
     let mut command = base_command(options);
     command.args(arguments(guest));
     command
 }
 
-/// QEMU without arguments and without the environment of this process.
+/// Builds a QEMU command with no arguments and a cleared environment.
 pub(crate) fn base_command(options: &HostOptions) -> Command {
     let program = resolve(&options.qemu);
     let mut command = Command::new(&program);

@@ -1,4 +1,4 @@
-//! What is remembered of a machine, and the verdict about its process after a restart.
+//! The persistent record of a machine, and the decision whether to adopt it after a restart.
 
 #[cfg(test)]
 mod tests;
@@ -10,42 +10,39 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// When things happened to a machine, in milliseconds since the Unix epoch by the host's clock.
+/// The start-up times of a machine, in milliseconds since the Unix epoch on the host's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timings {
-    /// The request was taken.
+    /// When the request was accepted.
     pub requested_ms: u64,
-    /// Its QEMU was started.
+    /// When QEMU was started.
     pub started_ms: Option<u64>,
-    /// Its agent said that it is ready.
+    /// When the agent reported that it was ready.
     pub ready_ms: Option<u64>,
 }
 
 /// A machine's record file. It is written before QEMU is started and again right after.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// The boot of the host that the machine was started in.
+    /// The host's boot ID when the machine was started.
     pub boot_id: String,
-    /// Whether it starts as a copy, which does nothing until whoever started its QEMU has loaded it.
+    /// Whether it starts from a snapshot. Such a VM does not run until its state has been loaded.
     #[serde(default)]
     pub copy: bool,
-    /// Its QEMU, once started.
+    /// The QEMU process, once started.
     pub process: Option<RecordedProcess>,
     /// The network process of its cluster. Machines of release 0.1.0 have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<RecordedProcess>,
-    /// Times.
     pub timings: Timings,
-    /// Why it is lost, once it is.
+    /// The reason, if the machine is lost.
     pub lost: Option<String>,
 }
 
-/// A process as a record names it.
+/// The serialized form of a [`ProcessId`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RecordedProcess {
-    /// Process id.
     pub pid: u32,
-    /// Start time.
     pub start_ticks: u64,
 }
 
@@ -70,11 +67,11 @@ impl Record {
             Err(error) => return Err(Error::file("read", path)(error)),
         };
         let record = serde_json::from_slice(&json)
-            .map_err(|error| Error::file("understand", path)(std::io::Error::new(ErrorKind::InvalidData, error)))?;
+            .map_err(|error| Error::file("parse", path)(std::io::Error::new(ErrorKind::InvalidData, error)))?;
         Ok(Some(record))
     }
 
-    /// Writes it, whole or not at all.
+    /// Writes the record atomically.
     pub(crate) fn write(&self, path: &Path) -> Result<(), Error> {
         let json = serde_json::to_vec(self)
             .map_err(|error| Error::file("write", path)(std::io::Error::new(ErrorKind::InvalidData, error)))?;
@@ -82,35 +79,35 @@ impl Record {
     }
 }
 
-/// What to do about a machine that was found.
+/// How to recover a machine from its record.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// Take hold of this process; if it is gone the machine is lost.
-    Hold(ProcessId),
-    /// No process was recorded: look for one by its name.
+pub(crate) enum Recovery {
+    /// Adopt this process. If it has exited, the machine is lost.
+    Adopt(ProcessId),
+    /// No process was recorded, so search for it by name.
     Search,
-    /// Verified gone.
+    /// The machine is known to be lost.
     Lost(String),
-    /// Cannot be told; ask again.
+    /// The state could not be determined; retry later.
     Unknown(String),
 }
 
-/// Judges a machine by its record and the host's present boot. Pure.
-pub(crate) fn judge(record: &Result<Option<Record>, Error>, boot_id: &std::io::Result<String>) -> Verdict {
+/// Decides from a machine's record and the current boot ID. Does no I/O.
+pub(crate) fn plan_recovery(record: &Result<Option<Record>, Error>, boot_id: &std::io::Result<String>) -> Recovery {
     let record = match record {
         Ok(Some(record)) => record,
         // The record is written before anything is started.
-        Ok(None) => return Verdict::Lost("the machine was never started".to_owned()),
-        Err(error) => return Verdict::Unknown(runtime::error_chain(error)),
+        Ok(None) => return Recovery::Lost("the machine was never started".to_owned()),
+        Err(error) => return Recovery::Unknown(runtime::error_chain(error)),
     };
     if let Some(reason) = &record.lost {
-        return Verdict::Lost(reason.clone());
+        return Recovery::Lost(reason.clone());
     }
     match boot_id {
-        Err(error) => Verdict::Unknown(format!("the boot id of the host cannot be read: {error}")),
+        Err(error) => Recovery::Unknown(format!("the boot id of the host cannot be read: {error}")),
         Ok(boot_id) if *boot_id != record.boot_id => {
-            Verdict::Lost("the host was restarted, and the machine ended with it".to_owned())
+            Recovery::Lost("the host was restarted, and the machine ended with it".to_owned())
         }
-        Ok(_) => record.process.map_or(Verdict::Search, |process| Verdict::Hold(process.into())),
+        Ok(_) => record.process.map_or(Recovery::Search, |process| Recovery::Adopt(process.into())),
     }
 }

@@ -1,5 +1,4 @@
-//! What a machine is told: the NoCloud seed from its boot configuration, and the join secret's
-//! drive.
+//! Builds a machine's NoCloud seed image and join drive.
 
 #[cfg(test)]
 mod tests;
@@ -13,14 +12,13 @@ use ring::rand::{SecureRandom, SystemRandom};
 /// The host's loopback as a guest reaches it.
 const HOST_FROM_GUEST: &str = "10.0.2.2";
 
-/// The most bytes of boot configuration; the agent reads no more.
-const MAX_DOCUMENT: usize = 256 * 1024;
+/// The agent's limit on the size of the boot configuration.
+const MAX_CONFIG_BYTES: usize = 256 * 1024;
 
-/// Length of the seed image, of every machine the same. It holds the longest boot configuration.
-pub(crate) const SIZE: usize = MAX_DOCUMENT + 64 * 1024;
+/// The fixed size of the seed image, which fits the largest boot configuration.
+pub(crate) const SIZE: usize = MAX_CONFIG_BYTES + 64 * 1024;
 
-/// The boot configuration as the machine gets it: the cluster's, and what the host knows of
-/// registries.
+/// Parses the request's boot configuration and adds the host's registry settings.
 pub(crate) fn boot_config(request: &NodeRequest, options: &HostOptions) -> Result<BootConfig, Error> {
     let mut config: BootConfig = serde_json::from_str(&request.boot_config)
         .map_err(|error| Error::Request(format!("the boot configuration cannot be read: {error}")))?;
@@ -28,9 +26,9 @@ pub(crate) fn boot_config(request: &NodeRequest, options: &HostOptions) -> Resul
         add_once(&mut config.insecure_registries, registry);
         let Some((host, port)) = registry.rsplit_once(':') else { continue };
         if matches!(host, "localhost" | "127.0.0.1" | "[::1]") {
-            let reached = format!("{HOST_FROM_GUEST}:{port}");
-            add_once(&mut config.insecure_registries, &reached);
-            config.registry_mirrors.entry(registry.clone()).or_insert(reached);
+            let guest_address = format!("{HOST_FROM_GUEST}:{port}");
+            add_once(&mut config.insecure_registries, &guest_address);
+            config.registry_mirrors.entry(registry.clone()).or_insert(guest_address);
         }
     }
     Ok(config)
@@ -47,8 +45,8 @@ pub(crate) fn image(request: &NodeRequest, config: &BootConfig) -> Result<Vec<u8
     let json = serde_json::to_string(config)
         .map_err(|error| Error::Request(format!("the boot configuration cannot be written: {error}")))?;
     let user_data = format!("{USER_DATA_HEADER}\n{json}");
-    if user_data.len() > MAX_DOCUMENT {
-        return Err(Error::Request(format!("the boot configuration is over {MAX_DOCUMENT} bytes")));
+    if user_data.len() > MAX_CONFIG_BYTES {
+        return Err(Error::Request(format!("the boot configuration is over {MAX_CONFIG_BYTES} bytes")));
     }
     let meta_data = format!("instance-id: {}\nlocal-hostname: {}\n", request.id, config.node_name);
     let files = [
@@ -56,16 +54,18 @@ pub(crate) fn image(request: &NodeRequest, config: &BootConfig) -> Result<Vec<u8
         File { name: "meta-data", content: meta_data.as_bytes() },
     ];
     let image = iso9660::image("cidata", &files).filter(|image| image.len() <= SIZE);
-    let mut image = image.ok_or_else(|| Error::Request("the seed image cannot hold it".to_owned()))?;
+    let mut image = image.ok_or_else(|| Error::Request("the seed image is too large".to_owned()))?;
     image.resize(SIZE, 0);
     Ok(image)
 }
 
-/// The join secret's drive. The error does not show the secret.
+/// Builds the join drive. Errors never contain the secret.
 pub(crate) fn join_drive(request: &NodeRequest) -> Result<Vec<u8>, Error> {
-    let refused = || Error::Request("the join secret is not a join secret".to_owned());
-    let secret: JoinSecret = serde_json::from_str(request.join_secret.expose()).map_err(|_| refused())?;
+    let invalid = || Error::Request("the join secret is malformed".to_owned());
+    let secret: JoinSecret = serde_json::from_str(request.join_secret.expose()).map_err(|_| invalid())?;
     let mut entropy = [0; join_drive::ENTROPY];
-    SystemRandom::new().fill(&mut entropy).map_err(|_| Error::Request("this host has no random numbers".to_owned()))?;
-    join_drive::write(&entropy, &secret).map_err(|_| refused())
+    SystemRandom::new()
+        .fill(&mut entropy)
+        .map_err(|_| Error::Request("the random number generator failed".to_owned()))?;
+    join_drive::write(&entropy, &secret).map_err(|_| invalid())
 }

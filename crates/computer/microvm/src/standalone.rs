@@ -1,4 +1,4 @@
-//! A machine that is no node: it boots a root that somebody else made, on the nodes' kernel, and ends with its starter.
+//! A VM that is not a node. It boots a custom initramfs on the node kernel, and dies with its parent.
 
 use crate::initramfs::Archive;
 use crate::qemu::{self, Guest, Memory};
@@ -11,47 +11,47 @@ use std::process::{Child, Stdio};
 
 const REGULAR: u32 = 0o100_000;
 
-/// For a whole system with all its programs.
-const MANY_TRANSLATIONS_MIB: u32 = 256;
+/// A full userland needs a larger translation cache than a node.
+const LARGE_TRANSLATION_CACHE_MIB: u32 = 256;
 
-/// A machine with everything in memory, its own processors and a console: no disk, no network, nothing that stays.
+/// An in-memory VM with a console, and without disks or a network.
 #[derive(Clone, Debug)]
 pub struct Standalone<'a> {
-    /// Its root: a `newc` archive, not compressed.
+    /// The root file system, as an uncompressed `newc` cpio archive.
     pub root: &'a Path,
-    /// What is put into the root. The kernel starts `init`.
+    /// Files to add to the root. The kernel runs `/init`.
     pub extras: &'a [Extra<'a>],
     /// Virtual CPUs.
     pub cpus: u32,
-    /// Memory, MiB. The root takes its size twice while the kernel unpacks it, and may not grow beyond a half.
+    /// Memory in MiB. Unpacking needs twice the size of the root, which can use at most half of the memory.
     pub memory_mib: u32,
 }
 
-/// A file for a root, in a directory that is there.
+/// A file to add to the root. Its parent directory must exist.
 #[derive(Clone, Debug)]
 pub struct Extra<'a> {
-    /// Where, without a slash before it.
+    /// The path, without a leading slash.
     pub path: &'a str,
     /// Its permissions.
     pub mode: u32,
-    /// What is in it.
+    /// The file's content.
     pub content: Vec<u8>,
 }
 
 impl Standalone<'_> {
-    /// Boots it with the kernel of this cache, which is fetched when it is not there. The child's output is the console,
-    /// and its errors are those of QEMU. It is killed when the calling thread ends.
+    /// Boots the VM with the kernel in `cache`, fetching it if necessary. The child's stdout is the console and its
+    /// stderr is QEMU's. It is killed when the calling thread exits.
     ///
     /// # Errors
-    /// When there is no kernel, or QEMU does not start.
+    /// When no kernel is available, or QEMU does not start.
     pub fn boot(&self, cache: &Path) -> Result<Child, Error> {
-        // It is no node, so it has no state and no agent.
+        // A standalone VM needs neither a state directory nor an agent.
         let options = HostOptions::new(PathBuf::new(), cache, PathBuf::new());
         let (kernel, acceleration) = prepared::prepare_kernel(&options)?;
         let guest = Guest {
             name: format!("socialweb-standalone-{}", std::process::id()),
             acceleration,
-            translations_mib: MANY_TRANSLATIONS_MIB,
+            translation_cache_mib: LARGE_TRANSLATION_CACHE_MIB,
             cpus: self.cpus,
             memory_mib: self.memory_mib,
             memory: Memory::Empty,
@@ -70,20 +70,20 @@ impl Standalone<'_> {
         command.spawn().map_err(|source| Error::Program { program: options.qemu.display().to_string(), source })
     }
 
-    /// The root and what is put into it, in a file that has no name any more: it goes with the machine.
+    /// Combines the root and the extra files in an unlinked file, which is freed when the VM exits.
     fn initramfs(&self, options: &HostOptions) -> Result<File, Error> {
-        let path = files::unfinished(&options.cache_dir);
-        let mut whole = files::create(&path, 0o600)?;
+        let path = files::temp_path(&options.cache_dir);
+        let mut combined = files::create(&path, 0o600)?;
         files::remove(&path)?;
         let mut root = File::open(self.root).map_err(Error::file("read", self.root))?;
         let mut extras = Archive::default();
         for Extra { path, mode, content } in self.extras {
             extras.add(path, REGULAR | mode, content);
         }
-        // The kernel unpacks one archive after the other.
-        io::copy(&mut root, &mut whole)
-            .and_then(|_| whole.write_all(&extras.finish()))
+        // The kernel unpacks concatenated archives in order.
+        io::copy(&mut root, &mut combined)
+            .and_then(|_| combined.write_all(&extras.finish()))
             .map_err(Error::file("write", &path))?;
-        Ok(whole)
+        Ok(combined)
     }
 }

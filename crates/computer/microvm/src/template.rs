@@ -1,8 +1,8 @@
-//! Templates: machines that have booted, kept as files. Emulated machines start as copies of one, since the kernel's
-//! boot is most of what they would take.
+//! Templates: snapshots of booted VMs. Emulated machines are restored from one, because the kernel boot would dominate
+//! their start time.
 //!
-//! A template has no identity. Its agent waits for a join secret (`node_api::join_drive`), which each copy finds on a
-//! drive of its own.
+//! A template has no identity. Its agent waits for a join secret (`node_api::join_drive`), which each restored VM gets
+//! on its own drive.
 
 use crate::console::Scanner;
 use crate::guest::{self, Hardware};
@@ -19,16 +19,16 @@ use std::time::{Duration, Instant, SystemTime};
 
 const MEMORY: &str = "memory";
 const DEVICES: &str = "devices";
-const PAUSE: Duration = Duration::from_millis(20);
-const MAX_DETAIL: u64 = 600;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const MAX_DETAIL_BYTES: u64 = 600;
 
-/// Files that machines can start as copies of. They may be removed while such machines run.
+/// The files of a snapshot. They may be removed while VMs that were restored from them are running.
 #[derive(Clone, Debug)]
 pub(crate) struct Template {
     dir: PathBuf,
-    /// What was in memory.
+    /// The guest's memory.
     pub memory: PathBuf,
-    /// The state of processors and devices.
+    /// The CPU and device state.
     pub devices: PathBuf,
 }
 
@@ -37,8 +37,8 @@ impl Template {
         Self { memory: dir.join(MEMORY), devices: dir.join(DEVICES), dir }
     }
 
-    /// Notes that it is used, so that others are removed first. False when it is not there.
-    fn used(&self) -> bool {
+    /// Marks the snapshot as recently used. Returns false if it is missing.
+    fn touch(&self) -> bool {
         let touched = File::open(&self.dir).and_then(|dir| dir.set_modified(SystemTime::now()));
         touched.is_ok() && self.memory.exists() && self.devices.exists()
     }
@@ -49,105 +49,109 @@ impl Template {
         os_linux::sparse::copy(source, files::create(&target, 0o600)?).map_err(Error::file("write", &target))
     }
 
-    /// Removes one that cannot be copied.
+    /// Deletes the snapshot.
     pub(crate) fn remove(&self) -> Result<(), Error> {
         files::remove(&self.dir)
     }
 }
 
-/// The template for machines of this size, made if it is not there. `None` where machines had better boot: with hardware
-/// virtualisation that is quick, and whether a copy runs depends on the processor.
+/// Returns the snapshot for this hardware, creating it if necessary. Returns `None` with KVM, where booting is fast and
+/// a restore depends on the host's CPU.
 pub(crate) fn ensure(
     options: &HostOptions,
     prepared: &Prepared,
     hardware: Hardware,
-    wanted: &dyn Fn() -> bool,
+    should_continue: &dyn Fn() -> bool,
 ) -> Result<Option<Template>, Error> {
     if prepared.acceleration == Acceleration::Kvm {
         return Ok(None);
     }
     let templates = options.cache_dir.join("templates");
     let template = Template::at(templates.join(key(options, prepared, hardware)?));
-    if template.used() {
+    if template.touch() {
         return Ok(Some(template));
     }
-    files::make_dir(&templates)?;
-    // Of its own, so that nobody waits for it who only wants a kernel.
+    files::create_dir(&templates)?;
+    // A separate lock, so that callers that need only the kernel do not wait.
     let (path, limit) = (options.cache_dir.join("templates.lock"), options.tcg_probe_timeout);
-    let _lock = files::lock(&path, limit, wanted)?.ok_or(Error::Locked { path, limit })?;
-    if !template.used() {
-        files::remove_unfinished(&templates)?;
+    let _lock = files::lock(&path, limit, should_continue)?.ok_or(Error::Locked { path, limit })?;
+    if !template.touch() {
+        files::remove_temp_files(&templates)?;
         files::keep_newest(&templates, &template.dir, options.max_templates)?;
         files::require_free(&templates, options.min_free_cache_mib)?;
-        let work = files::unfinished(&templates);
-        let made = make(&work, options, prepared, hardware, wanted).and_then(|()| {
+        let work = files::temp_path(&templates);
+        let created = create(&work, options, prepared, hardware, should_continue).and_then(|()| {
             files::remove(&template.dir)?;
             fs::rename(&work, &template.dir).map_err(Error::file("move into place", &template.dir))
         });
         files::remove(&work)?;
-        made?;
+        created?;
     }
     Ok(Some(template))
 }
 
-/// Names all that a template depends on. The host's boot is a part of it, so that nobody has to ask whether the files
-/// were on disk when the host ended.
+/// Hashes all inputs of a snapshot. Including the host's boot ID invalidates files that a crash may have left unsynced.
 fn key(options: &HostOptions, prepared: &Prepared, hardware: Hardware) -> Result<String, Error> {
     let boot_id = os_linux::process::boot_id().map_err(Error::file("read the boot id of", Path::new("/proc")))?;
     let drives = [seed::SIZE, node_api::join_drive::SIZE];
     let mut text = format!("{boot_id} {hardware:?} {drives:?}\n").into_bytes();
-    // An image may have several names; which file it is follows below.
+    // Identify archives by inode, below, because one file may have several paths.
     let image_archives = (0..options.image_archives.len()).map(|number| PathBuf::from(number.to_string())).collect();
-    let nameless = HostOptions { image_archives, ..options.clone() };
-    for argument in qemu::arguments(&guest(Path::new("/"), &nameless, prepared, hardware)) {
+    let normalized = HostOptions { image_archives, ..options.clone() };
+    for argument in qemu::arguments(&guest(Path::new("/"), &normalized, prepared, hardware)) {
         text.extend(argument.as_encoded_bytes());
         text.push(b'\n');
     }
     let qemu = qemu::resolve(&options.qemu);
     for path in [&qemu, &prepared.kernel, &prepared.initramfs].into_iter().chain(&options.image_archives) {
-        // What is absent is told, better, by whoever needs it.
+        // The code that opens a missing file reports a better error.
         let found = fs::metadata(path).map(|found| (found.ino(), found.len(), found.mtime(), found.mtime_nsec())).ok();
         text.extend(format!("{found:?}\n").bytes());
     }
     Ok(files::sha256(&text))
 }
 
-/// The machine that becomes a template: one of no cluster.
+/// Returns the configuration of the VM to snapshot, which belongs to no cluster.
 fn guest(dir: &Path, options: &HostOptions, prepared: &Prepared, hardware: Hardware) -> Guest {
     guest::guest(dir, hardware.size, Memory::Template(dir.join(MEMORY)), prepared, options)
 }
 
-fn make(
+fn create(
     dir: &Path,
     options: &HostOptions,
     prepared: &Prepared,
     hardware: Hardware,
-    wanted: &dyn Fn() -> bool,
+    should_continue: &dyn Fn() -> bool,
 ) -> Result<(), Error> {
-    files::make_dir(dir)?;
+    files::create_dir(dir)?;
     guest::write_drives(dir, &[0; seed::SIZE], &[0; node_api::join_drive::SIZE])?;
     guest::create_disk(dir, hardware.disk_mib)?;
     let (memory, length) = (dir.join(MEMORY), u64::from(hardware.size.memory_mib) << 20);
-    files::create(&memory, 0o600)?.set_len(length).map_err(Error::file("make room in", &memory))?;
+    files::create(&memory, 0o600)?.set_len(length).map_err(Error::file("resize", &memory))?;
     let guest = guest(dir, options, prepared, hardware);
     let start = Instant::now();
-    boot_and_save(&guest, &dir.join(DEVICES), options, wanted).map_err(|error| {
-        let log = files::tail(&guest.log, MAX_DETAIL).unwrap_or_default();
+    boot_and_save(&guest, &dir.join(DEVICES), options, should_continue).map_err(|error| {
+        let log = files::tail(&guest.log, MAX_DETAIL_BYTES).unwrap_or_default();
         match error {
-            Error::Template(why) if !log.trim().is_empty() => {
-                Error::Template(format!("{why}; QEMU said: {}", log.trim().replace('\n', "; ")))
+            Error::Template(reason) if !log.trim().is_empty() => {
+                Error::Template(format!("{reason}; QEMU output: {}", log.trim().replace('\n', "; ")))
             }
             other => other,
         }
     })?;
-    for used in [guest::SEED, guest::JOIN, guest::CONSOLE, guest::LOG] {
-        files::remove(&dir.join(used))?;
+    for name in [guest::SEED, guest::JOIN, guest::CONSOLE, guest::LOG] {
+        files::remove(&dir.join(name))?;
     }
-    tracing::info!(ms = start.elapsed().as_millis(), "booted a machine that others start as copies of");
+    tracing::info!(ms = start.elapsed().as_millis(), "created a VM snapshot");
     Ok(())
 }
 
-fn boot_and_save(guest: &Guest, to: &Path, options: &HostOptions, wanted: &dyn Fn() -> bool) -> Result<(), Error> {
+fn boot_and_save(
+    guest: &Guest,
+    to: &Path,
+    options: &HostOptions,
+    should_continue: &dyn Fn() -> bool,
+) -> Result<(), Error> {
     drop(files::create(&guest.console, 0o600)?);
     let (socket, end) = monitor::socket().map_err(failed)?;
     let mut qemu = {
@@ -157,12 +161,12 @@ fn boot_and_save(guest: &Guest, to: &Path, options: &HostOptions, wanted: &dyn F
         command.spawn().map_err(|source| Error::Program { program: options.qemu.display().to_string(), source })?
     };
     let start = Instant::now();
-    let in_time = || start.elapsed() < options.tcg_probe_timeout && wanted();
-    let saved = until_it_waits(&mut qemu, &guest.console, &in_time).and_then(|()| {
+    let keep_waiting = || start.elapsed() < options.tcg_probe_timeout && should_continue();
+    let saved = wait_for_agent(&mut qemu, &guest.console, &keep_waiting).and_then(|()| {
         let devices = files::create(to, 0o600)?;
         Monitor::new(socket, options.monitor_timeout).and_then(|mut monitor| monitor.save(devices)).map_err(failed)
     });
-    // It has ended already, or has nothing more to do.
+    // The VM is no longer needed, and may have exited already.
     let _ = qemu.kill();
     let _ = qemu.wait();
     saved
@@ -172,28 +176,28 @@ fn failed(error: std::io::Error) -> Error {
     Error::Template(error.to_string())
 }
 
-fn until_it_waits(qemu: &mut Child, console: &Path, in_time: &dyn Fn() -> bool) -> Result<(), Error> {
+fn wait_for_agent(qemu: &mut Child, console: &Path, keep_waiting: &dyn Fn() -> bool) -> Result<(), Error> {
     let mut scanner = Scanner::default();
     loop {
-        // Asked before the console is read, so that the last words of one that ends are seen.
-        let ended = qemu.try_wait().map_err(failed)?;
-        scanner.look(console, u64::MAX)?;
-        let words = &scanner.words;
-        let why = match (&words.fatal, ended) {
-            _ if words.waiting => return Ok(()),
+        // Check for exit before reading the console, so that the final output is included.
+        let exit = qemu.try_wait().map_err(failed)?;
+        scanner.poll(console, u64::MAX)?;
+        let status = &scanner.status;
+        let reason = match (&status.fatal, exit) {
+            _ if status.waiting => return Ok(()),
             (Some(fatal), _) => fatal.clone(),
-            (None, Some(ended)) => format!("its QEMU ended: {ended}"),
-            (None, None) if in_time() => {
-                std::thread::sleep(PAUSE);
+            (None, Some(exit)) => format!("its QEMU exited: {exit}"),
+            (None, None) if keep_waiting() => {
+                std::thread::sleep(POLL_INTERVAL);
                 continue;
             }
-            (None, None) => format!("it was not ready in time; last on the console: {:?}", words.last),
+            (None, None) => format!("it was not ready in time; last on the console: {:?}", status.last),
         };
-        return Err(Error::Template(why));
+        return Err(Error::Template(reason));
     }
 }
 
-/// Lets a machine that was started as a copy go on from where its template stopped.
+/// Loads the snapshot's device state into the VM in `dir` and resumes it.
 pub(crate) fn resume(template: &Template, dir: &Path, options: &HostOptions) -> Result<(), Error> {
     let devices = File::open(&template.devices).map_err(failed)?;
     Monitor::connect(dir, options.monitor_timeout).and_then(|mut monitor| monitor.load(devices)).map_err(failed)

@@ -81,7 +81,7 @@ pub(crate) fn start(
     if let Some(jail) = &mut jail {
         add_boot_files(jail, &mut guest)?;
     }
-    let overhead_mib = options.memory_overhead_mib + u64::from(guest.translations_mib) + PAGE_CACHE_MIB;
+    let overhead_mib = options.memory_overhead_mib + u64::from(guest.translation_cache_mib) + PAGE_CACHE_MIB;
     let limits = cgroup::Limits {
         // Page tables grow with the guest's memory.
         memory_mib: u64::from(guest.memory_mib) * 65 / 64 + overhead_mib,

@@ -1,4 +1,4 @@
-//! Tests of the archive and of the check of the agent.
+//! Tests of the cpio format and of agent validation.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -10,19 +10,19 @@ fn entries_are_aligned_and_named() {
     archive.add("init", EXECUTABLE, b"12345");
     let bytes = archive.finish();
     assert_eq!(bytes.len() % 512, 0);
-    let (mut at, mut seen) = (0, Vec::new());
+    let (mut offset, mut seen) = (0, Vec::new());
     loop {
-        let header = std::str::from_utf8(&bytes[at..at + 110]).unwrap();
+        let header = std::str::from_utf8(&bytes[offset..offset + 110]).unwrap();
         assert!(header.starts_with("070701"));
         let field = |index: usize| usize::from_str_radix(&header[6 + index * 8..][..8], 16).unwrap();
-        let name_end = at + 110 + field(11);
-        let name = std::str::from_utf8(&bytes[at + 110..name_end - 1]).unwrap();
+        let name_end = offset + 110 + field(11);
+        let name = std::str::from_utf8(&bytes[offset + 110..name_end - 1]).unwrap();
         if name == "TRAILER!!!" {
             break;
         }
         let start = name_end.next_multiple_of(4);
         seen.push((name.to_owned(), field(1), bytes[start..start + field(6)].to_vec()));
-        at = (start + field(6)).next_multiple_of(4);
+        offset = (start + field(6)).next_multiple_of(4);
     }
     assert_eq!(seen, [("dev".to_owned(), 0o040_755, vec![]), ("init".to_owned(), 0o100_755, b"12345".to_vec())]);
 }
@@ -30,12 +30,12 @@ fn entries_are_aligned_and_named() {
 #[test]
 fn an_agent_that_cannot_be_pid_1_is_refused_with_a_reason() {
     let dir = tempfile::tempdir().unwrap();
-    let why = |path: &Path| read_agent(path).unwrap_err().to_string();
-    assert!(why(&dir.path().join("absent")).contains("No such file"));
-    assert!(why(dir.path()).contains("not a file"));
+    let error = |path: &Path| read_agent(path).unwrap_err().to_string();
+    assert!(error(&dir.path().join("absent")).contains("No such file"));
+    assert!(error(dir.path()).contains("not a file"));
     let script = dir.path().join("script");
     fs::write(&script, "#!/bin/sh\n").unwrap();
-    assert!(why(&script).contains("not an x86-64"));
-    // This very test is linked dynamically.
-    assert!(why(&std::env::current_exe().unwrap()).contains("dynamically"));
+    assert!(error(&script).contains("not an x86-64"));
+    // The test executable is dynamically linked.
+    assert!(error(&std::env::current_exe().unwrap()).contains("dynamically"));
 }

@@ -23,7 +23,7 @@ fn records(directory: &[u8]) -> Vec<(Vec<u8>, u32, u32)> {
 }
 
 #[test]
-fn both_trees_lead_to_the_files() {
+fn primary_and_joliet_directories_list_the_same_files() {
     let long = vec![b'x'; SECTOR + 1];
     let files = [File { name: "user-data", content: b"hello" }, File { name: "meta-data", content: &long }];
     let image = image("cidata", &files).unwrap();

@@ -1,5 +1,4 @@
-//! The Debian archive, through the host's own package tools and configured sources. The downloaded
-//! package is checked against the hash in the (signed) package index.
+//! Downloads the kernel package with the host's apt, and verifies it against the signed package index.
 
 use crate::{Error, HostOptions, files, program};
 use std::path::{Path, PathBuf};
@@ -8,16 +7,12 @@ use std::process::Command;
 /// A downloaded package.
 #[derive(Debug)]
 pub(crate) struct Package {
-    /// Its name.
     pub name: String,
-    /// Its version.
     pub version: String,
-    /// The file.
     pub file: PathBuf,
 }
 
-/// Package lists to work with: the host's own, or fresh ones in the cache when the host's are
-/// missing or out of date. The host's are never changed.
+/// The apt options that select package lists: the host's, or a fresh private copy. The host's are never modified.
 struct Lists(Vec<String>);
 
 impl Lists {
@@ -28,7 +23,7 @@ impl Lists {
     fn fresh(options: &HostOptions, work: &Path) -> Result<Self, Error> {
         let root = work.join("apt");
         for dir in ["lists/partial", "cache/archives/partial"] {
-            files::make_dir(&root.join(dir))?;
+            files::create_dir(&root.join(dir))?;
         }
         let lists = Self(vec![
             "-o".to_owned(),
@@ -54,7 +49,7 @@ pub(crate) fn fetch(options: &HostOptions, work: &Path) -> Result<Package, Error
         Ok(package) => Ok(package),
         Err(error @ Error::Program { .. }) => Err(error),
         Err(first) => {
-            tracing::debug!(error = %first, "the host's package lists did not do");
+            tracing::debug!(error = %first, "retrying with fresh package lists");
             fetch_latest(options, work)
         }
     }
@@ -65,7 +60,7 @@ pub(super) fn fetch_latest(options: &HostOptions, work: &Path) -> Result<Package
     fetch_with(&Lists::fresh(options, work)?, options, work)
 }
 
-/// Whether the host's package lists have the kernel; for a check without downloading.
+/// Returns the kernel package's name if the host's package lists have it. Downloads nothing.
 pub(crate) fn available(options: &HostOptions, work: &Path) -> Result<String, Error> {
     Ok(resolve(&Lists::host(), options, work)?.name)
 }
@@ -73,7 +68,7 @@ pub(crate) fn available(options: &HostOptions, work: &Path) -> Result<String, Er
 fn fetch_with(lists: &Lists, options: &HostOptions, work: &Path) -> Result<Package, Error> {
     let index = resolve(lists, options, work)?;
     let dir = work.join("download");
-    files::make_dir(&dir)?;
+    files::create_dir(&dir)?;
     let wanted = format!("{}={}", index.name, index.version);
     let mut download = lists.command("apt-get");
     download.args(["download", "--quiet", &wanted]).current_dir(&dir);
@@ -86,7 +81,7 @@ fn fetch_with(lists: &Lists, options: &HostOptions, work: &Path) -> Result<Packa
         .ok_or_else(|| Error::Kernel(format!("apt-get downloaded no file for {wanted}")))?;
     let hash = files::sha256_file(&file)?;
     if hash != index.sha256 {
-        return Err(Error::Kernel(format!("{wanted} has SHA-256 {hash}, and its index says {}", index.sha256)));
+        return Err(Error::Kernel(format!("{wanted} has SHA-256 {hash}, but its index lists {}", index.sha256)));
     }
     Ok(Package { name: index.name, version: index.version, file })
 }
@@ -137,7 +132,11 @@ pub(super) fn parse(text: &str) -> Option<Entry> {
         name: field("Package")?,
         version: field("Version")?,
         sha256: field("SHA256")?,
-        depends: depends.split(',').filter_map(|one| one.split_whitespace().next()).map(str::to_owned).collect(),
+        depends: depends
+            .split(',')
+            .filter_map(|dependency| dependency.split_whitespace().next())
+            .map(str::to_owned)
+            .collect(),
     })
 }
 

@@ -1,13 +1,13 @@
-//! Cuts the uncompressed kernel out of a bzImage. QEMU enters it directly (PVH), without BIOS code
-//! and without decompressing in the guest.
+//! Extracts the uncompressed kernel from a bzImage. QEMU boots it directly (PVH), which skips the BIOS setup code and
+//! decompression in the guest.
 
-/// No kernel is larger.
+/// A sanity limit on the uncompressed size.
 const MAX_SIZE: usize = 512 << 20;
-/// Blocks of the legacy LZ4 format hold at most this much.
+/// The block size of the legacy LZ4 format.
 const BLOCK: usize = 8 << 20;
 const LZ4_LEGACY: u32 = 0x184c_2102;
 
-/// The kernel inside, or `None` when it is not there in this format.
+/// Returns the ELF kernel, or `None` if the image is not an LZ4-compressed bzImage.
 pub(super) fn uncompressed(image: &[u8]) -> Option<Vec<u8>> {
     if image.get(0x202..0x206)? != b"HdrS" {
         return None;
@@ -28,21 +28,21 @@ pub(super) fn uncompressed(image: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
     let mut out = Vec::with_capacity(size);
-    let mut at = 0;
-    while at < blocks.len() {
-        let length = le32(blocks, at)? as usize;
-        let block = blocks.get(at + 4..(at + 4).checked_add(length)?)?;
+    let mut offset = 0;
+    while offset < blocks.len() {
+        let length = le32(blocks, offset)? as usize;
+        let block = blocks.get(offset + 4..(offset + 4).checked_add(length)?)?;
         let before = out.len();
         out.resize((before + BLOCK).min(size), 0);
         let count = lz4_flex::block::decompress_into(block, &mut out[before..]).ok()?;
         out.truncate(before + count);
-        at += 4 + length;
+        offset += 4 + length;
     }
     (out.len() == size && out.starts_with(b"\x7fELF")).then_some(out)
 }
 
-fn le32(bytes: &[u8], at: usize) -> Option<u32> {
-    Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk::<4>()?))
+fn le32(bytes: &[u8], offset: usize) -> Option<u32> {
+    Some(u32::from_le_bytes(*bytes.get(offset..)?.first_chunk::<4>()?))
 }
 
 #[cfg(test)]
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_is_cut_out_whole() {
+    fn kernel_is_extracted_from_multiple_blocks() {
         let mut kernel = b"\x7fELF".to_vec();
         kernel.extend((0..BLOCK + 1000).map(|index| (index % 251) as u8));
         let image = packed(&kernel);
@@ -78,15 +78,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_kernel_is_left_alone() {
+    fn unsupported_images_are_rejected() {
         assert!(uncompressed(&packed(b"not an executable")).is_none());
         let mut other = packed(b"\x7fELF");
         let start = 2 * 512 + 100;
         other[start] ^= 1;
         assert!(uncompressed(&other).is_none(), "another compression");
-        let mut lies = packed(b"\x7fELF");
-        let end = lies.len();
-        lies[end - 4..].copy_from_slice(&u32::MAX.to_le_bytes());
-        assert!(uncompressed(&lies).is_none(), "a size without bound");
+        let mut oversized = packed(b"\x7fELF");
+        let end = oversized.len();
+        oversized[end - 4..].copy_from_slice(&u32::MAX.to_le_bytes());
+        assert!(uncompressed(&oversized).is_none(), "the declared size exceeds the limit");
     }
 }

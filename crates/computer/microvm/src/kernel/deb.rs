@@ -15,7 +15,7 @@ pub(super) fn unpack(package: &Path, tree: &Path, work: &Path, options: &HostOpt
     })?;
     let data = work.join("data");
     io::copy(&mut file.take(size), &mut files::create(&data, 0o600)?).map_err(Error::file("write", &data))?;
-    files::make_dir(tree)?;
+    files::create_dir(tree)?;
     // tar detects the compression.
     let mut tar = Command::new("tar");
     tar.args(["--no-same-owner", "-xf"]).arg(&data).arg("-C").arg(tree);

@@ -144,6 +144,6 @@ mod tests {
     fn the_highest_version_is_selected() {
         let stanzas = ["6.1.99-1", "6.1.100-2", "6.1.100-1"].map(|v| format!("Package: k\nVersion: {v}\nSHA256: 0\n"));
         assert_eq!(newest(&stanzas.join("\n"), "k").unwrap().1.version, "6.1.100-2");
-        assert!(newest(&stanzas[0], "other").is_err());
+        assert!(newest(&stanzas[0], "other").unwrap_err().to_string().contains("no package other"));
     }
 }

@@ -1,4 +1,4 @@
-//! Kernel modules: where they are in a package, what they depend on, and the order to load them.
+//! Finds the kernel modules in a package and orders them by dependency.
 
 use crate::{Error, HostOptions, files, program};
 use std::cell::OnceCell;
@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// What a node loads, by set: drives and network at boot, the rest when first needed.
+/// The module sets of a node. It loads `base` at boot and the others on demand.
 pub(super) const SETS: &[(&str, &[&str])] = &[
     ("base", &["virtio_pci", "virtio_blk", "virtio_net", "overlay"]),
     ("pod", &["veth", "bridge"]),
@@ -23,7 +23,7 @@ pub(super) const SETS: &[(&str, &[&str])] = &[
 /// Modules that newer kernels have renamed, each with an alias that all versions declare.
 const STABLE_ALIASES: &[(&str, &str)] = &[("crc32c_generic", "crypto_crc32c")];
 
-/// A deeper chain of dependencies is a cycle.
+/// A deeper dependency chain is treated as a cycle.
 const MAX_DEPTH: usize = 32;
 
 /// A module with its file's bytes, uncompressed.
@@ -75,7 +75,7 @@ impl Tree {
         Ok(found)
     }
 
-    /// The named modules and all that they need, each once, dependencies first.
+    /// Returns the named modules and their transitive dependencies, in load order.
     pub(super) fn closure(&self, names: &[&str], work: &Path, options: &HostOptions) -> Result<Vec<Module>, Error> {
         let mut order = Vec::new();
         for name in names {
@@ -155,7 +155,7 @@ fn read(path: &Path, work: &Path, options: &HostOptions) -> Result<Vec<u8>, Erro
         _ => return fs::read(path).map_err(Error::file("read", path)),
     };
     // The tools write beside their input and drop the suffix. The input may be the operator's, so it is copied.
-    let copy = files::unfinished(work).with_extension(path.extension().unwrap_or_default());
+    let copy = files::temp_path(work).with_extension(path.extension().unwrap_or_default());
     fs::copy(path, &copy).map_err(Error::file("copy", path))?;
     let mut unpack = Command::new(tool);
     unpack.args(["-d", "-k", "-f"]).arg(&copy);
@@ -167,7 +167,7 @@ fn read(path: &Path, work: &Path, options: &HostOptions) -> Result<Vec<u8>, Erro
     Ok(bytes)
 }
 
-/// The `.modinfo` section: strings `key=value`, each ended by a zero.
+/// Returns the `.modinfo` section, which holds NUL-terminated `key=value` strings.
 fn modinfo(elf: &[u8]) -> Option<&[u8]> {
     if elf.get(..6)? != b"\x7fELF\x02\x01" {
         return None;
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_or_circular_is_named() {
+    fn missing_and_circular_dependencies_are_reported() {
         let (_dir, tree) = tree(&[("a.ko", "nowhere"), ("b.ko", "c"), ("c.ko", "b")], "");
         assert!(names(&tree, &["a"]).unwrap_err().to_string().contains("nowhere"));
         assert!(names(&tree, &["b"]).unwrap_err().to_string().contains("depends on itself"));

@@ -10,7 +10,7 @@ use ring::digest::{SHA256, digest};
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-/// Above the ports that Linux gives out by itself, so that none of the group's is taken by chance.
+/// Above Linux's ephemeral port range, which avoids accidental collisions.
 const FIRST_PORT: u16 = 61_000;
 const PORTS: u16 = 4096;
 
@@ -22,9 +22,9 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
-    /// The network of a cluster of the provider with this state directory.
+    /// Derives the multicast group from the state directory and the cluster name.
     pub(crate) fn new(state_dir: &Path, cluster: &str) -> Self {
-        // A zero byte is in neither.
+        // Neither part can contain the NUL separator.
         let network = [state_dir.as_os_str().as_encoded_bytes(), cluster.as_bytes()].join(&0);
         let network = digest(&SHA256, &network);
         let network = network.as_ref();
@@ -34,7 +34,7 @@ impl Segment {
         }
     }
 
-    /// What QEMU connects the card to.
+    /// Returns QEMU's `-netdev` argument.
     pub(crate) fn backend(&self) -> String {
         format!("socket,id=n1,mcast={}:{},localaddr=127.0.0.1", self.group, self.port)
     }
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn machines_meet_those_of_their_cluster_only() {
+    fn each_cluster_has_its_own_multicast_group() {
         let segment = |dir: &str, cluster| Segment::new(Path::new(dir), cluster);
         let one = segment("/a", "demo-1");
         assert_eq!(one, segment("/a", "demo-1"));

@@ -2,7 +2,7 @@
 
 use super::{CLUSTER_HUB, legacy};
 use crate::guest::{LOG, process_name};
-use crate::record::{Record, Timings, Verdict, judge};
+use crate::record::{Record, Recovery, Timings, plan_recovery};
 use crate::sandbox::{self, cgroup};
 use crate::{Error, HostOptions, files, monitor, qemu};
 use os_linux::jail::{self, Confinement, Network};
@@ -18,7 +18,7 @@ const MAX_DETAIL_BYTES: u64 = 600;
 
 /// Returns the process of the network in `dir`, and starts it if it does not run.
 pub(super) fn ensure(dir: &Path, cluster: &str, options: &HostOptions) -> Result<ProcessId, Error> {
-    if let Verdict::Hold(id) = judge(&Record::read(&dir.join(RECORD)), &process::boot_id())
+    if let Recovery::Adopt(id) = plan_recovery(&Record::read(&dir.join(RECORD)), &process::boot_id())
         && Process::open(id).map_err(Error::file("examine the process of", dir))?.is_some()
     {
         return Ok(id);

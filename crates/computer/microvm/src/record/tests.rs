@@ -1,4 +1,4 @@
-//! Tests of the record and the verdict.
+//! Tests of machine records and recovery decisions.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -9,28 +9,28 @@ fn record() -> Record {
 }
 
 #[test]
-fn the_verdict_is_lost_only_when_that_is_certain() {
-    let this = Ok("this".to_owned());
-    assert_eq!(judge(&Ok(Some(record())), &this), Verdict::Hold(ProcessId { pid: 7, start_ticks: 70 }));
-    assert_eq!(judge(&Ok(Some(Record { process: None, ..record() })), &this), Verdict::Search);
-    assert!(matches!(judge(&Ok(Some(record())), &Ok("another".to_owned())), Verdict::Lost(_)));
-    assert!(matches!(judge(&Ok(None), &this), Verdict::Lost(_)));
+fn machine_is_lost_only_when_certain() {
+    let boot_id = Ok("this".to_owned());
+    assert_eq!(plan_recovery(&Ok(Some(record())), &boot_id), Recovery::Adopt(ProcessId { pid: 7, start_ticks: 70 }));
+    assert_eq!(plan_recovery(&Ok(Some(Record { process: None, ..record() })), &boot_id), Recovery::Search);
+    assert!(matches!(plan_recovery(&Ok(Some(record())), &Ok("another".to_owned())), Recovery::Lost(_)));
+    assert!(matches!(plan_recovery(&Ok(None), &boot_id), Recovery::Lost(_)));
     let unreadable = Err(std::io::Error::other("no /proc"));
-    assert!(matches!(judge(&Ok(Some(record())), &unreadable), Verdict::Unknown(_)));
+    assert!(matches!(plan_recovery(&Ok(Some(record())), &unreadable), Recovery::Unknown(_)));
     let damaged = Err(Error::Kernel("any".to_owned()));
-    assert!(matches!(judge(&damaged, &this), Verdict::Unknown(_)));
-    let lost = Record { lost: Some("fatal words".to_owned()), ..record() };
-    assert_eq!(judge(&Ok(Some(lost)), &unreadable), Verdict::Lost("fatal words".to_owned()));
+    assert!(matches!(plan_recovery(&damaged, &boot_id), Recovery::Unknown(_)));
+    let lost = Record { lost: Some("fatal error".to_owned()), ..record() };
+    assert_eq!(plan_recovery(&Ok(Some(lost)), &unreadable), Recovery::Lost("fatal error".to_owned()));
 }
 
 #[test]
-fn a_record_survives_its_file_and_damage_is_an_error() {
+fn record_round_trips_and_corruption_is_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("record.json");
     assert_eq!(Record::read(&path).unwrap(), None);
     record().write(&path).unwrap();
     assert_eq!(Record::read(&path).unwrap(), Some(record()));
     fs::write(&path, "{").unwrap();
-    assert!(Record::read(&path).is_err());
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "nothing unfinished stays");
+    assert!(matches!(Record::read(&path), Err(Error::File { action: "parse", .. })));
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "no temporary file remains");
 }

@@ -1,4 +1,4 @@
-//! Tests of what a machine is told.
+//! Tests of the seed image and the join drive.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -21,7 +21,7 @@ const CONFIG: &str = r#"{"server":"https://10.0.2.2:6443","cluster":"c","nodeNam
     "clusterDns":"10.96.0.10","clusterDomain":"cluster.local","insecureRegistries":["a:1"]}"#;
 
 #[test]
-fn registries_of_the_host_are_reached_through_its_address() {
+fn loopback_registries_use_the_host_address() {
     let mut options = HostOptions::new("s", "c", "a");
     options.insecure_registries = vec!["a:1".to_owned(), "localhost:5000".to_owned(), "b:2".to_owned()];
     let config = boot_config(&request(CONFIG, ""), &options).unwrap();
@@ -33,7 +33,7 @@ fn registries_of_the_host_are_reached_through_its_address() {
 }
 
 #[test]
-fn each_machine_has_random_bytes_of_its_own_and_errors_show_no_secret() {
+fn entropy_is_unique_and_errors_omit_the_secret() {
     let drive = || node_api::join_drive::read(&join_drive(&request(CONFIG, r#"{"token":"abc"}"#)).unwrap()).unwrap();
     let ((one, secret), (two, _)) = (drive().unwrap(), drive().unwrap());
     assert_eq!(secret.token, "abc");
@@ -43,7 +43,7 @@ fn each_machine_has_random_bytes_of_its_own_and_errors_show_no_secret() {
 }
 
 #[test]
-fn the_seed_holds_no_secret_and_a_bad_configuration_is_named() {
+fn seed_omits_the_secret_and_invalid_config_is_reported() {
     let request = request(CONFIG, r#"{"token":"abc-secret"}"#);
     let config = boot_config(&request, &HostOptions::new("s", "c", "a")).unwrap();
     let image = image(&request, &config).unwrap();

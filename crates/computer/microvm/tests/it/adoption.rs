@@ -1,4 +1,4 @@
-//! A control plane that is killed loses no machine.
+//! Machines survive when the control plane is killed.
 
 use crate::host;
 use compute_api::{MachineState, NodeProvider};
@@ -8,14 +8,14 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use test_support::ProcessGuard;
 
-const HOLDER: &str = "MICROVM_TEST_HOLDER_STATE_DIR";
+const CHILD_STATE_DIR_ENV: &str = "MICROVM_TEST_HOLDER_STATE_DIR";
 const STARTED: &str = "holder: started";
 
-/// This test runs itself once more as the control plane that is killed.
+/// The test re-executes itself as the provider process to kill.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_survives_kill_9_of_its_provider() {
     let machine = host::id("survivor");
-    if let Some(state_dir) = std::env::var_os(HOLDER) {
+    if let Some(state_dir) = std::env::var_os(CHILD_STATE_DIR_ENV) {
         let provider = HostProvider::open(host::emulated(Path::new(&state_dir))).await.unwrap();
         provider.provision(&host::request(&machine, "ready")).await.unwrap();
         println!("{STARTED}");
@@ -25,19 +25,23 @@ async fn a_machine_survives_kill_9_of_its_provider() {
     let state_dir = dir.path().join("state");
     let name = "adoption::a_machine_survives_kill_9_of_its_provider";
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args([name, "--exact", "--nocapture"]).env(HOLDER, &state_dir).stdin(Stdio::null()).stdout(Stdio::piped());
-    let mut holder = ProcessGuard::spawn(&mut command);
-    let output = BufReader::new(holder.child().stdout.take().unwrap());
+    command
+        .args([name, "--exact", "--nocapture"])
+        .env(CHILD_STATE_DIR_ENV, &state_dir)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped());
+    let mut provider_process = ProcessGuard::spawn(&mut command);
+    let output = BufReader::new(provider_process.child().stdout.take().unwrap());
     let started = output.lines().map_while(Result::ok).any(|line| line.contains(STARTED));
-    assert!(started, "the holder ended before it had started a machine");
-    holder.kill();
+    assert!(started, "the child exited before starting a machine");
+    provider_process.kill();
 
     let pids = host::processes(&state_dir);
-    assert_eq!(pids.len(), 1, "the machine runs on");
+    assert_eq!(pids.len(), 1, "the machine is still running");
     let provider = HostProvider::open(host::emulated(&state_dir)).await.unwrap();
     assert_eq!(provider.list().await.unwrap(), std::slice::from_ref(&machine));
     host::running(&provider, &machine).await;
-    assert_eq!(host::processes(&state_dir), pids, "it is the same one");
+    assert_eq!(host::processes(&state_dir), pids, "the process is unchanged");
     let timings = provider.timings(&machine).unwrap();
     assert!(timings.started_ms.unwrap() >= timings.requested_ms);
     assert!(timings.ready_ms.unwrap() >= timings.started_ms.unwrap());
@@ -45,9 +49,9 @@ async fn a_machine_survives_kill_9_of_its_provider() {
     drop(provider);
     let provider = HostProvider::open(host::emulated(&state_dir)).await.unwrap();
     assert_eq!(provider.observe(&machine).await, MachineState::Running);
-    assert_eq!(provider.timings(&machine), Some(timings), "times are remembered");
+    assert_eq!(provider.timings(&machine), Some(timings), "timings are persisted");
 
-    // A record that lost its process, as after a crash right between start and record.
+    // Simulate a crash between starting QEMU and recording its PID.
     drop(provider);
     let record = state_dir.join("machines/survivor/record.json");
     let mut json: serde_json::Value = serde_json::from_slice(&std::fs::read(&record).unwrap()).unwrap();
@@ -56,15 +60,15 @@ async fn a_machine_survives_kill_9_of_its_provider() {
     let provider = HostProvider::open(host::emulated(&state_dir)).await.unwrap();
     assert_eq!(provider.observe(&machine).await, MachineState::Running, "found by its name");
 
-    // The same of a copy that has said nothing: perhaps it was never loaded, and then it never will say anything.
+    // The same crash with an empty console: the restore may never have completed, so the machine is lost.
     drop(provider);
     std::fs::write(&record, json.to_string()).unwrap();
     std::fs::write(state_dir.join("machines/survivor/console.log"), "").unwrap();
     let provider = HostProvider::open(host::emulated(&state_dir)).await.unwrap();
-    let reason = "the machine's start was cut off".to_owned();
+    let reason = "the machine's start was interrupted".to_owned();
     assert_eq!(provider.observe(&machine).await, MachineState::Lost { reason });
 
-    // A record that cannot be read is not a lost machine, and releasing it still ends the process.
+    // A corrupt record makes the state unknown. Releasing the machine still stops its process.
     drop(provider);
     std::fs::write(&record, "{").unwrap();
     let provider = HostProvider::open(host::emulated(&state_dir)).await.unwrap();

@@ -1,5 +1,5 @@
-//! A PID 1 for tests, compiled by the tests into a static binary: it finds its drives as the real
-//! agent does, tells on the console what it sees, and then does what its seed says.
+//! A stand-in for the node agent, which the tests compile as a static executable. It reports its drives on the console,
+//! then runs the scenario named in its seed.
 
 use std::collections::BTreeMap;
 use std::ffi::{CString, c_char, c_int, c_long, c_ulong, c_void};
@@ -15,7 +15,7 @@ unsafe extern "C" {
 
 const FINIT_MODULE: c_long = 313;
 
-fn attach(source: &str, target: &str, kind: &str, flags: c_ulong) {
+fn mount_fs(source: &str, target: &str, kind: &str, flags: c_ulong) {
     let text = |text: &str| CString::new(text).expect("no zero byte");
     let (source, target, kind) = (text(source), text(target), text(kind));
     let result = unsafe { mount(source.as_ptr(), target.as_ptr(), kind.as_ptr(), flags, std::ptr::null()) };
@@ -43,11 +43,11 @@ fn drives() -> BTreeMap<String, String> {
 }
 
 fn main() {
-    attach("devtmpfs", "/dev", "devtmpfs", 0);
-    attach("proc", "/proc", "proc", 0);
-    attach("sysfs", "/sys", "sysfs", 0);
+    mount_fs("devtmpfs", "/dev", "devtmpfs", 0);
+    mount_fs("proc", "/proc", "proc", 0);
+    mount_fs("sysfs", "/sys", "sysfs", 0);
     let mut console = File::options().write(true).open("/dev/console").expect("a console");
-    let mut say = |line: String| {
+    let mut print_line = |line: String| {
         let _ = console.write_all(format!("{line}\n").as_bytes());
     };
     load("base");
@@ -56,47 +56,47 @@ fn main() {
         std::thread::sleep(Duration::from_millis(10));
     }
     let drives = drives();
-    // Random bytes come first, so no byte of a template's drive is set and some of a machine's are.
+    // A template's join drive is all zeros, while a machine's starts with random bytes.
     let mut join = [0; 4096];
     let mut read = || {
         let drive = File::open(format!("/dev/{}", drives["join"]));
         drive.and_then(|mut drive| drive.read_exact(&mut join)).expect("a join drive");
         join.iter().any(|byte| *byte != 0)
     };
-    let copied = !read();
-    if copied {
-        say("socialweb-node: waiting".to_owned());
+    let restored = !read();
+    if restored {
+        print_line("socialweb-node: waiting".to_owned());
         while !read() {
             std::thread::sleep(Duration::from_millis(5));
         }
     }
-    say(format!("test: started as a copy {copied}"));
-    say(format!("test: drives {drives:?}"));
-    say(format!("test: network {}", fs::exists("/sys/class/net/eth0").unwrap_or(false)));
+    print_line(format!("test: restored from a snapshot {restored}"));
+    print_line(format!("test: drives {drives:?}"));
+    print_line(format!("test: network {}", fs::exists("/sys/class/net/eth0").unwrap_or(false)));
     load("iso");
     fs::create_dir("/seed").expect("a directory");
-    attach(&format!("/dev/{}", drives["cidata"]), "/seed", "iso9660", 1);
+    mount_fs(&format!("/dev/{}", drives["cidata"]), "/seed", "iso9660", 1);
     let user_data = fs::read_to_string("/seed/user-data").expect("user data");
-    say(format!("test: header {:?}", user_data.lines().next().unwrap_or_default()));
-    // The secret itself is not for consoles.
-    say(format!("test: join drive holds JSON {}", join[32..].starts_with(b"{\"token\":")));
+    print_line(format!("test: header {:?}", user_data.lines().next().unwrap_or_default()));
+    // Never print the secret.
+    print_line(format!("test: join drive holds JSON {}", join[32..].starts_with(b"{\"token\":")));
     if let Some(drive) = drives.get("image0") {
         let mut image = String::new();
         File::open(format!("/dev/{drive}")).and_then(|drive| drive.take(12).read_to_string(&mut image)).expect("an image");
-        say(format!("test: image {image:?}"));
+        print_line(format!("test: image {image:?}"));
     }
     if user_data.contains("\"test\":\"fatal\"") {
-        say("socialweb-node: fatal: told to fail".to_owned());
+        print_line("socialweb-node: fatal: told to fail".to_owned());
     } else if user_data.contains("\"test\":\"panic\"") {
         return;
     } else if user_data.contains("\"test\":\"modules\"") {
         for set in ["pod", "nft", "disk", "nft-filter"] {
             load(set);
-            say(format!("test: loaded {set}"));
+            print_line(format!("test: loaded {set}"));
         }
-        say("socialweb-node: ready".to_owned());
+        print_line("socialweb-node: ready".to_owned());
     } else {
-        say("socialweb-node: ready".to_owned());
+        print_line("socialweb-node: ready".to_owned());
     }
     loop {
         std::thread::park();

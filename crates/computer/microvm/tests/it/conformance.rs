@@ -1,4 +1,4 @@
-//! The suite that every provider passes.
+//! Runs the provider and disk conformance suites.
 
 use crate::host;
 use async_trait::async_trait;

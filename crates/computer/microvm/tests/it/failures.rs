@@ -1,4 +1,4 @@
-//! Machines that fail and hosts that cannot have any, each with a reason that helps.
+//! Failed machines and unsuitable hosts report their cause.
 
 use crate::host;
 use compute_api::{NodeProvider, NodeRequest, ProvisionError};
@@ -7,20 +7,20 @@ use std::fs;
 use std::path::Path;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_guest_is_lost_with_its_own_last_words() {
+async fn lost_guest_reports_its_fatal_error() {
     let dir = host::State::new();
     let provider = HostProvider::open(host::options(dir.path())).await.unwrap();
     let (fatal, panic) = (host::id("fatal"), host::id("panic"));
     provider.provision(&host::request(&fatal, "fatal")).await.unwrap();
     provider.provision(&host::request(&panic, "panic")).await.unwrap();
     assert_eq!(host::lost(&provider, &fatal).await, "socialweb-node: fatal: told to fail");
-    let words = host::lost(&provider, &panic).await;
-    assert!(words.starts_with("Kernel panic - not syncing: Attempted to kill init!"), "{words}");
+    let message = host::lost(&provider, &panic).await;
+    assert!(message.starts_with("Kernel panic - not syncing: Attempted to kill init!"), "{message}");
 
     drop(provider);
     let provider = HostProvider::open(host::options(dir.path())).await.unwrap();
-    assert_eq!(host::lost(&provider, &fatal).await, "socialweb-node: fatal: told to fail", "it is remembered");
-    assert_eq!(host::lost(&provider, &panic).await, words);
+    assert_eq!(host::lost(&provider, &fatal).await, "socialweb-node: fatal: told to fail", "the reason is persisted");
+    assert_eq!(host::lost(&provider, &panic).await, message);
     for id in [fatal, panic] {
         provider.release(&id).await.unwrap();
     }
@@ -28,7 +28,7 @@ async fn a_guest_is_lost_with_its_own_last_words() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_qemu_that_ends_at_once_is_lost_in_its_words() {
+async fn early_qemu_exit_reports_its_stderr() {
     let dir = host::State::new();
     let machine = host::id("one");
     let broken = dir.path().join("broken-qemu");
@@ -57,7 +57,7 @@ async fn a_machine_is_lost_with_its_network_process_and_the_next_gets_a_new_one(
     host::running(&provider, &second).await;
 }
 
-async fn refused(options: HostOptions, change: impl Fn(&mut NodeRequest)) -> ProvisionError {
+async fn provision_error(options: HostOptions, change: impl Fn(&mut NodeRequest)) -> ProvisionError {
     let provider = HostProvider::open(options).await.unwrap();
     let machine = host::id("refused");
     let mut request = host::request(&machine, "ready");
@@ -68,44 +68,60 @@ async fn refused(options: HostOptions, change: impl Fn(&mut NodeRequest)) -> Pro
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_that_cannot_says_why() {
+async fn provision_errors_name_the_cause() {
     let dir = host::State::new();
-    let same = |_: &mut NodeRequest| {};
+    let unchanged = |_: &mut NodeRequest| {};
     let options = |change: &dyn Fn(&mut HostOptions)| {
         let mut options = host::options(dir.path());
         change(&mut options);
         options
     };
-    let says = |error: ProvisionError, declined: bool, words: &str| {
+    let assert_error = |error: ProvisionError, declined: bool, message: &str| {
         assert_eq!(matches!(error, ProvisionError::Declined(_)), declined, "{error}");
-        assert!(error.to_string().contains(words), "{error}");
+        assert!(error.to_string().contains(message), "{error}");
     };
-    says(refused(options(&|options| options.min_free_state_mib = u64::MAX), same).await, false, "MiB free");
-    says(refused(options(&|options| options.memory_reserve_mib = 1 << 40), same).await, true, "MiB of memory");
-    says(refused(options(&|options| options.max_machines = 0), same).await, true, "its limit");
-    says(refused(options(&|options| options.agent_binary = "/absent".into()), same).await, false, "No such file");
+    assert_error(
+        provision_error(options(&|options| options.min_free_state_mib = u64::MAX), unchanged).await,
+        false,
+        "MiB free",
+    );
+    assert_error(
+        provision_error(options(&|options| options.memory_reserve_mib = 1 << 40), unchanged).await,
+        true,
+        "MiB of memory",
+    );
+    assert_error(provision_error(options(&|options| options.max_machines = 0), unchanged).await, true, "its limit");
+    assert_error(
+        provision_error(options(&|options| options.agent_binary = "/absent".into()), unchanged).await,
+        false,
+        "No such file",
+    );
     let dynamic = std::env::current_exe().unwrap();
     let with_dynamic = options(&|options| options.agent_binary = dynamic.clone());
-    says(refused(with_dynamic, same).await, false, "linked dynamically");
+    assert_error(provision_error(with_dynamic, unchanged).await, false, "linked dynamically");
     let no_qemu = options(&|options| options.qemu = "/absent/qemu".into());
-    says(refused(no_qemu, same).await, false, "is it installed?");
+    assert_error(provision_error(no_qemu, unchanged).await, false, "is it installed?");
     let no_image = options(&|options| options.image_archives = vec!["/absent.tar".into()]);
-    says(refused(no_image, same).await, false, "/absent.tar");
-    says(refused(options(&|_| {}), |request| request.cpus = 0).await, false, "CPUs");
-    says(refused(options(&|_| {}), |request| request.memory_mib = 1).await, false, "memory");
-    says(refused(options(&|_| {}), |request| request.id = host::id("../up")).await, false, "cannot name");
+    assert_error(provision_error(no_image, unchanged).await, false, "/absent.tar");
+    assert_error(provision_error(options(&|_| {}), |request| request.cpus = 0).await, false, "CPUs");
+    assert_error(provision_error(options(&|_| {}), |request| request.memory_mib = 1).await, false, "memory");
+    assert_error(
+        provision_error(options(&|_| {}), |request| request.id = host::id("../up")).await,
+        false,
+        "not a valid machine ID",
+    );
     let secret = |request: &mut NodeRequest| request.join_secret = compute_api::Secret::new("s3cret");
-    let error = refused(options(&|_| {}), secret).await;
+    let error = provision_error(options(&|_| {}), secret).await;
     assert!(!error.to_string().contains("s3cret"));
-    says(error, false, "join secret");
+    assert_error(error, false, "join secret");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_cache_is_made_again() {
+async fn damaged_cache_is_rebuilt() {
     let dir = host::State::new();
     let cache = dir.path().join("cache");
-    copy(&host::cache_dir(), &cache).await;
-    // Nothing boots here.
+    copy_cache(&host::cache_dir(), &cache).await;
+    // This test boots no VM.
     let acceleration = AccelerationChoice::Fixed(Acceleration::Kvm);
     let options = || HostOptions { cache_dir: cache.clone(), acceleration, ..host::options(&dir.path().join("state")) };
     HostProvider::open(options()).await.unwrap().prepare(host::SIZE).await.unwrap();
@@ -116,14 +132,14 @@ async fn a_damaged_cache_is_made_again() {
     let provider = HostProvider::open(options()).await.unwrap();
     provider.prepare(host::SIZE).await.unwrap();
     assert_eq!(fs::metadata(&archive).unwrap().len(), length);
-    assert!(!cache.join("kernels/.unfinished-1-1").exists(), "what a crash left is removed");
+    assert!(!cache.join("kernels/.unfinished-1-1").exists(), "stale temporary files are removed");
 }
 
 /// Copies a prepared cache.
-async fn copy(from: &Path, to: &Path) {
+async fn copy_cache(from: &Path, to: &Path) {
     let dir = host::State::new();
     HostProvider::open(host::options(dir.path())).await.unwrap().prepare(host::SIZE).await.unwrap();
-    assert!(from.join("acceleration.json").exists(), "how machines run is found out once");
+    assert!(from.join("acceleration.json").exists(), "the probe result is cached");
     fs::create_dir(to).unwrap();
     let status = std::process::Command::new("cp").arg("-r").args([&from.join("kernels"), to]).status().unwrap();
     assert!(status.success());

@@ -1,4 +1,4 @@
-//! The host of the tests: a state directory of their own, a cache that all share, the test agent.
+//! Test fixtures: a state directory per test, a shared cache and the test agent.
 
 use compute_api::{MachineId, MachineState, NodeProvider, NodeRequest, Secret};
 use microvm::{Acceleration, AccelerationChoice, HostOptions, HostProvider, Size};
@@ -12,36 +12,36 @@ use test_support::eventually;
 
 pub(crate) const TOKEN: &str = "a-token-that-must-stay-secret";
 
-/// What a [`request`] asks for.
+/// The machine size of a [`request`].
 pub(crate) const SIZE: Size = Size { cpus: 1, memory_mib: 192 };
 
-/// Where kernel, initramfs and probe are kept between runs.
+/// Returns the cache directory, which persists between test runs.
 pub(crate) fn cache_dir() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("microvm-cache")
 }
 
-/// The compiled test agent. Each process compiles its own, and puts it in place whole.
+/// Compiles the test agent once per process and installs it atomically.
 pub(crate) fn agent() -> PathBuf {
     static AGENT: OnceLock<PathBuf> = OnceLock::new();
     AGENT
         .get_or_init(|| {
             let shared = Path::new(env!("CARGO_TARGET_TMPDIR"));
-            let place = shared.join("microvm-test-agent");
+            let destination = shared.join("microvm-test-agent");
             // The compiler's own temporary files are named after the crate, so it gets a directory.
             let dir = tempfile::tempdir_in(shared).unwrap();
-            let made = dir.path().join("agent");
+            let output = dir.path().join("agent");
             let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/agent.rs");
             let status = Command::new(std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()))
                 .args(["--edition=2024", "-O", "-Cpanic=abort", "-Cstrip=symbols", "-Ctarget-feature=+crt-static"])
                 .arg("--target=x86_64-unknown-linux-gnu")
                 .arg("-o")
-                .args([&made, &source])
+                .args([&output, &source])
                 .env_remove("RUSTFLAGS")
                 .status()
                 .unwrap();
             assert!(status.success(), "the test agent does not compile");
-            fs::rename(&made, &place).unwrap();
-            place
+            fs::rename(&output, &destination).unwrap();
+            destination
         })
         .clone()
 }
@@ -50,7 +50,7 @@ pub(crate) fn options(state_dir: &Path) -> HostOptions {
     HostOptions::new(state_dir, cache_dir(), agent())
 }
 
-/// Machines that start as copies, whatever the host can.
+/// Options that force emulation, so that machines start from a snapshot.
 pub(crate) fn emulated(state_dir: &Path) -> HostOptions {
     HostOptions { acceleration: AccelerationChoice::Fixed(Acceleration::Tcg), ..options(state_dir) }
 }
@@ -59,7 +59,7 @@ pub(crate) fn id(name: &str) -> MachineId {
     MachineId(name.to_owned())
 }
 
-/// A request; `test` tells the test agent what to do.
+/// Builds a request. `test` selects the test agent's scenario.
 pub(crate) fn request(id: &MachineId, test: &str) -> NodeRequest {
     let config = BootConfig {
         server: "https://10.0.2.2:6443".to_owned(),
@@ -88,14 +88,14 @@ pub(crate) fn request(id: &MachineId, test: &str) -> NodeRequest {
 
 /// Ids of the processes of machines below a directory.
 pub(crate) fn processes(state_dir: &Path) -> Vec<u32> {
-    // QEMU takes a comma in a path twice.
-    let mark = state_dir.to_str().unwrap().replace(',', ",,");
-    let mark = mark.as_bytes();
+    // Commas are doubled in QEMU's arguments.
+    let needle = state_dir.to_str().unwrap().replace(',', ",,");
+    let needle = needle.as_bytes();
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc").unwrap().flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
         let line = fs::read(entry.path().join("cmdline")).unwrap_or_default();
-        if line.starts_with(b"qemu") && line.windows(mark.len()).any(|window| window == mark) {
+        if line.starts_with(b"qemu") && line.windows(needle.len()).any(|window| window == needle) {
             found.push(pid);
         }
     }
@@ -109,8 +109,7 @@ pub(crate) fn all_processes(dir: &Path) -> Vec<u32> {
     ours.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
-/// A state directory of a test. Whatever still runs in it ends with the test, also with one that
-/// fails.
+/// A test's state directory. Dropping it kills the processes that still use it.
 pub(crate) struct State {
     dir: tempfile::TempDir,
 }
@@ -133,7 +132,7 @@ impl Drop for State {
     }
 }
 
-/// Ends a process as a power cut would.
+/// Sends SIGKILL to a process.
 pub(crate) fn kill(pid: u32) {
     let status = Command::new("sh").args(["-c", &format!("kill -9 {pid}")]).status();
     assert!(status.is_ok(), "there is no shell");

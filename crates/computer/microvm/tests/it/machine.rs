@@ -1,4 +1,4 @@
-//! What a guest gets and what it leaves.
+//! Tests of a guest's devices, secrets and cleanup.
 
 use crate::host::{self, TOKEN};
 use compute_api::NodeProvider;
@@ -23,16 +23,16 @@ async fn a_guest_finds_its_drives_modules_and_network() {
 
     let machine = host::id("one");
     provider.provision(&host::request(&machine, "modules")).await.unwrap();
-    let own = state_dir.join("machines/one");
-    let join = own.join("join.img");
+    let machine_dir = state_dir.join("machines/one");
+    let join = machine_dir.join("join.img");
     if let Ok(found) = fs::metadata(&join) {
         assert_eq!(found.permissions().mode() & 0o777, 0o600);
     }
-    let [pid] = host::processes(&own)[..] else { panic!("one machine is one process") };
+    let [pid] = host::processes(&machine_dir)[..] else { panic!("one machine is one process") };
     let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap();
     let environment = fs::read(format!("/proc/{pid}/environ")).unwrap();
-    for place in [arguments, environment] {
-        assert!(!place.windows(TOKEN.len()).any(|window| window == TOKEN.as_bytes()));
+    for bytes in [arguments, environment] {
+        assert!(!bytes.windows(TOKEN.len()).any(|window| window == TOKEN.as_bytes()));
     }
     host::running(&provider, &machine).await;
     let console = fs::read_to_string(provider.console(&machine).unwrap()).unwrap();
@@ -40,7 +40,7 @@ async fn a_guest_finds_its_drives_modules_and_network() {
         r#"test: drives {"cidata": "vda", "image0": "vdc", "join": "vdb", "state": "vdd"}"#,
         "test: network true",
         "test: header \"#socialweb-node\"",
-        "test: started as a copy true",
+        "test: restored from a snapshot true",
         "test: join drive holds JSON true",
         "test: image \"hello image!\"",
         "test: loaded nft-filter",
@@ -50,7 +50,7 @@ async fn a_guest_finds_its_drives_modules_and_network() {
     assert!(!console.contains(TOKEN));
     assert!(!join.exists(), "the secret is gone once the machine is ready");
     provider.joined(&machine).await;
-    for entry in fs::read_dir(&own).unwrap() {
+    for entry in fs::read_dir(&machine_dir).unwrap() {
         let path = entry.unwrap().path();
         if path.ends_with("monitor.sock") {
             continue;
@@ -59,7 +59,7 @@ async fn a_guest_finds_its_drives_modules_and_network() {
         assert!(!content.windows(TOKEN.len()).any(|window| window == TOKEN.as_bytes()), "{}", path.display());
     }
     provider.release(&machine).await.unwrap();
-    assert!(!own.exists());
+    assert!(!machine_dir.exists());
     assert!(provider.timings(&machine).is_none() && provider.console(&machine).is_none());
 }
 
@@ -81,14 +81,14 @@ async fn a_joined_machine_keeps_no_secret() {
 }
 
 #[test]
-fn a_machine_that_is_no_node_boots_what_it_is_given_and_tells_it_on_its_console() {
+fn standalone_vm_boots_a_custom_initramfs() {
     let dir = host::State::new();
     let root = dir.path().join("root");
     fs::write(&root, "").unwrap();
     let agent = Extra { path: "init", mode: 0o755, content: fs::read(host::agent()).unwrap() };
     let machine = Standalone { root: &root, extras: &[agent], cpus: 1, memory_mib: 192 };
-    let ended = machine.boot(&host::cache_dir()).unwrap().wait_with_output().unwrap();
-    let console = String::from_utf8_lossy(&ended.stdout);
-    // There is no directory for its second mount, so its end is the machine's.
+    let output = machine.boot(&host::cache_dir()).unwrap().wait_with_output().unwrap();
+    let console = String::from_utf8_lossy(&output.stdout);
+    // The agent's second mount point is missing, so it panics and the VM exits.
     assert!(console.contains("mount: No such file or directory"), "{console}");
 }
