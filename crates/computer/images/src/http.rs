@@ -151,6 +151,6 @@ mod tests {
             (proxy.address.as_str(), proxy.authorization.as_deref()),
             ("proxy.test:3128", Some("Basic dTpwQA=="))
         );
-        assert!(parse_proxy("socks5://proxy.test").is_err() && parse_proxy("").is_err());
+        assert!(matches!(["socks5://proxy.test", ""].map(parse_proxy), [Err(InvalidProxy), Err(InvalidProxy)]));
     }
 }

@@ -1,5 +1,5 @@
-//! Reads images out of an archive, a tar of an OCI layout or what `docker save` writes. It is read
-//! in place, from a file or a raw device with zeros behind, so that no second copy is made.
+//! Reads images from an OCI layout or `docker save` tar archive. The archive is read in place, from a file or a
+//! zero-padded block device.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
@@ -14,7 +14,7 @@ use crate::model::{Descriptor, Document, ManifestOrIndex, SavedImage, select};
 use crate::options::ImageOptions;
 use crate::reference::Reference;
 
-/// An archive and where its files are.
+/// An open archive with an index of its files.
 pub struct Archive {
     file: File,
     entries: HashMap<PathBuf, Location>,
@@ -38,12 +38,12 @@ pub struct ArchivedImage {
     pub id: Digest,
     /// Its configuration.
     pub document: Document,
-    /// For each layer its file, and the digest of the file if it is known.
+    /// The path of each layer, and its digest if known.
     pub layers: Vec<(PathBuf, Option<Digest>)>,
 }
 
 impl Archive {
-    /// Finds the files; their content stays where it is.
+    /// Indexes the archive without reading file contents.
     pub fn open(mut file: File, options: &ImageOptions) -> Result<Self, Error> {
         file.seek(SeekFrom::Start(0)).context("read the archive")?;
         let mut entries = HashMap::new();
@@ -56,7 +56,7 @@ impl Archive {
             if entries.len() >= options.max_archive_entries {
                 return Err(Error::TooLarge("the number of the archive's files"));
             }
-            let path = normal(&entry.path().context("read the archive")?);
+            let path = normalized(&entry.path().context("read the archive")?);
             let kind = entry.header().entry_type();
             if kind.is_file() {
                 entries.insert(path, Location::Content { offset: entry.raw_file_position(), size: entry.size() });
@@ -65,13 +65,13 @@ impl Archive {
             {
                 // `docker save` links equal layers: symbolic links relative to their directory.
                 let base = if kind.is_symlink() { path.parent().unwrap_or(Path::new("")) } else { Path::new("") };
-                entries.insert(path.clone(), Location::Link(normal(&base.join(target))));
+                entries.insert(path.clone(), Location::Link(normalized(&base.join(target))));
             }
         }
         Ok(Self { file: archive.into_inner(), entries, max_document: options.max_document_bytes })
     }
 
-    /// The images of the archive, whose layers are not yet looked at.
+    /// Lists the images without reading or verifying their layers.
     pub fn images(&self, options: &ImageOptions) -> Result<Vec<ArchivedImage>, Error> {
         let images = if self.entries.contains_key(Path::new("manifest.json")) {
             self.saved(options)?
@@ -82,7 +82,9 @@ impl Archive {
         };
         match images.iter().all(|image| image.layers.len() == image.document.rootfs.diff_ids.len()) {
             true => Ok(images),
-            false => Err(Error::Malformed("an image has not as many layers as its configuration says".into())),
+            false => {
+                Err(Error::Malformed("the manifest and the configuration list different numbers of layers".into()))
+            }
         }
     }
 
@@ -90,7 +92,7 @@ impl Archive {
     pub fn content(&self, path: &Path) -> Result<impl Read + use<>, Error> {
         let (offset, size) = self.locate(path)?;
         let file = self.file.try_clone().context("read the archive")?;
-        Ok(At { file, offset }.take(size))
+        Ok(OffsetReader { file, offset }.take(size))
     }
 
     fn locate(&self, path: &Path) -> Result<(u64, u64), Error> {
@@ -129,10 +131,10 @@ impl Archive {
             return Err(Error::TooLarge("the number of the archive's images"));
         }
         let image = |saved: SavedImage| {
-            let path = normal(Path::new(&saved.config));
+            let path = normalized(Path::new(&saved.config));
             let config = self.bytes(&path)?;
             let id = Digest::of(&config);
-            // The file is called after its digest, in one of two ways.
+            // The file is named after its digest, with or without a `.json` extension.
             if let Some(expected) = path.file_stem().and_then(|stem| Digest::from_hex(stem.to_str()?).ok()) {
                 expected.check(id.clone())?;
             }
@@ -141,7 +143,7 @@ impl Archive {
                 manifest: None,
                 id,
                 document: serde_json::from_slice(&config).map_err(Error::malformed)?,
-                layers: saved.layers.iter().map(|layer| (normal(Path::new(layer)), None)).collect(),
+                layers: saved.layers.iter().map(|layer| (normalized(Path::new(layer)), None)).collect(),
             })
         };
         saved.into_iter().map(image).collect()
@@ -188,7 +190,7 @@ impl Archive {
     }
 }
 
-/// Full names, of an index' annotations; one that is only a tag is not a name.
+/// Returns the image name in a descriptor's annotations. A bare tag is ignored.
 fn layout_names(descriptor: &Descriptor) -> Vec<String> {
     let annotation = |name: &str| descriptor.annotations.get(name).cloned();
     annotation("io.containerd.image.name")
@@ -206,28 +208,28 @@ fn blob_path(digest: &Digest) -> PathBuf {
     Path::new("blobs").join("sha256").join(digest.hex())
 }
 
-/// The path with `.` and `..` resolved; it is only a key, never a path on this machine.
-fn normal(path: &Path) -> PathBuf {
-    let mut normal = PathBuf::new();
+/// Resolves `.` and `..` lexically. The result is only a map key and is never opened.
+fn normalized(path: &Path) -> PathBuf {
+    let mut normalized = PathBuf::new();
     for component in path.components() {
         match component {
-            Component::Normal(name) => normal.push(name),
+            Component::Normal(name) => normalized.push(name),
             Component::ParentDir => {
-                normal.pop();
+                normalized.pop();
             }
             _ => {}
         }
     }
-    normal
+    normalized
 }
 
-/// Reads from an offset, without moving the file's own.
-struct At {
+/// A reader with its own offset, which does not move the file's cursor.
+struct OffsetReader {
     file: File,
     offset: u64,
 }
 
-impl Read for At {
+impl Read for OffsetReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = std::os::unix::fs::FileExt::read_at(&self.file, buffer, self.offset)?;
         self.offset += count as u64;

@@ -1,4 +1,4 @@
-//! SHA-256 digests, and a reader that computes one of what passes through it.
+//! SHA-256 digests and a hashing reader.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::Error;
 
-/// `sha256:` and 64 lower-case hexadecimal digits; never anything else, so that it is safe in a path.
+/// A validated digest: `sha256:` and 64 lowercase hexadecimal digits. It is safe to use in a path.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Digest(String);
 
-/// A digest of another form or algorithm.
+/// A malformed digest, or one with an unsupported algorithm.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not a SHA-256 digest: {0:?}")]
 pub struct InvalidDigest(String);
@@ -36,7 +36,7 @@ impl Digest {
         &self.0["sha256:".len()..]
     }
 
-    /// The whole text.
+    /// The digest with its `sha256:` prefix.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -79,7 +79,7 @@ impl fmt::Display for Digest {
     }
 }
 
-/// Passes bytes on, computes their digest and fails beyond a limit.
+/// A reader that hashes its input and enforces a size limit.
 pub struct DigestReader<R> {
     inner: R,
     context: Context,
@@ -97,7 +97,7 @@ impl<R: Read> DigestReader<R> {
         self.left
     }
 
-    /// Reads the rest, and gives the digest of everything and the inner reader.
+    /// Reads to EOF, and returns the digest and the inner reader.
     pub fn finish(mut self) -> io::Result<(Digest, R)> {
         io::copy(&mut self, &mut io::sink())?;
         Ok((Digest::finish(self.context), self.inner))

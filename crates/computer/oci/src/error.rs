@@ -1,4 +1,4 @@
-//! Why an image is not there.
+//! Errors of image operations.
 
 use std::io;
 
@@ -8,25 +8,25 @@ use crate::digest::{Digest, InvalidDigest};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The name of the image is not one.
+    /// The image reference is invalid.
     #[error("invalid reference format: {0:?}")]
     Reference(String),
-    /// The store has no such image, and must not pull it.
+    /// The image is not in the store, and the pull policy is `Never`.
     #[error("image {0} is not present and pulling it is not allowed")]
     NotPresent(String),
-    /// No registry has it, or shows it without other credentials.
+    /// The image does not exist, or the registry hides it from these credentials.
     #[error("{reference}: not found")]
     NotFound {
         /// The image.
         reference: String,
     },
-    /// A registry refused the credentials, or that there were none.
+    /// The registry rejected the credentials or requires some.
     #[error("{host}: pull access denied, repository does not exist or may require authorization")]
     Denied {
         /// The registry.
         host: String,
     },
-    /// A registry answered with an error.
+    /// The registry returned an error status.
     #[error("{host}: unexpected status {status} {}", reason(*.status))]
     Status {
         /// The registry.
@@ -34,20 +34,20 @@ pub enum Error {
         /// HTTP status.
         status: u16,
     },
-    /// A registry cannot be reached or speaks something else.
+    /// A connection or protocol error.
     #[error("cannot talk to {host}")]
     Connection {
         /// The registry.
         host: String,
-        /// Why not.
+        /// The underlying error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// Content is not what its digest says.
+    /// The content does not match its digest.
     #[error("corrupt content: its digest is {found} instead of {expected}")]
     Digest {
-        /// What it should be.
+        /// The declared digest.
         expected: Digest,
-        /// What it is.
+        /// The computed digest.
         found: Digest,
     },
     /// A registry, redirect or token service has an address that the host must not connect to.
@@ -62,27 +62,27 @@ pub enum Error {
         /// Size of the cache.
         limit_mib: u64,
     },
-    /// A digest of a kind that cannot be checked.
+    /// A digest is malformed or uses an unsupported algorithm.
     #[error(transparent)]
     InvalidDigest(#[from] InvalidDigest),
     /// A document or archive is not of the expected form.
     #[error("malformed image: {0}")]
     Malformed(String),
-    /// A bound of the options was reached.
+    /// A configured limit was exceeded.
     #[error("{0} is larger than allowed")]
     TooLarge(&'static str),
     /// The disk, or an archive, cannot be read or written.
     #[error("{what}")]
     Io {
-        /// What was tried.
+        /// The operation.
         what: &'static str,
-        /// Why it failed.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
 impl Error {
-    /// Whether asking again may help.
+    /// Whether a retry may succeed.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Connection { .. } | Self::Io { .. } => true,
@@ -107,7 +107,7 @@ fn reason(status: u16) -> &'static str {
     http::StatusCode::from_u16(status).ok().and_then(|status| status.canonical_reason()).unwrap_or_default()
 }
 
-/// Adds what was tried to an I/O error.
+/// Adds the operation to an I/O error.
 pub trait IoContext<T> {
     /// Turns the error into [`Error::Io`].
     fn context(self, what: &'static str) -> Result<T, Error>;

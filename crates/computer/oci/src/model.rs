@@ -1,4 +1,4 @@
-//! The documents of an image, as far as they are used; unknown fields are ignored.
+//! OCI manifests, indexes and image configurations. Unused fields are ignored.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +49,7 @@ pub struct ImageConfig {
     /// `user`, `uid`, `user:group`, `uid:gid`; empty is root.
     #[serde(deserialize_with = "nullable")]
     pub user: String,
-    /// Signal that asks for an end; empty is SIGTERM.
+    /// The signal that stops a container; empty means SIGTERM.
     #[serde(deserialize_with = "nullable")]
     pub stop_signal: String,
     /// Labels.
@@ -104,7 +104,7 @@ pub(crate) struct Platform {
     pub(crate) os: String,
 }
 
-/// An index or a manifest; which one it is shows in the fields that it has.
+/// An index or a manifest, distinguished by which fields are present.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct ManifestOrIndex {
     #[serde(default)]
@@ -126,7 +126,7 @@ pub(crate) struct SavedImage {
     pub(crate) layers: Vec<String>,
 }
 
-/// The descriptor of an index that this machine can run.
+/// Selects the manifest for this platform from an index.
 pub(crate) fn select(manifests: &[Descriptor]) -> Option<&Descriptor> {
     let runs = |platform: &Platform| platform.os == "linux" && platform.architecture == ARCHITECTURE;
     manifests

@@ -1,4 +1,4 @@
-//! Bounds of the image store and where images come from.
+//! Registry settings and image limits.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use crate::registry::Proxy;
 
-/// How images are fetched and how much is accepted.
+/// Options for pulling and unpacking images.
 #[derive(Debug, Clone)]
 pub struct ImageOptions {
-    /// Registries (`host` or `host:port`) that are spoken to in plain HTTP.
+    /// Registries (`host` or `host:port`) that use plain HTTP.
     pub insecure_registries: Vec<String>,
-    /// For a registry, the registries (`host` or `host:port`) that are asked first, in order.
+    /// Mirrors (`host` or `host:port`) to try first, in order, by registry.
     pub mirrors: BTreeMap<String, Vec<String>>,
-    /// Registry of a reference that names none.
+    /// The registry for references without one.
     pub default_registry: String,
-    /// PEM file with the certificate authorities that registries are trusted by, besides `authorities`.
+    /// A PEM file of CAs that are trusted for all registries, in addition to `authorities`.
     pub ca_file: Option<PathBuf>,
-    /// PEM text with certificate authorities that registries are trusted by.
+    /// PEM certificates of CAs that are trusted for all registries.
     pub authorities: Option<String>,
     /// PEM certificates of CAs that are trusted for one `host` or `host:port` only.
     pub registry_authorities: BTreeMap<String, String>,
@@ -28,19 +28,19 @@ pub struct ImageOptions {
     pub registry_addresses: BTreeMap<String, SocketAddr>,
     /// Name servers for registries' names; empty uses the system's resolver.
     pub name_servers: Vec<SocketAddr>,
-    /// Size of a manifest, index, configuration or token response.
+    /// Maximum size of a manifest, index, configuration or token response.
     pub max_document_bytes: u64,
-    /// Size of a layer as it is transferred.
+    /// Maximum size of a layer as it is transferred.
     pub max_layer_bytes: u64,
-    /// Size of all files of a layer.
+    /// Maximum size of all files of a layer.
     pub max_unpacked_bytes: u64,
-    /// Number of entries of a layer.
+    /// Maximum number of entries of a layer.
     pub max_layer_entries: u64,
-    /// Number of layers of an image; the kernel's overlay takes few more.
+    /// Maximum number of layers of an image. The default is close to the limit of an overlay mount.
     pub max_layers: usize,
-    /// Number of images in the store and in one archive.
+    /// Maximum number of images in the store and in one archive.
     pub max_images: usize,
-    /// Number of entries of an imported archive.
+    /// Maximum number of entries of an imported archive.
     pub max_archive_entries: usize,
     /// How often a failed request or transfer is retried.
     pub retries: u32,
@@ -50,7 +50,7 @@ pub struct ImageOptions {
     pub max_retry_delay: Duration,
     /// How long connecting may take.
     pub connect_timeout: Duration,
-    /// How long a registry may be silent.
+    /// How long to wait for more data from a registry.
     pub read_timeout: Duration,
 }
 
@@ -82,5 +82,5 @@ impl Default for ImageOptions {
     }
 }
 
-/// The registry that a reference without one means, by the convention of every container tool.
+/// The conventional registry for references without one.
 pub const DEFAULT_REGISTRY: &str = "docker.io";

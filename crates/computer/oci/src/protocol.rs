@@ -11,7 +11,7 @@ use crate::{Digest, ImageConfig, RegistryAuth};
 /// The name of the service.
 pub const SERVICE: &str = "images";
 
-/// The most credentials that one pull tries.
+/// Maximum number of credentials that one pull tries.
 pub const MAX_CREDENTIALS: usize = 16;
 
 /// A request of a node.

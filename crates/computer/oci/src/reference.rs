@@ -1,4 +1,4 @@
-//! Names of images, as users write them: `[registry/]repository[:tag][@digest]`.
+//! Image references: `[registry/]repository[:tag][@digest]`.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use crate::digest::Digest;
 use crate::error::Error;
 use crate::options::DEFAULT_REGISTRY;
 
-/// A full name.
+/// A fully qualified image reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reference {
     /// `host` or `host:port`.
@@ -15,7 +15,7 @@ pub struct Reference {
     pub repository: String,
     /// `latest` if neither tag nor digest was given.
     pub tag: Option<String>,
-    /// Wins over the tag.
+    /// Takes precedence over the tag.
     pub digest: Option<Digest>,
 }
 
@@ -23,7 +23,7 @@ const MAX_NAME: usize = 255;
 const MAX_TAG: usize = 128;
 
 impl Reference {
-    /// Reads a name and fills in what it leaves out.
+    /// Parses a reference and applies the default registry and tag.
     pub fn parse(text: &str, default_registry: &str) -> Result<Self, Error> {
         let invalid = || Error::Reference(text.chars().take(MAX_NAME).collect());
         let (name, digest) = match text.split_once('@') {
@@ -39,7 +39,7 @@ impl Reference {
             _ => (default_registry, name.to_owned()),
         };
         let registry = if registry == "index.docker.io" { DEFAULT_REGISTRY } else { registry };
-        // The default registry keeps its own images under this name.
+        // Official images on the default registry are under `library/`.
         let repository = match registry == DEFAULT_REGISTRY && !repository.contains('/') {
             true => format!("library/{repository}"),
             false => repository,
@@ -52,7 +52,7 @@ impl Reference {
         if valid { Ok(Self { registry: registry.to_owned(), repository, tag, digest }) } else { Err(invalid()) }
     }
 
-    /// What stands for it in a request to the registry.
+    /// Returns the digest or tag to request from the registry.
     pub fn selector(&self) -> &str {
         match (&self.digest, &self.tag) {
             (Some(digest), _) => digest.as_str(),
@@ -72,7 +72,7 @@ impl Reference {
     }
 }
 
-/// The name that the store knows the image by: with the digest alone if there is one.
+/// Formats the canonical name, which omits the tag if there is a digest.
 impl fmt::Display for Reference {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let separator = if self.digest.is_some() { '@' } else { ':' };

@@ -16,7 +16,8 @@ use std::time::{Duration, Instant};
 
 const RESERVE_FILE: &str = "disk-reserve";
 const RESERVE_BYTES: u64 = 32 << 20;
-/// The disk is full below this. Deleting the reserve does not get it above the space at which nodes resume.
+/// The disk counts as full below this much free space. Deleting the reserve file alone does not free enough for nodes
+/// to resume.
 const FULL_BYTES: u64 = 16 << 20;
 const RECOVERED_BYTES: u64 = 64 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -44,7 +44,7 @@ pub(super) struct Tree {
     lookups: usize,
 }
 
-/// What path resolution does at a missing directory.
+/// How path resolution handles a missing directory.
 #[derive(Clone, Copy, PartialEq)]
 enum Missing {
     Create,

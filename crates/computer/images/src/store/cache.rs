@@ -68,7 +68,7 @@ impl Cache {
             return Ok(());
         }
         let content = serde_json::to_vec(&record).context(WRITING)?;
-        self.make_room(content.len() as u64)?;
+        self.evict_to_fit(content.len() as u64)?;
         files::replace(&path, &content).context(WRITING)
     }
 
@@ -77,7 +77,7 @@ impl Cache {
         files::create_directory(&self.directory).context(WRITING)?;
         let path = self.path(key, "layer");
         let file = files::pin(&path, File::options().write(true).create(true).truncate(false)).context(WRITING)?;
-        self.make_room(0)?;
+        self.evict_to_fit(0)?;
         Ok(self.writer(file))
     }
 
@@ -89,7 +89,7 @@ impl Cache {
     /// Evicts the least recently used files until `bytes` more fit. Evicts nothing if that would not be enough.
     ///
     /// Callers pass sizes of data that has arrived, so a manifest cannot claim space by declaring large layers.
-    fn make_room(&self, bytes: u64) -> Result<(), Error> {
+    fn evict_to_fit(&self, bytes: u64) -> Result<(), Error> {
         let mut entries = files::list(&self.directory).context(WRITING)?;
         let disk = rustix::fs::statvfs(&self.directory).context(WRITING)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
@@ -146,7 +146,7 @@ impl Cache {
         let entries = files::list(&self.directory)?;
         entries.iter().filter(|entry| entry.is_temporary()).try_for_each(|entry| files::remove_unused(&entry.path))?;
         if !entries.is_empty()
-            && let Err(error) = self.make_room(0)
+            && let Err(error) = self.evict_to_fit(0)
         {
             tracing::warn!(error = runtime::error_chain(&error), "the image cache exceeds its limits");
         }
@@ -191,7 +191,7 @@ impl<F: Deref<Target = File> + Send + Sync> BlobFile for CacheFile<F> {
         let mut reserved = crate::lock(&self.reserved);
         if *reserved < bytes {
             let step = MAX_STEP_BYTES.min(self.cache.limits.max_bytes / 64).max(bytes);
-            self.cache.make_room(step)?;
+            self.cache.evict_to_fit(step)?;
             *reserved = step;
         }
         *reserved -= bytes;

@@ -1,11 +1,11 @@
-//! Logging in to a registry: what it asks for, and what is sent.
+//! Registry authentication: challenges, token requests and `Authorization` headers.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderValue, header};
 use serde::Deserialize;
 
-/// What a registry asks for.
+/// An authentication challenge from a registry.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Challenge {
     Basic,
@@ -43,7 +43,7 @@ fn parse(value: &str) -> Option<Challenge> {
     Some(Challenge::Bearer { realm: realm?, service })
 }
 
-/// Where to ask for a token to pull from a repository.
+/// Builds the URL that issues a pull token for a repository.
 pub(super) fn token_url(realm: &str, service: Option<&str>, repository: &str) -> String {
     let mut url = format!("{realm}{}scope=repository:{repository}:pull", if realm.contains('?') { '&' } else { '?' });
     if let Some(service) = service {
@@ -58,15 +58,15 @@ pub(super) fn token_url(realm: &str, service: Option<&str>, repository: &str) ->
     url
 }
 
-/// The token of a token service's answer.
+/// Extracts the bearer token from a token service's response.
 pub(super) fn token(body: &[u8]) -> Option<HeaderValue> {
     #[derive(Deserialize)]
-    struct Answer {
+    struct TokenResponse {
         token: Option<String>,
         access_token: Option<String>,
     }
-    let answer: Answer = serde_json::from_slice(body).ok()?;
-    bearer(&answer.token.or(answer.access_token)?)
+    let response: TokenResponse = serde_json::from_slice(body).ok()?;
+    bearer(&response.token.or(response.access_token)?)
 }
 
 /// `Authorization` with a token.

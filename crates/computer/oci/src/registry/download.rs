@@ -20,7 +20,7 @@ pub trait BlobFile: Send + Sync {
     /// The file, open for reading and writing.
     fn file(&self) -> &File;
 
-    /// Makes room for `_bytes` more bytes. It may block.
+    /// Reserves space for `_bytes` more bytes. May block.
     fn reserve(&self, _bytes: u64) -> Result<(), Error> {
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The seam between the registry client and HTTP, and the TLS and proxy settings that its drivers apply.
+//! The registry client's HTTP interface, and the TLS and proxy settings that its implementations apply.
 
 use std::io;
 use std::sync::Arc;

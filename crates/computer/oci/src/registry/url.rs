@@ -4,7 +4,7 @@ use http::Uri;
 
 use crate::Error;
 
-/// An absolute address of HTTP or HTTPS.
+/// An absolute HTTP or HTTPS URL.
 #[derive(Debug, Clone)]
 pub struct Url(Uri);
 
@@ -15,8 +15,7 @@ impl Url {
 
     /// Parses an absolute URL without user information.
     pub fn parse(text: &str) -> Result<Self, Error> {
-        let malformed =
-            || Error::Malformed(format!("a registry names the address {:?}", text.get(..200).unwrap_or(text)));
+        let malformed = || Error::Malformed(format!("invalid registry URL {:?}", text.get(..200).unwrap_or(text)));
         let uri: Uri = text.parse().map_err(|_| malformed())?;
         match (uri.scheme_str(), uri.authority()) {
             (Some("http" | "https"), Some(host)) if !host.host().is_empty() && !host.as_str().contains('@') => {
@@ -26,7 +25,7 @@ impl Url {
         }
     }
 
-    /// Another address, relative to this one or absolute.
+    /// Resolves a relative or absolute URL against this one.
     pub fn join(&self, target: &str) -> Result<Self, Error> {
         if target.split_once("://").is_some_and(|(scheme, _)| !scheme.contains(['/', '?'])) {
             return Self::parse(target);
@@ -87,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_joined() {
+    fn relative_urls_are_resolved() {
         let join = |base: &str, target: &str| {
             Url::parse(base).and_then(|base| base.join(target)).map(|url| url.host().to_owned())
         };
@@ -96,8 +95,8 @@ mod tests {
         assert_eq!(join("https://a/b/c", "http://f/").unwrap(), "f");
         assert_eq!(join("https://a/b/c", "d").unwrap(), "a");
         assert_eq!(join("https://a/", "/b?from=https://c").unwrap(), "a");
-        assert!(join("https://a/", "https://a@b/").is_err());
-        assert!(join("https://a/", "ftp://b/").is_err());
-        assert!(Url::parse("a/b").is_err());
+        assert!(matches!(join("https://a/", "https://a@b/"), Err(Error::Malformed(_))));
+        assert!(matches!(join("https://a/", "ftp://b/"), Err(Error::Malformed(_))));
+        assert!(matches!(Url::parse("a/b"), Err(Error::Malformed(_))));
     }
 }

@@ -1,4 +1,4 @@
-//! Decisions for small clusters.
+//! Tests of provisioning, expansion and reclaim decisions.
 
 use super::*;
 use serde_json::{Value, json};
