@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::ops::{Add, AddAssign, Neg, Sub, SubAssign};
 
-/// Nano units in one.
+/// Nano units per whole unit.
 const NANO: i128 = 1_000_000_000;
 /// The largest magnitude of a parsed quantity, in nano units.
 const MAX: i128 = i64::MAX as i128 * NANO;
@@ -23,7 +23,7 @@ const BINARY: [&str; 7] = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
 const DECIMAL: [(&str, i32); 10] =
     [("n", -9), ("u", -6), ("m", -3), ("", 0), ("k", 3), ("M", 6), ("G", 9), ("T", 12), ("P", 15), ("E", 18)];
 
-/// How a quantity was written and is printed.
+/// The notation in which a quantity is parsed and printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Format {
     /// `12e6`
@@ -35,13 +35,13 @@ pub enum Format {
     DecimalSi,
 }
 
-/// Why a text is no quantity.
+/// An error parsing a [`Quantity`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
-    /// Not of the form of a quantity.
+    /// The input does not match the quantity syntax.
     #[error("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'")]
     Format,
-    /// The number is none.
+    /// The numeric part is invalid.
     #[error("unable to parse numeric part of quantity")]
     Numeric,
     /// The suffix is unknown.
@@ -49,7 +49,7 @@ pub enum ParseError {
     Suffix,
 }
 
-/// A fixed-point number. Equality and order look at the amount alone, not at the format.
+/// A fixed-point number. Comparisons ignore the format.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Quantity {
     nanos: i128,
@@ -85,7 +85,7 @@ impl Quantity {
         Ok(Self { nanos: if negative { -nanos } else { nanos }, format })
     }
 
-    /// Reads a quantity of an object: a string or a number.
+    /// Parses a JSON string or number.
     ///
     /// # Errors
     ///
@@ -98,13 +98,13 @@ impl Quantity {
         }
     }
 
-    /// A whole number of units.
+    /// Creates a quantity from whole units.
     #[must_use]
     pub fn from_units(units: i64, format: Format) -> Self {
         Self { nanos: i128::from(units) * NANO, format }
     }
 
-    /// A whole number of thousandths.
+    /// Creates a quantity from thousandths of a unit.
     #[must_use]
     pub fn from_milli(milli: i64, format: Format) -> Self {
         Self { nanos: i128::from(milli) * (NANO / 1000), format }
@@ -113,13 +113,13 @@ impl Quantity {
     /// The value in units, rounded up (away from zero).
     #[must_use]
     pub fn value(self) -> i64 {
-        saturate(divide_away(self.nanos, NANO))
+        saturate(div_away_from_zero(self.nanos, NANO))
     }
 
     /// The value in thousandths, rounded up (away from zero).
     #[must_use]
     pub fn milli_value(self) -> i64 {
-        saturate(divide_away(self.nanos, NANO / 1000))
+        saturate(div_away_from_zero(self.nanos, NANO / 1000))
     }
 
     /// Whether it is zero.
@@ -134,7 +134,7 @@ impl Quantity {
         self.nanos < 0
     }
 
-    /// How it was written.
+    /// Returns the notation used for printing.
     #[must_use]
     pub fn format(self) -> Format {
         self.format
@@ -170,8 +170,8 @@ fn amount(whole: &str, fraction: &str, base: i128, exponent: i32) -> i128 {
     }
     // The number is `digits * 10^shift`, with shift counted in nano units.
     let exponent = exponent.clamp(-1_000_000, 1_000_000);
-    let (scale, mut ten) = if base == 10 { (1, exponent) } else { (base.pow(exponent.unsigned_abs()), 0) };
-    ten += 9 - i32::try_from(fraction.len()).unwrap_or(i32::MAX / 2);
+    let (scale, mut shift) = if base == 10 { (1, exponent) } else { (base.pow(exponent.unsigned_abs()), 0) };
+    shift += 9 - i32::try_from(fraction.len()).unwrap_or(i32::MAX / 2);
     let mut mantissa: i128 = 0;
     let mut inexact = false;
     for digit in whole.bytes().chain(fraction.bytes()).map(|b| i128::from(b - b'0')) {
@@ -179,24 +179,24 @@ fn amount(whole: &str, fraction: &str, base: i128, exponent: i32) -> i128 {
         if mantissa < i128::pow(10, 18) && !inexact {
             mantissa = mantissa * 10 + digit;
         } else {
-            // Keep as many digits as fit beside the scale (1024^6 < 2^61).
+            // Keep as many digits as can be multiplied by `scale` without overflow (1024^6 < 2^61).
             match mantissa.checked_mul(10).filter(|m| *m <= i128::MAX / scale / 2) {
                 Some(m) if !inexact => mantissa = m + digit,
                 _ => {
                     inexact |= digit != 0;
-                    ten += 1;
+                    shift += 1;
                 }
             }
         }
     }
     let Some(mut value) = mantissa.checked_mul(scale) else { return MAX };
-    for _ in 0..ten.clamp(0, MAX_EXPONENT) {
+    for _ in 0..shift.clamp(0, MAX_EXPONENT) {
         value = value.saturating_mul(10);
         if value >= MAX {
             return MAX;
         }
     }
-    for _ in 0..(-ten).max(0) {
+    for _ in 0..(-shift).max(0) {
         inexact |= value % 10 != 0;
         value /= 10;
         if value == 0 {
@@ -206,7 +206,7 @@ fn amount(whole: &str, fraction: &str, base: i128, exponent: i32) -> i128 {
     value.saturating_add(i128::from(inexact)).min(MAX)
 }
 
-fn divide_away(value: i128, by: i128) -> i128 {
+fn div_away_from_zero(value: i128, by: i128) -> i128 {
     let quotient = value / by;
     if value % by == 0 { quotient } else { quotient + value.signum() }
 }
@@ -215,7 +215,7 @@ fn saturate(value: i128) -> i64 {
     i64::try_from(value).unwrap_or(if value < 0 { i64::MIN } else { i64::MAX })
 }
 
-/// Canonical form: a whole mantissa and the largest suffix that loses nothing.
+/// Prints the canonical form: an integer mantissa with the largest suffix that loses no precision.
 impl fmt::Display for Quantity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.nanos == 0 {

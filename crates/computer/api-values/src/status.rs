@@ -1,20 +1,20 @@
-//! Kubernetes `Status` errors: the reasons, codes and messages that a Kubernetes user knows.
+//! Kubernetes `Status` errors, with the same reasons, codes and messages as upstream.
 //!
 //! Source: k8s.io/apimachinery `pkg/api/errors` and `meta/v1.StatusReason`.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// What is wrong with one field.
+/// A validation error for one field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FieldError {
     /// Kind of violation.
     pub kind: FieldErrorKind,
     /// Path such as `spec.template.spec.containers[0].name`.
     pub field: String,
-    /// The offending value, printed as Kubernetes prints it; `None` where it prints none.
+    /// The offending value, or `None` if the message omits it.
     pub value: Option<Value>,
-    /// What was expected.
+    /// Describes the violated rule.
     pub detail: String,
 }
 
@@ -43,7 +43,7 @@ pub enum FieldErrorKind {
 
 impl FieldErrorKind {
     /// `(cause reason, message prefix)`.
-    fn words(self) -> (&'static str, &'static str) {
+    fn reason_and_prefix(self) -> (&'static str, &'static str) {
         match self {
             Self::Required => ("FieldValueRequired", "Required value"),
             Self::Duplicate => ("FieldValueDuplicate", "Duplicate value"),
@@ -60,7 +60,7 @@ impl FieldErrorKind {
 
 impl std::fmt::Display for FieldError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}: {}", self.field, self.kind.words().1)?;
+        write!(f, "{}: {}", self.field, self.kind.reason_and_prefix().1)?;
         if let Some(value) = &self.value {
             write!(f, ": {value}")?;
         }
@@ -78,12 +78,12 @@ pub struct ApiError {
     pub code: u16,
     /// Machine-readable reason, `NotFound` ...
     pub reason: String,
-    /// For people.
+    /// Human-readable description.
     pub message: String,
     /// `StatusDetails`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub details: Option<Value>,
-    /// The token with which a list that is too old goes on, inconsistently.
+    /// Token that resumes an expired paginated list, without a consistent snapshot.
     #[serde(default, rename = "continue", skip_serializing_if = "Option::is_none")]
     pub continue_token: Option<String>,
 }
@@ -117,7 +117,7 @@ impl ApiError {
             .with_details(details(group, resource, name))
     }
 
-    /// 404 for a path that names nothing.
+    /// 404 for an unknown path.
     #[must_use]
     pub fn no_such_path() -> Self {
         Self::new(404, "NotFound", "the server could not find the requested resource").with_details(json!({}))
@@ -132,16 +132,16 @@ impl ApiError {
 
     /// 409 on a stale resourceVersion or a failed precondition.
     #[must_use]
-    pub fn conflict(group: &str, resource: &str, name: &str, why: &str) -> Self {
+    pub fn conflict(group: &str, resource: &str, name: &str, cause: &str) -> Self {
         Self::new(
             409,
             "Conflict",
-            format!("Operation cannot be fulfilled on {} {name:?}: {why}", qualified(group, resource)),
+            format!("Operation cannot be fulfilled on {} {name:?}: {cause}", qualified(group, resource)),
         )
         .with_details(details(group, resource, name))
     }
 
-    /// 409 with the words Kubernetes uses for a stale resourceVersion.
+    /// 409 with the upstream message for a stale resourceVersion.
     #[must_use]
     pub fn modified(group: &str, resource: &str, name: &str) -> Self {
         Self::conflict(
@@ -152,15 +152,15 @@ impl ApiError {
         )
     }
 
-    /// 403. `verb_on` is such as `cannot get resource "pods" in API group "" in the namespace "x"`.
+    /// 403. `cause` is a message such as `cannot get resource "pods" in API group "" in the namespace "x"`.
     #[must_use]
-    pub fn forbidden(group: &str, resource: &str, name: &str, why: &str) -> Self {
+    pub fn forbidden(group: &str, resource: &str, name: &str, cause: &str) -> Self {
         let subject = if name.is_empty() {
             qualified(group, resource)
         } else {
             format!("{} {name:?}", qualified(group, resource))
         };
-        Self::new(403, "Forbidden", format!("{subject} is forbidden: {why}"))
+        Self::new(403, "Forbidden", format!("{subject} is forbidden: {cause}"))
             .with_details(details(group, resource, name))
     }
 
@@ -190,7 +190,7 @@ impl ApiError {
             .map(|e| {
                 let full = e.to_string();
                 let message = full.strip_prefix(&format!("{}: ", e.field)).unwrap_or(&full).to_owned();
-                json!({"reason": e.kind.words().0, "message": message, "field": e.field})
+                json!({"reason": e.kind.reason_and_prefix().0, "message": message, "field": e.field})
             })
             .collect();
         let mut details = json!({"name": name, "kind": kind, "causes": causes});
@@ -276,7 +276,7 @@ impl ApiError {
         status
     }
 
-    /// Reads a `Status` body as a client does; `None` when it is none.
+    /// Parses a `Status` object. Returns `None` for any other kind.
     #[must_use]
     pub fn from_status(status: &Value) -> Option<Self> {
         (status["kind"] == "Status").then(|| Self {

@@ -1,4 +1,5 @@
-//! Which writes an admission webhook or an admission policy is about: rules and selectors, not expressions.
+//! Matches requests against the rules and label selectors of admission webhooks and policies. CEL match conditions are
+//! not evaluated here.
 
 use crate::definition::{ResourceDefinition, Scope};
 use crate::selector::LabelSelector;
@@ -8,23 +9,23 @@ use serde_json::Value;
 #[cfg(test)]
 mod tests;
 
-const CONFIGURATION: &str = "admissionregistration.k8s.io";
+const ADMISSION_GROUP: &str = "admissionregistration.k8s.io";
 
-/// What a write does.
+/// The operation of an admission request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Operation {
-    /// Makes an object.
+    /// Creates an object.
     Create,
-    /// Changes one.
+    /// Updates an object.
     Update,
-    /// Removes one.
+    /// Deletes an object.
     Delete,
-    /// Opens a connection to one.
+    /// Connects to a subresource such as `pods/exec`.
     Connect,
 }
 
 impl Operation {
-    /// As rules and reviews name it.
+    /// Returns the name used in rules and AdmissionReviews.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -36,41 +37,41 @@ impl Operation {
     }
 }
 
-/// A write, as far as rules look at it.
+/// The request attributes that rules match against.
 #[derive(Clone, Copy, Debug)]
 pub struct Write<'a> {
-    /// What it does.
+    /// The requested operation.
     pub operation: Operation,
-    /// The kind that the client writes, in its version.
+    /// The kind and version in the request.
     pub kind: &'a ResourceDefinition,
     /// The same kind in the other versions (and groups) that it is served in.
     pub equivalents: &'a [&'a ResourceDefinition],
     /// Empty for the object itself.
     pub subresource: &'a str,
-    /// Empty while it is to be generated.
+    /// Object name; empty if it has not been generated yet.
     pub name: &'a str,
     /// The Namespace that the object is in.
     pub namespace: Option<&'a Value>,
-    /// What is to be stored.
+    /// The new object.
     pub object: Option<&'a Value>,
-    /// What is stored.
+    /// The currently stored object.
     pub old: Option<&'a Value>,
 }
 
-/// What a webhook or a policy says of the writes that it wants to see.
+/// The match criteria of a webhook, policy or policy binding.
 #[derive(Clone, Debug)]
 pub struct Criteria {
-    asker: Asker,
+    source: Source,
     rules: Vec<Rule>,
     excluded: Vec<Rule>,
     namespaces: LabelSelector,
     objects: LabelSelector,
-    /// Whether rules are about the versions only that they name.
+    /// Whether `matchPolicy` is `Exact`.
     exact: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Asker {
+enum Source {
     Webhook,
     Policy,
 }
@@ -80,7 +81,7 @@ struct Rule {
     operations: Vec<String>,
     groups: Vec<String>,
     versions: Vec<String>,
-    /// Each with its subresource.
+    /// `(resource, subresource)` pairs.
     resources: Vec<(String, String)>,
     names: Vec<String>,
     scope: Option<Scope>,
@@ -90,27 +91,27 @@ impl Criteria {
     /// Reads one of the `webhooks` of a configuration.
     ///
     /// # Errors
-    /// When a selector is none.
+    /// Fails if a label selector is invalid.
     pub fn of_webhook(webhook: &Value) -> Result<Self, ApiError> {
-        Self::read(Asker::Webhook, webhook, "rules")
+        Self::read(Source::Webhook, webhook, "rules")
     }
 
     /// Reads the `matchConstraints` of a policy or the `matchResources` of a binding; null matches everything.
     ///
     /// # Errors
-    /// When a selector is none.
+    /// Fails if a label selector is invalid.
     pub fn of_policy(resources: &Value) -> Result<Self, ApiError> {
-        Self::read(Asker::Policy, resources, "resourceRules")
+        Self::read(Source::Policy, resources, "resourceRules")
     }
 
-    fn read(asker: Asker, object: &Value, rules_field: &str) -> Result<Self, ApiError> {
+    fn read(source: Source, object: &Value, rules_field: &str) -> Result<Self, ApiError> {
         let rules = |field: &str| object[field].as_array().into_iter().flatten().map(Rule::read).collect();
         let selector = |field: &str| match &object[field] {
             Value::Null => Ok(LabelSelector::everything()),
             selector => LabelSelector::from_object(selector),
         };
         Ok(Self {
-            asker,
+            source,
             rules: rules(rules_field),
             excluded: rules("excludeResourceRules"),
             namespaces: selector("namespaceSelector")?,
@@ -119,25 +120,25 @@ impl Criteria {
         })
     }
 
-    /// Whether a write is wanted, and if so, the version of its kind that it is to be shown in.
+    /// If the request matches, returns the version in which the webhook or policy expects the object.
     #[must_use]
     pub fn matches<'a>(&self, write: &Write<'a>) -> Option<&'a ResourceDefinition> {
         if self.is_exempt(write.kind) || !self.selects_namespace(write) || !self.selects_object(write) {
             return None;
         }
-        if self.first(&self.excluded, write).is_some() {
+        if self.matching_version(&self.excluded, write).is_some() {
             return None;
         }
-        match self.asker {
-            Asker::Policy if self.rules.is_empty() => Some(write.kind),
-            _ => self.first(&self.rules, write),
+        match self.source {
+            Source::Policy if self.rules.is_empty() => Some(write.kind),
+            _ => self.matching_version(&self.rules, write),
         }
     }
 
-    /// What configures admission is not subject to it: nobody could put a mistake right.
+    /// Admission configuration is exempt so that a broken configuration can always be fixed.
     fn is_exempt(&self, kind: &ResourceDefinition) -> bool {
         let is_policy = || kind.names.plural.contains("admissionpolic");
-        kind.gvk.group == CONFIGURATION && (self.asker == Asker::Webhook || is_policy())
+        kind.gvk.group == ADMISSION_GROUP && (self.source == Source::Webhook || is_policy())
     }
 
     fn selects_namespace(&self, write: &Write<'_>) -> bool {
@@ -155,8 +156,8 @@ impl Criteria {
         self.objects.is_everything() || [write.object, write.old].into_iter().flatten().any(selects)
     }
 
-    /// The version that a rule is about: the client's, or else one that the object can be shown in.
-    fn first<'a>(&self, rules: &[Rule], write: &Write<'a>) -> Option<&'a ResourceDefinition> {
+    /// Returns the request's version if a rule matches it, otherwise the first matching equivalent version.
+    fn matching_version<'a>(&self, rules: &[Rule], write: &Write<'a>) -> Option<&'a ResourceDefinition> {
         if rules.iter().any(|rule| rule.matches(write, write.kind)) {
             return Some(write.kind);
         }
@@ -189,15 +190,18 @@ impl Rule {
         }
     }
 
-    /// Whether the rule is about a write in this version.
+    /// Whether the rule matches the request when it is treated as `kind`.
     fn matches(&self, write: &Write<'_>, kind: &ResourceDefinition) -> bool {
-        let is = |pattern: &str, text: &str| pattern == "*" || pattern == text;
-        let any = |patterns: &[String], text: &str| patterns.iter().any(|pattern| is(pattern, text));
+        let matches = |pattern: &str, text: &str| pattern == "*" || pattern == text;
+        let any = |patterns: &[String], text: &str| patterns.iter().any(|pattern| matches(pattern, text));
         any(&self.operations, write.operation.as_str())
             && any(&self.groups, &kind.gvk.group)
             && any(&self.versions, &kind.gvk.version)
             && self.scope.is_none_or(|scope| scope == kind.scope)
-            && self.resources.iter().any(|(of, sub)| is(of, &kind.names.plural) && is(sub, write.subresource))
+            && self
+                .resources
+                .iter()
+                .any(|(resource, sub)| matches(resource, &kind.names.plural) && matches(sub, write.subresource))
             && (self.names.is_empty() || self.names.iter().any(|name| name == write.name))
     }
 }

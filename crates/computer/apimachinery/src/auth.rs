@@ -1,4 +1,4 @@
-//! Who makes a request, as every layer that decides about it sees it.
+//! The identity of a request, shared by authentication, authorization and admission.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ pub const GROUP_AUTHENTICATED: &str = "system:authenticated";
 pub const GROUP_UNAUTHENTICATED: &str = "system:unauthenticated";
 /// Group of node agents.
 pub const GROUP_NODES: &str = "system:nodes";
-/// Name of requests without credentials.
+/// User name of requests without credentials.
 pub const USER_ANONYMOUS: &str = "system:anonymous";
 
 /// An authenticated (or anonymous) identity, the fields of Kubernetes' `UserInfo`.
@@ -18,11 +18,11 @@ pub const USER_ANONYMOUS: &str = "system:anonymous";
 pub struct UserInfo {
     /// Unique name.
     pub name: String,
-    /// Unique over time, if the authenticator knows one.
+    /// Distinguishes successive users of the same name; may be empty.
     pub uid: String,
     /// Groups, without duplicates.
     pub groups: Vec<String>,
-    /// Further facts from the authenticator.
+    /// Additional attributes from the authenticator.
     pub extra: BTreeMap<String, Vec<String>>,
 }
 

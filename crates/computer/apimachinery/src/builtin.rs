@@ -1,63 +1,35 @@
-//! The built-in kinds of Kubernetes: definitions, schemas, rules, columns, and the base layer.
+//! The built-in Kubernetes kinds.
 //!
-//! A kind is data ([`ResourceDefinition`]) plus pure functions ([`crate::definition::Rules`]). Nothing
-//! here knows a store or a request. `kinds` lists the kinds; one module per API group holds their
-//! rules and columns; `base` holds the objects that every cluster has from birth.
+//! Each kind is a [`ResourceDefinition`] with pure [`crate::definition::Rules`]; nothing here performs I/O.
+//!
+//! - `groups` has one module per API group, with its kinds, defaults, validation and table columns.
+//! - `common` has the helpers that the groups share.
+//! - [`admission`] has the built-in admission plugins.
+//! - [`base`] has the objects that every new cluster contains.
 
 pub mod admission;
 pub mod base;
-pub mod certificates;
 pub mod conditions;
-pub mod custom;
-pub mod disruption;
-pub mod schemas;
 
-mod addresses;
-mod admission_policy;
-mod api_service;
-mod apps;
-mod autoscaling;
-mod batch;
-mod cluster;
-mod columns;
-mod config;
-mod cron_job;
-mod csi;
-mod devices;
-mod endpoints;
-mod errors;
-mod events;
-mod facts;
-mod flow_control;
-mod kinds;
-mod limit_range;
-mod load_balancer;
-mod names;
-mod networking;
-mod node_selector;
-mod pod;
-mod printers;
-mod quantities;
-mod quota;
-mod rbac;
-mod replication_controller;
-mod runtime_class;
-mod service;
-mod stateful_set;
-mod storage;
-mod template;
-mod value;
-mod volume;
-mod volume_claim;
+mod common;
+mod components;
+mod groups;
+mod kind;
 mod warnings;
-mod webhooks;
 
-pub use batch::{CONTROLLER_UID_LABEL, JOB_NAME_LABEL};
-pub use cluster::{NAMESPACE_FINALIZER, NAMESPACE_NAME_LABEL};
-pub use kinds::components;
-pub use pod::qos_class;
-pub use service::{has_health_port, has_node_ports};
+pub use components::components;
+pub use groups::batch::job::{CONTROLLER_UID_LABEL, JOB_NAME_LABEL};
+pub use groups::core::namespace::{NAMESPACE_FINALIZER, NAMESPACE_NAME_LABEL};
+pub use groups::core::pod::qos_class;
+pub use groups::core::service::{has_health_port, has_node_ports};
+pub use groups::{apiextensions, certificates, policy};
 pub use warnings::warnings;
+
+// Former module paths.
+#[doc(hidden)]
+pub use crate::schema::convert as schemas;
+#[doc(hidden)]
+pub use groups::{apiextensions as custom, policy as disruption};
 
 #[cfg(test)]
 mod printer_tests;
@@ -80,10 +52,11 @@ pub fn definitions() -> Vec<ResourceDefinition> {
 #[must_use]
 pub fn all() -> &'static [ResourceDefinition] {
     static DEFINITIONS: OnceLock<Vec<ResourceDefinition>> = OnceLock::new();
-    DEFINITIONS.get_or_init(kinds::build)
+    DEFINITIONS.get_or_init(groups::build)
 }
 
-/// Where the value of a selectable field is, when not where its name says: the first of these paths with one.
+/// Returns the object paths behind a field selector alias; the first one that is set applies. Empty if `field` is not
+/// an alias.
 #[must_use]
 pub fn selected_from(kind: &GroupResource, field: &str) -> &'static [&'static str] {
     match (kind.group.as_str(), kind.resource.as_str(), field) {
@@ -93,26 +66,32 @@ pub fn selected_from(kind: &GroupResource, field: &str) -> &'static [&'static st
     }
 }
 
-/// The rule for names of a kind: for `validation::validate_object_meta`.
+/// Returns the name rule to pass to [`validation::validate_object_meta`].
 #[must_use]
 pub fn name_rule(kind: &GroupResource) -> NameRule {
     match (kind.group.as_str(), kind.resource.as_str()) {
         ("", "namespaces" | "services") => validation::dns1123_label,
-        (rbac::GROUP, _) | ("policy", "poddisruptionbudgets") => validation::path_segment,
-        // `v1.` is a version of the core group.
+        (groups::rbac::GROUP, _) | ("policy", "poddisruptionbudgets") => validation::path_segment,
+        // The core group's APIService is named `v1.`, which is not a valid subdomain.
         ("apiregistration.k8s.io", _) | ("certificates.k8s.io", _) => validation::path_segment,
-        ("networking.k8s.io", "ipaddresses") => addresses::address_name,
+        ("networking.k8s.io", "ipaddresses") => groups::networking::addresses::address_name,
         _ => validation::dns1123_subdomain,
     }
 }
 
-/// Whether finalizers of a kind must tell whose they are, for `validation::validate_new_finalizers`.
+/// Whether [`validation::validate_new_finalizers`] applies to this kind.
 #[must_use]
-pub fn knows_finalizers(kind: &GroupResource) -> bool {
+pub fn validates_finalizers(kind: &GroupResource) -> bool {
     match kind.group.as_str() {
         "" => kind.resource != "events",
         "admissionregistration.k8s.io" | "apiextensions.k8s.io" | "apiregistration.k8s.io" => false,
         "coordination.k8s.io" | "node.k8s.io" | "policy" => false,
         _ => true,
     }
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `validates_finalizers`")]
+pub fn knows_finalizers(kind: &GroupResource) -> bool {
+    validates_finalizers(kind)
 }

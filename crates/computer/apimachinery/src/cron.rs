@@ -1,7 +1,6 @@
-//! Schedules of CronJobs: the five fields of cron, and the short forms that begin with `@`.
+//! CronJob schedules: five-field cron expressions and descriptors such as `@daily`.
 //!
-//! What is accepted, and the words for what is not, are those of the parser that Kubernetes uses
-//! (github.com/robfig/cron v3, standard options), so that a manifest means here what it means there.
+//! The syntax and error messages match the parser that Kubernetes uses (github.com/robfig/cron v3, standard options).
 
 mod field;
 #[cfg(test)]
@@ -11,32 +10,32 @@ use field::{DAY, Field, HOUR, MINUTE, MONTH, WEEKDAY};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Span, Timestamp, Zoned};
 
-/// How far ahead a time is looked for; source: the same parser.
-const YEARS: i16 = 5;
+/// How far ahead to search for the next run, as in robfig/cron.
+const MAX_SEARCH_YEARS: i16 = 5;
 
-/// A schedule that was read.
+/// A parsed cron schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Schedule(Form);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Form {
-    /// At times whose fields match.
+    /// Runs whenever the fields match.
     Fields { minute: Field, hour: Field, day: Field, month: Field, weekday: Field },
-    /// Again after so long.
+    /// Runs at a fixed interval (`@every`).
     Every(SignedDuration),
 }
 
 impl Schedule {
-    /// Reads a schedule.
+    /// Parses a schedule.
     ///
     /// # Errors
-    /// What is wrong with it, in the words of Kubernetes.
+    /// Returns the upstream error message for an invalid schedule.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text.is_empty() {
             return Err("empty spec string".to_owned());
         }
         if text.starts_with('@') {
-            return descriptor(text);
+            return parse_descriptor(text);
         }
         let fields: Vec<&str> = text.split_whitespace().collect();
         let [minute, hour, day, month, weekday] = fields[..] else {
@@ -51,8 +50,8 @@ impl Schedule {
         }))
     }
 
-    /// The first time after `after` in a time zone; `None` if there is none within five years. Times
-    /// that a change of the clocks leaves out are left out.
+    /// Returns the first run after `after`, or `None` if there is none within five years. Local times that fall in a
+    /// daylight saving gap are skipped.
     #[must_use]
     pub fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         match &self.0 {
@@ -66,16 +65,16 @@ impl Schedule {
                 if at.second() != 0 {
                     at = truncated(&at, Unit::Minute)?.checked_add(Span::new().minutes(1)).ok()?;
                 }
-                let last = at.year().saturating_add(YEARS);
+                let last = at.year().saturating_add(MAX_SEARCH_YEARS);
                 while at.year() <= last {
                     if !month.has(at.month()) {
-                        at = later(&truncated(&at, Unit::Month)?, Unit::Month)?;
-                    } else if !is_day(&at, day, weekday) {
-                        at = later(&truncated(&at, Unit::Day)?, Unit::Day)?;
+                        at = advance(&truncated(&at, Unit::Month)?, Unit::Month)?;
+                    } else if !matches_day(&at, day, weekday) {
+                        at = advance(&truncated(&at, Unit::Day)?, Unit::Day)?;
                     } else if !hour.has(at.hour()) {
-                        at = later(&truncated(&at, Unit::Hour)?, Unit::Hour)?;
+                        at = advance(&truncated(&at, Unit::Hour)?, Unit::Hour)?;
                     } else if !minute.has(at.minute()) {
-                        at = later(&at, Unit::Minute)?;
+                        at = advance(&at, Unit::Minute)?;
                     } else {
                         return Some(at.timestamp());
                     }
@@ -86,26 +85,26 @@ impl Schedule {
     }
 }
 
-/// The last of the times that have passed.
+/// The scheduled runs within a past interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Passed {
-    /// That time.
+pub struct PastRuns {
+    /// Time of the most recent run.
     pub last: Timestamp,
-    /// How many have passed, of which no more than one over [`MANY`] are counted.
+    /// Number of runs, capped at [`MAX_MISSED_RUNS`] + 1.
     pub count: usize,
 }
 
-/// So many missed times are a sign that something is wrong.
-pub const MANY: usize = 100;
+/// More missed runs than this indicate a problem such as clock skew.
+pub const MAX_MISSED_RUNS: usize = 100;
 
 impl Schedule {
-    /// What has passed after `after`, until and including `now`; `None` when nothing has.
+    /// Returns the runs in `(after, now]`, or `None` if there are none.
     #[must_use]
-    pub fn passed(&self, after: Timestamp, now: Timestamp, zone: &TimeZone) -> Option<Passed> {
-        let mut passed = Passed { last: self.next(after, zone).filter(|first| *first <= now)?, count: 1 };
+    pub fn passed(&self, after: Timestamp, now: Timestamp, zone: &TimeZone) -> Option<PastRuns> {
+        let mut passed = PastRuns { last: self.next(after, zone).filter(|first| *first <= now)?, count: 1 };
         while let Some(next) = self.next(passed.last, zone).filter(|next| *next <= now) {
-            passed = Passed { last: next, count: passed.count + 1 };
-            if passed.count > MANY {
+            passed = PastRuns { last: next, count: passed.count + 1 };
+            if passed.count > MAX_MISSED_RUNS {
                 passed.last = self.latest(passed.last, now, zone);
                 break;
             }
@@ -113,14 +112,14 @@ impl Schedule {
         Some(passed)
     }
 
-    /// The latest time until `now` that follows from `since`, one of its times.
+    /// Returns the latest run up to `now`. `since` must be a scheduled time.
     fn latest(&self, since: Timestamp, now: Timestamp, zone: &TimeZone) -> Timestamp {
         if let Form::Every(delay) = &self.0 {
             let times = now.duration_since(since).as_secs() / delay.as_secs().max(1);
             let all = SignedDuration::from_secs(times.saturating_mul(delay.as_secs()));
             return since.checked_add(all).unwrap_or(since);
         }
-        // Backwards in steps that grow, so that few times are looked at in the one where it is.
+        // Search backwards in exponentially growing windows to enumerate few runs.
         let hours = std::iter::successors(Some(1_i64), |hours| Some(hours * 12));
         for hours in hours.take_while(|hours| *hours < 100_000) {
             let from = now.checked_sub(SignedDuration::from_hours(hours)).unwrap_or(since).max(since);
@@ -142,19 +141,19 @@ enum Unit {
     Month,
 }
 
-/// The beginning of the unit that a time is in.
+/// Truncates `at` to the start of `unit`.
 fn truncated(at: &Zoned, unit: Unit) -> Option<Zoned> {
     let seconds = i64::from(at.second()) + 60 * if matches!(unit, Unit::Hour) { i64::from(at.minute()) } else { 0 };
     match unit {
-        // In hours that come twice, these stay in the one that they are in.
+        // Subtracting a duration keeps the offset when daylight saving repeats an hour.
         Unit::Minute | Unit::Hour => at.checked_sub(SignedDuration::from_secs(seconds)).ok(),
         Unit::Day => at.start_of_day().ok(),
         Unit::Month => at.first_of_month().ok()?.start_of_day().ok(),
     }
 }
 
-/// A unit later: hours and minutes as they pass, days and months by the calendar.
-fn later(at: &Zoned, unit: Unit) -> Option<Zoned> {
+/// Adds one `unit`: elapsed time for minutes and hours, calendar time for days and months.
+fn advance(at: &Zoned, unit: Unit) -> Option<Zoned> {
     let span = match unit {
         Unit::Minute => Span::new().minutes(1),
         Unit::Hour => Span::new().hours(1),
@@ -162,18 +161,18 @@ fn later(at: &Zoned, unit: Unit) -> Option<Zoned> {
         Unit::Month => Span::new().months(1),
     };
     let next = at.checked_add(span).ok()?;
-    // A day may begin later than at midnight.
+    // A daylight saving transition can skip midnight.
     if matches!(unit, Unit::Day | Unit::Month) { next.start_of_day().ok() } else { Some(next) }
 }
 
-/// Whether a day matches: when both fields restrict it, either may.
-fn is_day(at: &Zoned, day: &Field, weekday: &Field) -> bool {
+/// If both day of month and day of week are restricted, either may match.
+fn matches_day(at: &Zoned, day: &Field, weekday: &Field) -> bool {
     let in_month = day.has(at.day());
     let in_week = weekday.has(at.weekday().to_sunday_zero_offset());
     if day.is_any || weekday.is_any { in_month && in_week } else { in_month || in_week }
 }
 
-fn descriptor(text: &str) -> Result<Schedule, String> {
+fn parse_descriptor(text: &str) -> Result<Schedule, String> {
     let fields = match text {
         "@yearly" | "@annually" => "0 0 1 1 *",
         "@monthly" => "0 0 1 * *",
@@ -184,17 +183,17 @@ fn descriptor(text: &str) -> Result<Schedule, String> {
             let Some(every) = text.strip_prefix("@every ") else {
                 return Err(format!("unrecognized descriptor: {text}"));
             };
-            let delay = duration(every)
+            let delay = parse_duration(every)
                 .ok_or_else(|| format!("failed to parse duration {text}: time: invalid duration {every:?}"))?;
-            // Never more often than every second.
+            // The minimum interval is one second.
             return Ok(Schedule(Form::Every(SignedDuration::from_secs(delay.as_secs().max(1)))));
         }
     };
     Schedule::parse(fields)
 }
 
-/// A duration as Go writes it: `1h30m`.
-fn duration(text: &str) -> Option<SignedDuration> {
+/// Parses a Go duration such as `1h30m`.
+fn parse_duration(text: &str) -> Option<SignedDuration> {
     let mut rest = text;
     let mut total = 0.0;
     if rest.is_empty() {
@@ -219,3 +218,11 @@ fn duration(text: &str) -> Option<SignedDuration> {
     }
     SignedDuration::try_from_secs_f64(total).ok()
 }
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `MAX_MISSED_RUNS`")]
+pub const MANY: usize = MAX_MISSED_RUNS;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `PastRuns`")]
+pub type Passed = PastRuns;

@@ -1,4 +1,4 @@
-//! `ResourceDefinition`: everything the generic path needs to know of a kind.
+//! [`ResourceDefinition`] describes a kind to the API server's generic handlers.
 //!
 //! Built-in kinds, custom resources and exported schemas are all described by this one type; there
 //! is no handler per resource.
@@ -35,7 +35,7 @@ pub struct GroupResource {
 }
 
 impl GroupResource {
-    /// Whether it is that of events, which are too many to be looked after one by one.
+    /// Whether this is the Event resource of either API group.
     #[must_use]
     pub fn is_events(&self) -> bool {
         self.resource == "events" && matches!(self.group.as_str(), "" | "events.k8s.io")
@@ -51,9 +51,9 @@ impl std::fmt::Display for GroupResource {
 /// Whether objects live in a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// In the cluster.
+    /// Cluster-scoped.
     Cluster,
-    /// In a namespace.
+    /// Namespace-scoped.
     Namespaced,
 }
 
@@ -62,7 +62,7 @@ pub enum Scope {
 pub enum Audience {
     /// Every logical cluster.
     Every,
-    /// Home workspaces, which hold the product's own kinds, and not the clusters inside them.
+    /// Only home workspaces, which hold the product's own kinds; not the clusters inside them.
     Workspaces,
 }
 
@@ -103,7 +103,7 @@ pub struct PrinterColumn {
 pub enum Cell {
     /// A simple JSON path (`.spec.replicas`), as in a CustomResourceDefinition.
     Path(String),
-    /// A function of the object and of now.
+    /// A function of the object and the current time.
     Function(fn(&serde_json::Value, jiff::Timestamp) -> serde_json::Value),
 }
 
@@ -116,29 +116,27 @@ impl std::fmt::Debug for Cell {
     }
 }
 
-/// The subresources of a kind that the generic path serves or delegates.
+/// The subresources of a kind.
 #[derive(Clone, Debug, Default)]
 pub struct Subresources {
-    /// `status`: its own writer, ignored by writes to the main resource.
+    /// Whether `/status` exists. If so, writes to the main resource ignore `status`.
     pub status: bool,
     /// `scale`, with the JSON paths it maps to.
     pub scale: Option<Scale>,
-    /// Others by name, with the kind they speak and their verbs: `log`, `exec`, `binding`,
-    /// `eviction`, `token`, `kubeconfig` ...
+    /// Other subresources, such as `log`, `exec`, `binding`, `eviction`, `token` and `kubeconfig`.
     pub connect: Vec<ConnectSubresource>,
-    /// How those of `connect` work that write a part of the object itself, such as `approval`.
+    /// Update logic for the entries of `connect` that modify the object itself, such as `approval`.
     pub edits: Vec<Edit>,
 }
 
-/// A subresource with which a part of the object itself is read and written.
+/// A subresource that reads and updates part of its parent object.
 #[derive(Clone, Copy)]
 pub struct Edit {
     /// Path segment.
     pub name: &'static str,
-    /// Takes the part from `new`, which a client sent, and everything else from `old`.
+    /// Resets all fields of `new` that the subresource cannot modify to their values in `old`.
     pub keep: fn(new: &mut serde_json::Value, old: &serde_json::Value),
-    /// Returns every violation by the change. What the object must be in itself is checked besides, but not the
-    /// kind's rules for updates.
+    /// Validates the change. Replaces the kind's update validation; the resulting object is still validated on its own.
     pub validate: fn(new: &serde_json::Value, old: &serde_json::Value) -> Vec<crate::status::FieldError>,
 }
 
@@ -159,18 +157,18 @@ pub struct Scale {
     pub selector: Option<String>,
 }
 
-/// A subresource with a behaviour of its own.
+/// A subresource with a dedicated handler.
 #[derive(Clone, Debug)]
 pub struct ConnectSubresource {
     /// Path segment.
     pub name: String,
-    /// What discovery says it speaks.
+    /// The kind reported in discovery.
     pub kind: GroupVersionKind,
     /// Discovery verbs: `get`, `create` ...
     pub verbs: Vec<String>,
 }
 
-/// Everything the generic path needs to know of one version of a kind.
+/// Describes one version of a kind.
 #[derive(Clone, Debug)]
 pub struct ResourceDefinition {
     /// Group, version and kind.
@@ -183,7 +181,7 @@ pub struct ResourceDefinition {
     pub verbs: Vec<String>,
     /// Structural schema with list types, map keys, patch strategies and descriptions.
     pub schema: Arc<Schema>,
-    /// Table columns besides what clients add.
+    /// Table columns for `kubectl get`.
     pub columns: Vec<PrinterColumn>,
     /// Subresources.
     pub subresources: Subresources,
@@ -192,37 +190,37 @@ pub struct ResourceDefinition {
     /// Field selector paths besides `metadata.name` and `metadata.namespace`, such as
     /// `spec.nodeName`.
     pub selectable_fields: Vec<String>,
-    /// Pure rules of the kind.
+    /// Defaulting and validation hooks.
     pub rules: Rules,
-    /// How it is kept, when not as itself.
-    pub kept_as: Option<KeptAs>,
-    /// What everybody is warned of who asks for it, because it is about to go.
+    /// Conversion to the storage version; `None` if this version is stored directly.
+    pub kept_as: Option<StorageConversion>,
+    /// Deprecation warning returned for every request to this version.
     pub deprecation: Option<String>,
 }
 
-/// A version of a kind that is kept as another one, or as a kind of another group, and how the one becomes
-/// the other. Both functions set `apiVersion` and `kind`, and lose nothing that the other can hold.
+/// Converts between a served version and the storage version, which may be in another group. Both functions set
+/// `apiVersion` and `kind` and preserve everything that the target can represent.
 #[derive(Clone)]
-pub struct KeptAs {
-    /// What is kept.
+pub struct StorageConversion {
+    /// The storage version.
     pub gvk: GroupVersionKind,
-    /// Makes what is kept of an object.
+    /// Converts an object to the storage version.
     pub keep: fn(&mut serde_json::Value),
-    /// Makes an object of what is kept.
+    /// Converts an object from the storage version.
     pub show: fn(&mut serde_json::Value),
 }
 
-impl std::fmt::Debug for KeptAs {
+impl std::fmt::Debug for StorageConversion {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("KeptAs").field("gvk", &self.gvk).finish_non_exhaustive()
     }
 }
 
-/// Returns every violation of a kind's rules by `new`; on update, `old` is the object before.
+/// Validates `new`. `old` is the stored object on update and `None` on create.
 pub type Validate = fn(new: &serde_json::Value, old: Option<&serde_json::Value>) -> Vec<crate::status::FieldError>;
 
-/// The violations by `new` that `old`, which it was before, did not have: rules grow, and what was taken once must stay
-/// changeable.
+/// Returns the validation errors of `new` that `old` does not have (ratcheting), so that stored objects can still be
+/// updated after validation becomes stricter.
 #[must_use]
 pub fn new_violations(
     validate: Validate,
@@ -231,20 +229,20 @@ pub fn new_violations(
 ) -> Vec<crate::status::FieldError> {
     let mut errors = validate(new, old);
     if let Some(old) = old.filter(|_| !errors.is_empty()) {
-        let known = validate(old, None);
-        errors.retain(|error| !known.contains(error));
+        let old_errors = validate(old, None);
+        errors.retain(|error| !old_errors.contains(error));
     }
     errors
 }
 
-/// Pure rules of a kind, run by the generic path in this order on every write, after the schema's
-/// defaults: default, prepare, validate. On create, the object has its final name and uid.
+/// Pure hooks that run on every write after schema defaulting, in the order `default`, `prepare`, `validate`. On
+/// create, the object already has its final name and UID.
 #[derive(Clone, Copy, Default)]
 pub struct Rules {
-    /// Sets what a user left out, beyond the schema's own defaults.
+    /// Applies defaults that the schema cannot express.
     pub default: Option<fn(&mut serde_json::Value)>,
-    /// On create: clears or sets what a user may not choose (status, generation-independent
-    /// fields). On update: carries over what may not change silently.
+    /// Initializes server-managed fields such as `status` on create, and carries protected fields over from `old` on
+    /// update.
     pub prepare: Option<fn(new: &mut serde_json::Value, old: Option<&serde_json::Value>)>,
     /// Returns every violation.
     pub validate: Option<Validate>,
@@ -263,14 +261,14 @@ impl ResourceDefinition {
         GroupResource { group: self.gvk.group.clone(), resource: self.names.plural.clone() }
     }
 
-    /// The subresource of this name with which a part of the object is written.
+    /// Looks up an [`Edit`] subresource by name.
     #[must_use]
     pub fn edit(&self, name: &str) -> Option<&Edit> {
         self.subresources.edits.iter().find(|edit| edit.name == name)
     }
 
-    /// Whether the garbage collector looks after the kind: its objects may then wait for what they own, or set it free.
-    /// As upstream not events; and not the product's own kinds, which end as their controllers say.
+    /// Whether the garbage collector handles this kind, which enables foreground and orphan deletion. Excludes Events,
+    /// as upstream does, and the product's own kinds, whose controllers handle deletion.
     #[must_use]
     pub fn is_collected(&self) -> bool {
         self.audience == Audience::Every && !self.group_resource().is_events()
@@ -283,3 +281,7 @@ impl ResourceDefinition {
         self.schema.component.as_deref().is_some_and(|component| component.starts_with("io.k8s."))
     }
 }
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `StorageConversion`")]
+pub type KeptAs = StorageConversion;

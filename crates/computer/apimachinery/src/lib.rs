@@ -1,5 +1,7 @@
 //! The Kubernetes object model, without I/O: definitions, schemas, selectors, patches, tables,
 //! errors, and the built-in kinds.
+//!
+//! [`builtin`] depends on the other modules, which are generic and never import it.
 
 pub mod admission_rules;
 pub mod auth;
@@ -11,12 +13,11 @@ pub mod openapi;
 pub mod parse;
 pub mod patch;
 pub mod protobuf;
-pub mod re2;
 pub mod schema;
 pub mod selector;
 pub mod table;
 pub mod time;
 pub mod validation;
 
-pub use api_values::{quantity, status};
+pub use api_values::{quantity, re2, status};
 pub use k8s_openapi;

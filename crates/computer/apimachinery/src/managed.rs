@@ -1,4 +1,4 @@
-//! Managed fields: who manages which fields of an object, and server-side apply.
+//! Server-side apply and field ownership (`metadata.managedFields`).
 
 mod atomics;
 mod compare;

@@ -1,8 +1,8 @@
-//! OpenAPI v2 and v3 documents, generated from definitions when first asked for.
+//! OpenAPI v2 and v3 documents, generated lazily from resource definitions.
 //!
-//! The form is that of a Kubernetes API server: shared types are named once, operations carry
-//! `x-kubernetes-action` and `x-kubernetes-group-version-kind`, lists carry their merge facts.
-//! `kubectl explain`, `apply` and `--validate` depend on it.
+//! The layout matches upstream, because `kubectl explain`, `apply` and `--validate` depend on it: shared types are
+//! named components, operations have `x-kubernetes-action` and `x-kubernetes-group-version-kind`, and lists have merge
+//! extensions.
 
 mod components;
 mod gnostic;
@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use uuid::Uuid;
 
-/// What documents say of themselves.
+/// Value of `info.title`.
 const TITLE: &str = "Kubernetes";
 /// Version of the API that the definitions follow.
 const API_VERSION: &str = "v1.36";
@@ -46,7 +46,7 @@ impl Document {
     }
 }
 
-/// One group-version: its definitions and, once asked for, its v3 document.
+/// The definitions and cached v3 document of one group-version.
 #[derive(Debug)]
 struct GroupVersion {
     definitions: Vec<Arc<ResourceDefinition>>,
@@ -58,9 +58,9 @@ struct GroupVersion {
 pub struct OpenApi {
     /// By path in the index: `api/v1`, `apis/apps/v1`.
     group_versions: BTreeMap<String, GroupVersion>,
-    /// Types given by name, which take precedence over what is found inside definitions.
-    given: Arc<BTreeMap<String, Arc<Schema>>>,
-    /// Documents that these add to.
+    /// Explicit components, which take precedence over types embedded in definitions.
+    explicit_components: Arc<BTreeMap<String, Arc<Schema>>>,
+    /// The document set that this one extends.
     base: Option<Arc<OpenApi>>,
     components: OnceLock<Components>,
     v2: OnceLock<Document>,
@@ -74,30 +74,29 @@ impl OpenApi {
         Self::with_components(definitions, BTreeMap::new())
     }
 
-    /// Documents for `definitions`, whose shared types are described by `components` (by name,
-    /// such as `io.k8s.api.core.v1.PodSpec`) where they are in it, and otherwise as they are found
-    /// in the definitions.
+    /// Like [`Self::new`], with explicit shared types keyed by name, such as `io.k8s.api.core.v1.PodSpec`. Other types
+    /// are collected from `definitions`.
     #[must_use]
     pub fn with_components(
         definitions: Vec<Arc<ResourceDefinition>>,
         components: BTreeMap<String, Arc<Schema>>,
     ) -> Self {
-        Self::made(definitions, Arc::new(components), None)
+        Self::from_parts(definitions, Arc::new(components), None)
     }
 
-    /// Documents for what `base` describes and `definitions`. What is in `base` is not made again.
+    /// Extends `base` with `definitions`, reusing the documents of unaffected group-versions.
     #[must_use]
     pub fn over(base: &Arc<Self>, mut definitions: Vec<Arc<ResourceDefinition>>) -> Self {
-        // A document has all kinds of its group-version.
+        // A document must include all kinds of its group-version.
         let touched: BTreeSet<String> = definitions.iter().map(|definition| index_path(&definition.gvk)).collect();
         let shared = touched.iter().filter_map(|path| base.group_versions.get(path));
         definitions.extend(shared.flat_map(|group_version| group_version.definitions.iter().cloned()));
-        Self::made(definitions, Arc::clone(&base.given), Some(Arc::clone(base)))
+        Self::from_parts(definitions, Arc::clone(&base.explicit_components), Some(Arc::clone(base)))
     }
 
-    fn made(
+    fn from_parts(
         definitions: Vec<Arc<ResourceDefinition>>,
-        given: Arc<BTreeMap<String, Arc<Schema>>>,
+        explicit_components: Arc<BTreeMap<String, Arc<Schema>>>,
         base: Option<Arc<Self>>,
     ) -> Self {
         let mut group_versions = BTreeMap::new();
@@ -109,7 +108,7 @@ impl OpenApi {
         }
         Self {
             group_versions,
-            given,
+            explicit_components,
             base,
             components: OnceLock::new(),
             v2: OnceLock::new(),
@@ -147,7 +146,7 @@ impl OpenApi {
         }
     }
 
-    /// Every definition once.
+    /// Returns the definitions of all layers, without duplicates.
     fn definitions(&self) -> Vec<&Arc<ResourceDefinition>> {
         let mut all: BTreeMap<&str, &GroupVersion> = BTreeMap::new();
         let mut layer = Some(self);
@@ -180,7 +179,7 @@ impl OpenApi {
     }
 
     fn components(&self) -> &Components {
-        self.components.get_or_init(|| Components::collect(&self.given, self.definitions().into_iter()))
+        self.components.get_or_init(|| Components::collect(&self.explicit_components, self.definitions().into_iter()))
     }
 }
 

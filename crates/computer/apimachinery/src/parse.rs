@@ -1,4 +1,4 @@
-//! Request bodies: JSON with duplicate keys reported, nesting bounded, and errors in Go's words.
+//! Parses JSON request bodies, reporting duplicate keys and limiting nesting. Error messages match Go's decoder.
 
 #[cfg(test)]
 mod tests;
@@ -8,53 +8,52 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 use serde_json::{Map, Number, Value};
 use std::fmt::{self, Write as _};
 
-/// Deepest nesting of a body: what the parser accepts, and what patches may build.
+/// Maximum nesting depth of a parsed or patched object.
 pub const MAX_DEPTH: usize = 128;
-/// Strict-decoding complaints kept per body, as upstream.
-const MAX_COMPLAINTS: usize = 100;
+/// Maximum strict decoding errors reported per body, as upstream.
+const MAX_STRICT_ERRORS: usize = 100;
 
 /// Parses JSON and names the duplicate keys, as `spec.foo` or `spec.containers[0].name`; the last
 /// of several values is kept, as in Go.
 ///
 /// # Errors
 ///
-/// `couldn't get version/kind; json parse error: ...`, the words of Kubernetes for what is not
-/// JSON.
+/// Returns upstream's `couldn't get version/kind; json parse error: ...` for invalid JSON.
 pub fn strict(bytes: &[u8]) -> Result<(Value, Vec<String>), String> {
-    value(bytes).map_err(|why| format!("couldn't get version/kind; json parse error: {why}"))
+    value(bytes).map_err(|reason| format!("couldn't get version/kind; json parse error: {reason}"))
 }
 
-/// [`strict`], with the bare reason of a failure.
+/// Like [`strict`], without the prefix on error messages.
 ///
 /// # Errors
 ///
-/// The reason in Go's words, such as `unexpected end of JSON input`.
+/// Returns Go's error message, such as `unexpected end of JSON input`.
 pub fn value(bytes: &[u8]) -> Result<(Value, Vec<String>), String> {
     let mut path = String::new();
     let mut duplicates = Vec::new();
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
     let node = Node { path: &mut path, duplicates: &mut duplicates };
     let parsed = node.deserialize(&mut deserializer).and_then(|value| deserializer.end().map(|()| value));
-    parsed.map(|value| (value, duplicates)).map_err(|error| go_words(bytes, &error))
+    parsed.map(|value| (value, duplicates)).map_err(|error| go_error_message(bytes, &error))
 }
 
-/// What strict field validation says of unknown and duplicate fields: `strict decoding error:
-/// unknown field "spec.foo", duplicate field "spec.bar"`; `None` when there is nothing to say.
+/// Formats the error for `fieldValidation=Strict`, such as `strict decoding error: unknown field "spec.foo"`. Returns
+/// `None` if both lists are empty.
 #[must_use]
 pub fn strict_decoding_error(unknown: &[String], duplicates: &[String]) -> Option<String> {
-    let complaints = complaints(unknown, duplicates);
-    (!complaints.is_empty()).then(|| format!("strict decoding error: {}", complaints.join(", ")))
+    let strict_errors = strict_errors(unknown, duplicates);
+    (!strict_errors.is_empty()).then(|| format!("strict decoding error: {}", strict_errors.join(", ")))
 }
 
-/// One sentence per unknown or duplicate field, as in warnings: `unknown field "spec.foo"`.
+/// Returns one message per unknown or duplicate field, such as `unknown field "spec.foo"`.
 #[must_use]
-pub fn complaints(unknown: &[String], duplicates: &[String]) -> Vec<String> {
+pub fn strict_errors(unknown: &[String], duplicates: &[String]) -> Vec<String> {
     let unknown = unknown.iter().map(|path| format!("unknown field {path:?}"));
     let duplicates = duplicates.iter().map(|path| format!("duplicate field {path:?}"));
-    unknown.chain(duplicates).take(MAX_COMPLAINTS).collect()
+    unknown.chain(duplicates).take(MAX_STRICT_ERRORS).collect()
 }
 
-/// Whether `value` nests at most `limit` levels; looks no deeper.
+/// Whether `value` nests at most `limit` levels. Recursion stops at the limit.
 #[must_use]
 pub fn depth_within(value: &Value, limit: usize) -> bool {
     match value {
@@ -127,7 +126,7 @@ impl<'de> Visitor<'de> for Node<'_> {
                 self.path.push('.');
             }
             self.path.push_str(&key);
-            if self.duplicates.len() < MAX_COMPLAINTS
+            if self.duplicates.len() < MAX_STRICT_ERRORS
                 && fields.contains_key(&key)
                 && !self.duplicates.contains(self.path)
             {
@@ -141,13 +140,13 @@ impl<'de> Visitor<'de> for Node<'_> {
     }
 }
 
-/// What Go's decoder says where serde_json says `error`.
-fn go_words(bytes: &[u8], error: &serde_json::Error) -> String {
+/// Translates a serde_json error into the message of Go's decoder.
+fn go_error_message(bytes: &[u8], error: &serde_json::Error) -> String {
     if error.is_eof() {
         return "unexpected end of JSON input".into();
     }
-    let said = error.to_string();
-    let place = [
+    let message = error.to_string();
+    let context = [
         ("expected value", "looking for beginning of value"),
         ("key must be a string", "looking for beginning of object key string"),
         ("trailing comma", "looking for beginning of value"),
@@ -161,18 +160,24 @@ fn go_words(bytes: &[u8], error: &serde_json::Error) -> String {
         ("expected ident", "in literal"),
     ]
     .iter()
-    .find(|(theirs, _)| said.starts_with(theirs));
-    if said.starts_with("recursion limit exceeded") {
+    .find(|(prefix, _)| message.starts_with(prefix));
+    if message.starts_with("recursion limit exceeded") {
         return "exceeded max depth".into();
     }
-    let Some((_, place)) = place else { return said };
+    let Some((_, context)) = context else { return message };
     let before: usize =
         bytes.split_inclusive(|b| *b == b'\n').take(error.line().saturating_sub(1)).map(<[u8]>::len).sum();
     let at = (before + error.column()).saturating_sub(1);
-    // Scalars are short: four bytes hold one.
+    // A UTF-8 character is at most four bytes long.
     let window = bytes.get(at..bytes.len().min(at + 4)).unwrap_or_default();
     match window.utf8_chunks().next().and_then(|chunk| chunk.valid().chars().next()) {
-        Some(found) => format!("invalid character {found:?} {place}"),
-        None => said,
+        Some(found) => format!("invalid character {found:?} {context}"),
+        None => message,
     }
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `strict_errors`")]
+pub fn complaints(unknown: &[String], duplicates: &[String]) -> Vec<String> {
+    strict_errors(unknown, duplicates)
 }

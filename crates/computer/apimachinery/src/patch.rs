@@ -6,7 +6,7 @@ mod strategic;
 #[cfg(test)]
 mod tests;
 
-pub use json::{Failed, json_patch, operate};
+pub use json::{Failed, apply_operations, json_patch};
 pub use merge::merge_patch;
 pub use strategic::strategic_merge;
 
@@ -15,15 +15,15 @@ use crate::schema::go_value;
 use crate::status::ApiError;
 use serde_json::{Value, json};
 
-/// 422 in the words of a generic server response; `why` is told as its cause.
-fn unprocessable(why: impl Into<String>) -> ApiError {
+/// Returns upstream's generic 422 error with `message` as its cause.
+fn unprocessable(message: impl Into<String>) -> ApiError {
     ApiError::new(422, "Invalid", "the server rejected our request due to an error in our request").with_details(
-        json!({"causes": [{"reason": "UnexpectedServerResponse", "field": "patch", "message": why.into()}]}),
+        json!({"causes": [{"reason": "UnexpectedServerResponse", "field": "patch", "message": message.into()}]}),
     )
 }
 
-/// A patched object that nests deeper than any body may is refused, which keeps recursion bounded.
-fn bounded(value: Value) -> Result<Value, ApiError> {
+/// Rejects a result deeper than `MAX_DEPTH`, which keeps later recursion bounded.
+fn check_depth(value: Value) -> Result<Value, ApiError> {
     if depth_within(&value, MAX_DEPTH) { Ok(value) } else { Err(unprocessable("the patched object exceeds max depth")) }
 }
 
@@ -33,3 +33,6 @@ fn not_an_object(patch: &Value) -> ApiError {
         "error decoding patch: json: cannot unmarshal {found} into Go value of type map[string]interface {{}}"
     ))
 }
+
+#[allow(deprecated)]
+pub use json::operate;

@@ -1,11 +1,12 @@
-//! Kubernetes' protobuf encoding, in which Go clients send and like to read built-in kinds: made JSON here, and of it.
+//! Converts between JSON and the Kubernetes protobuf encoding, which Go clients use for built-in kinds.
 //!
-//! `messages.txt` says what is on the wire: a line per message and an indented line per field with
-//! its number, its JSON name (`.` when its fields are the message's own in JSON, `=` when it is all
-//! that the message is in JSON: the last such field that is set) and its type: `[]`
-//! is a list, `{}` a map with string keys. On the wire a plain field that was not set looks like
-//! one that was set to zero, and only the latter is left out in JSON; `!` marks the fields whose
-//! zero value says something, and those that clients never leave out, be they empty lists.
+//! `messages.txt` has one line per message, followed by an indented line per field with its number, JSON name and type:
+//!
+//! - The name `.` inlines the field's members into the parent object.
+//! - The name `=` makes the field the message's entire JSON value; the last one set wins.
+//! - The type prefix `[]` is a list, and `{}` is a map with string keys.
+//! - The suffix `!` keeps zero values and empty lists in JSON. They are otherwise omitted, because an unset field is
+//!   encoded as zero.
 
 mod encode;
 mod table;
@@ -18,8 +19,8 @@ pub use encode::{List, encode, encode_event, is_known};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value, json};
-pub(crate) use table::is_left_out;
-use table::{Fields, Shape, Type, is_zero, known, message_of};
+pub(crate) use table::is_omitted;
+use table::{Fields, Shape, Type, is_zero, message_fields, message_of};
 use wire::{Payload, Reader};
 
 /// Media type of the encoding.
@@ -27,22 +28,22 @@ pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 
 /// First bytes of every body.
 const MAGIC: &[u8] = b"k8s\0";
-/// Deepest nesting of messages.
+/// Maximum message nesting depth.
 const MAX_DEPTH: usize = 64;
 
-/// Why a body cannot be read or written.
+/// An encoding or decoding error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// It is malformed, or of a type whose fields it does not respect.
+    /// The data is malformed or does not match its message type.
     Malformed(String),
-    /// Its type is not one that is known in this encoding.
+    /// The kind has no protobuf encoding.
     UnknownType(String),
 }
 
 impl std::fmt::Display for Error {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Malformed(why) => write!(f, "protobuf body: {why}"),
+            Self::Malformed(message) => write!(f, "protobuf body: {message}"),
             Self::UnknownType(name) => write!(f, "no protobuf encoding of {name} is known"),
         }
     }
@@ -50,17 +51,16 @@ impl std::fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-fn malformed(why: impl Into<String>) -> Error {
-    Error::Malformed(why.into())
+fn malformed(message: impl Into<String>) -> Error {
+    Error::Malformed(message.into())
 }
 
-/// Reads a whole body: the envelope, and in it an object of a built-in kind, as the JSON object
-/// that a client would have sent.
+/// Decodes an enveloped object of a built-in kind into JSON.
 ///
 /// # Errors
-/// When it is malformed, has a field that is not known, or is of a kind that is not known.
+/// Fails on malformed data, an unknown field or an unknown kind.
 pub fn decode(body: &[u8]) -> Result<Value, Error> {
-    let envelope = body.strip_prefix(MAGIC).ok_or_else(|| malformed("it does not start as one"))?;
+    let envelope = body.strip_prefix(MAGIC).ok_or_else(|| malformed("missing magic prefix"))?;
     let (mut api_version, mut kind, mut raw) = (String::new(), String::new(), &[][..]);
     let mut fields = Reader::new(envelope);
     while let Some((number, payload)) = fields.next_field().map_err(malformed)? {
@@ -76,7 +76,9 @@ pub fn decode(body: &[u8]) -> Result<Value, Error> {
                 }
             }
             (2, Payload::Bytes(bytes)) => raw = bytes,
-            (3, Payload::Bytes(encoding)) if !encoding.is_empty() => return Err(malformed("its content is encoded")),
+            (3, Payload::Bytes(encoding)) if !encoding.is_empty() => {
+                return Err(malformed("unsupported content encoding"));
+            }
             _ => {}
         }
     }
@@ -84,12 +86,12 @@ pub fn decode(body: &[u8]) -> Result<Value, Error> {
     let mut object = Map::new();
     object.insert("apiVersion".into(), api_version.into());
     object.insert("kind".into(), kind.into());
-    message(name, fields, raw, &mut object, 0)?;
+    decode_message(name, fields, raw, &mut object, 0)?;
     Ok(Value::Object(object))
 }
 
 /// Reads a message's fields into `object`.
-fn message(
+fn decode_message(
     name: &str,
     fields: &Fields,
     bytes: &[u8],
@@ -97,17 +99,17 @@ fn message(
     depth: usize,
 ) -> Result<(), Error> {
     if depth > MAX_DEPTH {
-        return Err(malformed("it nests too deep"));
+        return Err(malformed("exceeded max depth"));
     }
     let mut reader = Reader::new(bytes);
     while let Some((number, payload)) = reader.next_field().map_err(malformed)? {
         let field = fields.get(&number).ok_or_else(|| malformed(format!("{name} has no field {number}")))?;
-        let mistyped = || malformed(format!("{name}.{} is of another type", field.name));
+        let mistyped = || malformed(format!("{name}.{} has the wrong type", field.name));
         match field.shape {
             Shape::One => {
                 if let (".", Type::Message(inner)) = (field.name, field.type_) {
                     let Payload::Bytes(bytes) = payload else { return Err(mistyped()) };
-                    message(inner, known(inner)?, bytes, object, depth + 1)?;
+                    decode_message(inner, message_fields(inner)?, bytes, object, depth + 1)?;
                     continue;
                 }
                 let value = value(field.type_, &payload, depth)?.ok_or_else(mistyped)?;
@@ -130,14 +132,14 @@ fn message(
             }
             Shape::Map => {
                 let Payload::Bytes(entry) = payload else { return Err(mistyped()) };
-                let (key, value) = entry_of(field.type_, entry, depth)?.ok_or_else(mistyped)?;
+                let (key, value) = decode_map_entry(field.type_, entry, depth)?.ok_or_else(mistyped)?;
                 let map = object.entry(field.name).or_insert_with(|| Value::Object(Map::new()));
                 let Value::Object(map) = map else { return Err(mistyped()) };
                 map.insert(key, value);
             }
         }
     }
-    // On the wire, an empty list is no list.
+    // Protobuf does not encode empty lists and maps, so restore those marked `!`.
     for field in fields.values().filter(|field| field.keeps_zero && field.shape != Shape::One) {
         let empty = || if field.shape == Shape::List { Value::Array(Vec::new()) } else { Value::Object(Map::new()) };
         object.entry(field.name).or_insert_with(empty);
@@ -145,8 +147,8 @@ fn message(
     Ok(())
 }
 
-/// A map's entry: the key in field 1, the value in field 2; what is absent is empty.
-fn entry_of(type_: Type, bytes: &[u8], depth: usize) -> Result<Option<(String, Value)>, Error> {
+/// Decodes a map entry (key in field 1, value in field 2). Missing parts default to empty.
+fn decode_map_entry(type_: Type, bytes: &[u8], depth: usize) -> Result<Option<(String, Value)>, Error> {
     let (mut key, mut found) = (String::new(), None);
     let mut reader = Reader::new(bytes);
     while let Some((number, payload)) = reader.next_field().map_err(malformed)? {
@@ -163,7 +165,7 @@ fn entry_of(type_: Type, bytes: &[u8], depth: usize) -> Result<Option<(String, V
     Ok(found.map(|found| (key, found)))
 }
 
-/// A single value; `None` when the payload is of another type.
+/// Decodes one value. Returns `None` on a wire type mismatch.
 fn value(type_: Type, payload: &Payload<'_>, depth: usize) -> Result<Option<Value>, Error> {
     Ok(Some(match (type_, payload) {
         (Type::Int, Payload::Varint(number)) => signed(*number).into(),
@@ -172,12 +174,12 @@ fn value(type_: Type, payload: &Payload<'_>, depth: usize) -> Result<Option<Valu
         (Type::String, Payload::Bytes(bytes)) => text(bytes)?.into(),
         (Type::Bytes, Payload::Bytes(bytes)) => STANDARD.encode(bytes).into(),
         (Type::Time | Type::MicroTime, Payload::Bytes(bytes)) => time(type_, bytes)?,
-        (Type::Quantity, Payload::Bytes(bytes)) => match first(bytes)? {
+        (Type::Quantity, Payload::Bytes(bytes)) => match first_field(bytes)? {
             Some(quantity) => text(quantity)?.into(),
             None => "0".into(),
         },
         (Type::IntOrString, Payload::Bytes(bytes)) => int_or_string(bytes)?,
-        (Type::Json, Payload::Bytes(bytes)) => match first(bytes)? {
+        (Type::Json, Payload::Bytes(bytes)) => match first_field(bytes)? {
             Some(raw) if !raw.is_empty() => crate::parse::value(raw).map_err(malformed)?.0,
             _ => Value::Null,
         },
@@ -191,7 +193,7 @@ fn value(type_: Type, payload: &Payload<'_>, depth: usize) -> Result<Option<Valu
         }
         (Type::Message(name), Payload::Bytes(bytes)) => {
             let mut object = Map::new();
-            message(name, known(name)?, bytes, &mut object, depth + 1)?;
+            decode_message(name, message_fields(name)?, bytes, &mut object, depth + 1)?;
             match object.remove("=") {
                 Some(whole) => whole,
                 None => Value::Object(object),
@@ -201,7 +203,7 @@ fn value(type_: Type, payload: &Payload<'_>, depth: usize) -> Result<Option<Valu
     }))
 }
 
-/// A message of seconds and nanoseconds; the zero time is no time.
+/// Decodes a timestamp message. The zero time becomes null.
 fn time(type_: Type, bytes: &[u8]) -> Result<Value, Error> {
     let (mut seconds, mut nanoseconds) = (0, 0);
     let mut reader = Reader::new(bytes);
@@ -238,7 +240,7 @@ fn int_or_string(bytes: &[u8]) -> Result<Value, Error> {
 }
 
 /// The bytes in a message's first field.
-fn first(bytes: &[u8]) -> Result<Option<&[u8]>, Error> {
+fn first_field(bytes: &[u8]) -> Result<Option<&[u8]>, Error> {
     let (mut reader, mut found) = (Reader::new(bytes), None);
     while let Some((number, payload)) = reader.next_field().map_err(malformed)? {
         match (number, payload) {
@@ -253,7 +255,7 @@ fn text(bytes: &[u8]) -> Result<String, Error> {
     String::from_utf8(bytes.to_vec()).map_err(|_| malformed("a string is not UTF-8"))
 }
 
-/// Integers are two's complement, also when they are narrower in the type.
+/// Integers of every width are encoded as 64-bit two's complement.
 fn signed(number: u64) -> i64 {
     number.cast_signed()
 }

@@ -1,13 +1,14 @@
-//! Structural schemas: what an object of a kind may look like, and what follows from it
-//! (pruning, defaulting, validation, merge keys).
+//! Structural schemas, which drive pruning, defaulting, validation and merging.
 
-mod before;
 mod bytes;
 mod constraints;
+pub mod convert;
 mod decode;
 mod defaulting;
 mod fields;
 mod formats;
+mod markers;
+mod ratcheting;
 mod read;
 mod recursive;
 mod rules;
@@ -15,11 +16,11 @@ mod rules;
 mod tests;
 mod validate;
 
-pub use before::ItemsBefore;
 pub use bytes::decode_bytes;
 pub use constraints::{Constraints, Pattern};
 pub(crate) use decode::go_value;
 pub(crate) use formats::is_known as is_known_format;
+pub use ratcheting::OldItems;
 pub use rules::Rule;
 
 use serde_json::Value;
@@ -47,7 +48,7 @@ pub struct Schema {
     pub default: Option<Value>,
     /// Allowed values.
     pub enum_: Vec<Value>,
-    /// Whether null is a value.
+    /// Whether null is allowed.
     pub nullable: bool,
     /// `x-kubernetes-int-or-string`.
     pub int_or_string: bool,
@@ -57,8 +58,8 @@ pub struct Schema {
     pub list_type: Option<ListType>,
     /// `x-kubernetes-list-map-keys`.
     pub list_map_keys: Vec<String>,
-    /// Whether items that have one key, or are equal, are taken although the list type says otherwise: so upstream has
-    /// it where its validation looks at something else.
+    /// Whether duplicate items or keys are accepted despite the list type, because upstream does not enforce uniqueness
+    /// for this field.
     pub repeats: bool,
     /// `x-kubernetes-map-type: atomic`.
     pub map_atomic: bool,
@@ -66,13 +67,12 @@ pub struct Schema {
     pub patch_strategy: PatchStrategy,
     /// `x-kubernetes-patch-merge-key`.
     pub patch_merge_key: Option<String>,
-    /// Whether the field is there even when nothing is in it, as a struct in Go is that no pointer
-    /// points to.
+    /// Whether the field is a non-pointer Go struct, which is serialized even when empty.
     pub is_struct: bool,
     /// The OpenAPI component this node is a reference to, such as
     /// `io.k8s.api.core.v1.PodSpec`, so that OpenAPI documents name shared types once.
     pub component: Option<String>,
-    /// Further demands on the value. Boxed, because few nodes have any.
+    /// Value constraints. Boxed because few nodes have any.
     pub constraints: Option<Box<Constraints>>,
 }
 
@@ -99,7 +99,7 @@ pub struct PatchStrategy {
 }
 
 impl PatchStrategy {
-    /// What it is made of, as in `x-kubernetes-patch-strategy`.
+    /// Returns the values for `x-kubernetes-patch-strategy`.
     #[must_use]
     pub fn names(self) -> Vec<&'static str> {
         let all = [(self.merge, "merge"), (self.retain_keys, "retainKeys"), (self.replace, "replace")];
@@ -112,10 +112,10 @@ pub(crate) const QUANTITY: &str = "io.k8s.apimachinery.pkg.api.resource.Quantity
 /// The component of every object's metadata.
 pub(crate) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
-/// The schema of every object's metadata, which custom resources leave out of theirs.
+/// Returns the `ObjectMeta` schema, which custom resource schemas include implicitly.
 #[must_use]
 pub fn object_meta() -> &'static Arc<Schema> {
-    crate::builtin::components().get(OBJECT_META).expect("built-in kinds have metadata")
+    &convert::machinery_components()[OBJECT_META]
 }
 
 impl Schema {
@@ -125,7 +125,7 @@ impl Schema {
         self.properties.get(name).or(self.additional_properties.as_ref()).map(AsRef::as_ref)
     }
 
-    /// The schema of the field that a simple path leads to, such as `.spec.size` or `['a.b']`.
+    /// Returns the schema at a simple path such as `.spec.size` or `['a.b']`.
     #[must_use]
     pub fn at(&self, path: &str) -> Option<&Schema> {
         let (name, rest) = match path.strip_prefix("['") {
@@ -139,12 +139,12 @@ impl Schema {
         if rest.is_empty() { Some(field) } else { field.at(rest) }
     }
 
-    /// Whether the node is an object of its own, with `apiVersion`, `kind` and `metadata`.
+    /// Whether `x-kubernetes-embedded-resource` is set.
     fn is_embedded_resource(&self) -> bool {
         self.constraints.as_ref().is_some_and(|constraints| constraints.embedded_resource)
     }
 
-    /// Whether any value is as good as another: nothing is known of what is inside.
+    /// Whether the schema leaves the value's content unconstrained.
     fn is_free_form(&self) -> bool {
         self.properties.is_empty()
             && self.additional_properties.is_none()
@@ -152,3 +152,7 @@ impl Schema {
             && (self.preserve_unknown_fields || self.type_.is_empty())
     }
 }
+
+// Former name.
+#[doc(hidden)]
+pub use OldItems as ItemsBefore;

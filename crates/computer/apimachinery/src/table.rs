@@ -1,4 +1,4 @@
-//! `meta.k8s.io/v1` Tables: what `kubectl get` prints.
+//! Renders `meta.k8s.io/v1` Tables for `kubectl get`.
 
 mod duration;
 mod path;
@@ -49,23 +49,23 @@ pub fn render<'a>(
     with_columns(&definition.columns, objects, now, include)
 }
 
-/// Renders a Table of what has these columns, as [`render`] does.
+/// Like [`render`], with an explicit list of columns.
 pub fn with_columns<'a>(
-    given: &[PrinterColumn],
+    printer_columns: &[PrinterColumn],
     objects: impl IntoIterator<Item = &'a Value>,
     now: Timestamp,
     include: IncludeObject,
 ) -> Value {
     let mut columns = Vec::new();
-    if !given.iter().any(|column| column.format == "name") {
+    if !printer_columns.iter().any(|column| column.format == "name") {
         columns.push(Column {
             heading: heading("Name", "string", "name", NAME_DESCRIPTION, 0),
             type_: "string",
             source: Source::path(".metadata.name"),
         });
     }
-    columns.extend(given.iter().map(Column::new));
-    if given.is_empty() {
+    columns.extend(printer_columns.iter().map(Column::new));
+    if printer_columns.is_empty() {
         columns.push(Column {
             heading: heading("Age", "date", "", AGE_DESCRIPTION, 0),
             type_: "date",
@@ -92,7 +92,7 @@ enum Source {
 }
 
 impl Source {
-    /// A path that cannot be parsed yields nothing.
+    /// An invalid path yields null cells.
     fn path(text: &str) -> Self {
         Self::Path(JsonPath::parse(text).ok())
     }
@@ -113,7 +113,7 @@ impl<'a> Column<'a> {
             Source::Function(function) => function(object, now),
             Source::Path(path) => {
                 let found = path.as_ref().and_then(|path| path.first(object)).unwrap_or(&Value::Null);
-                typed(found, self.type_, now)
+                convert_cell(found, self.type_, now)
             }
         }
     }
@@ -123,13 +123,13 @@ fn heading(name: &str, type_: &str, format: &str, description: &str, priority: i
     json!({"name": name, "type": type_, "format": format, "description": description, "priority": priority})
 }
 
-/// A found value as a column of `type_` shows it; null where it does not fit.
-fn typed(found: &Value, type_: &str, now: Timestamp) -> Value {
+/// Converts a value to the column's type, or to null on a type mismatch.
+fn convert_cell(found: &Value, type_: &str, now: Timestamp) -> Value {
     match (type_, found) {
         (_, Value::Null) => Value::Null,
         ("date", found) => translate_timestamp(found, now).into(),
         ("integer", Value::Number(number)) => match number.as_f64() {
-            // Cells are whole; what a float drops here is not shown by kubectl either.
+            // Truncate floats; kubectl does not show the fraction in integer columns.
             Some(float) if number.is_f64() => Value::from(float.trunc()),
             _ => found.clone(),
         },

@@ -1,13 +1,13 @@
-//! Times as Kubernetes writes them, RFC 3339.
+//! Parses RFC 3339 timestamps.
 //!
-//! `9999-12-31T23:59:59Z` is how many write "never". A [`Timestamp`] ends a day before it, so that no local time is out of
-//! range, and could not tell it from nonsense.
+//! `9999-12-31T23:59:59Z` is commonly used to mean "never". It needs special handling because [`Timestamp`] ends a day
+//! earlier to keep every local time in range.
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
-/// A time in UTC.
+/// Parses `text` as a UTC date and time.
 #[must_use]
 pub fn utc(text: &str) -> Option<DateTime> {
     match text.parse::<Timestamp>() {
@@ -16,7 +16,7 @@ pub fn utc(text: &str) -> Option<DateTime> {
     }
 }
 
-/// A time to reckon with: the last of all for one that is later.
+/// Parses `text`, clamping it to [`Timestamp::MAX`].
 #[must_use]
 pub fn timestamp(text: &str) -> Option<Timestamp> {
     text.parse().ok().or_else(|| utc(text).map(|_| Timestamp::MAX))
@@ -24,12 +24,10 @@ pub fn timestamp(text: &str) -> Option<Timestamp> {
 
 #[cfg(test)]
 mod tests {
-    //! What is a time, and what is not.
-
     use super::*;
 
     #[test]
-    fn the_last_second_of_all_is_one() {
+    fn parses_times_up_to_the_end_of_year_9999() {
         for (text, expected) in [
             ("2026-01-02T03:04:05+01:00", Some("2026-01-02T02:04:05Z".parse().unwrap())),
             ("9999-12-31T23:59:59Z", Some(Timestamp::MAX)),

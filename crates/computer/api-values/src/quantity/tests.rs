@@ -50,7 +50,7 @@ fn prints_the_canonical_form() {
 }
 
 #[test]
-fn refuses_what_is_no_quantity() {
+fn rejects_invalid_input() {
     for (text, want) in [
         ("", ParseError::Format),
         ("m", ParseError::Format),
@@ -106,7 +106,7 @@ proptest! {
     }
 
     #[test]
-    fn order_is_that_of_milli_values(a in -1_000_000_000_000i64..1_000_000_000_000, b in -1_000_000_000_000i64..1_000_000_000_000) {
+    fn ordering_matches_milli_values(a in -1_000_000_000_000i64..1_000_000_000_000, b in -1_000_000_000_000i64..1_000_000_000_000) {
         let (x, y) = (Quantity::parse(&format!("{a}m")).unwrap(), Quantity::from_milli(b, Format::DecimalSi));
         prop_assert_eq!(x.cmp(&y), a.cmp(&b));
         prop_assert_eq!((x + y).milli_value(), a + b);

@@ -33,9 +33,9 @@ fn policy(resources: Value) -> Criteria {
 }
 
 #[test]
-fn rules_name_operation_place_and_scope() {
+fn rules_match_operation_resource_and_scope() {
     let deployments = kind("apps", "v1", "deployments");
-    for (changes, wanted) in [
+    for (changes, expected) in [
         (json!({}), true),
         (json!({"operations": ["CREATE", "UPDATE"]}), true),
         (json!({"operations": ["DELETE"]}), false),
@@ -50,18 +50,19 @@ fn rules_name_operation_place_and_scope() {
         (json!({"resourceNames": ["db"]}), false),
     ] {
         let criteria = policy(json!({"resourceRules": [rule(changes.clone())]}));
-        assert_eq!(criteria.matches(&write(deployments)).is_some(), wanted, "{changes}");
+        assert_eq!(criteria.matches(&write(deployments)).is_some(), expected, "{changes}");
     }
     let status = Write { subresource: "status", ..write(deployments) };
-    for (resource, wanted) in [("*", false), ("*/status", true), ("deployments/*", true), ("deployments/scale", false)]
+    for (resource, expected) in
+        [("*", false), ("*/status", true), ("deployments/*", true), ("deployments/scale", false)]
     {
         let criteria = policy(json!({"resourceRules": [rule(json!({"resources": [resource]}))]}));
-        assert_eq!(criteria.matches(&status).is_some(), wanted, "{resource}");
+        assert_eq!(criteria.matches(&status).is_some(), expected, "{resource}");
     }
 }
 
 #[test]
-fn what_is_excluded_is_not_wanted() {
+fn exclude_rules_prevent_a_match() {
     let exclude = |changes: Value| policy(json!({"excludeResourceRules": [rule(changes)]}));
     let pods = write(kind("", "v1", "pods"));
     assert!(exclude(json!({"resources": ["pods"]})).matches(&pods).is_none());
@@ -69,29 +70,29 @@ fn what_is_excluded_is_not_wanted() {
 }
 
 #[test]
-fn without_rules_a_binding_sees_everything_and_a_webhook_nothing() {
+fn empty_rules_match_all_for_bindings_and_none_for_webhooks() {
     let pods = write(kind("", "v1", "pods"));
     assert!(policy(Value::Null).matches(&pods).is_some());
     assert!(Criteria::of_webhook(&json!({})).unwrap().matches(&pods).is_none());
 }
 
 #[test]
-fn an_equivalent_version_is_matched_unless_exactly_one_is_wanted() {
+fn equivalent_versions_match_unless_policy_is_exact() {
     let (v1, v2) =
         (kind("autoscaling", "v1", "horizontalpodautoscalers"), kind("autoscaling", "v2", "horizontalpodautoscalers"));
     let write = Write { equivalents: &[v1], ..write(v2) };
-    let shown = |version: &str, match_policy: &str| {
+    let matched_version = |version: &str, match_policy: &str| {
         let rules = json!([rule(json!({"apiVersions": [version]}))]);
         let criteria = policy(json!({"resourceRules": rules, "matchPolicy": match_policy}));
         criteria.matches(&write).map(|kind| kind.gvk.version.clone())
     };
-    assert_eq!(shown("v1", "Equivalent").as_deref(), Some("v1"));
-    assert_eq!(shown("*", "Equivalent").as_deref(), Some("v2"), "what the client wrote comes first");
-    assert_eq!(shown("v1", "Exact"), None);
+    assert_eq!(matched_version("v1", "Equivalent").as_deref(), Some("v1"));
+    assert_eq!(matched_version("*", "Equivalent").as_deref(), Some("v2"), "the request's version is preferred");
+    assert_eq!(matched_version("v1", "Exact"), None);
 }
 
 #[test]
-fn selectors_look_at_namespaces_and_objects() {
+fn selectors_match_namespace_and_object_labels() {
     let labelled = |team: &str| json!({"metadata": {"labels": {"team": team}}});
     let (ours, theirs) = (labelled("a"), labelled("b"));
     let (pods, nodes, namespaces) = (kind("", "v1", "pods"), kind("", "v1", "nodes"), kind("", "v1", "namespaces"));
@@ -99,21 +100,26 @@ fn selectors_look_at_namespaces_and_objects() {
     let by_namespace = policy(json!({"namespaceSelector": selector}));
     assert!(by_namespace.matches(&Write { namespace: Some(&ours), ..write(pods) }).is_some());
     assert!(by_namespace.matches(&Write { namespace: Some(&theirs), ..write(pods) }).is_none());
-    assert!(by_namespace.matches(&write(nodes)).is_some(), "it is in no namespace");
+    assert!(by_namespace.matches(&write(nodes)).is_some(), "nodes are cluster-scoped");
     let relabel = Write { object: Some(&theirs), old: Some(&ours), ..write(namespaces) };
-    assert!(by_namespace.matches(&relabel).is_none(), "a namespace is selected by what it will be");
+    assert!(by_namespace.matches(&relabel).is_none(), "a namespace is matched by its new labels");
     assert!(by_namespace.matches(&Write { subresource: "status", ..relabel }).is_some());
     assert!(by_namespace.matches(&Write { object: None, ..relabel }).is_some());
 
     let by_object = policy(json!({"objectSelector": selector}));
-    assert!(by_object.matches(&write(pods)).is_none(), "nothing has no labels");
+    assert!(by_object.matches(&write(pods)).is_none(), "a missing object matches no selector");
     assert!(by_object.matches(&Write { object: Some(&theirs), old: Some(&ours), ..write(pods) }).is_some());
     assert!(by_object.matches(&Write { object: Some(&theirs), ..write(pods) }).is_none());
-    assert!(Criteria::of_policy(&json!({"objectSelector": {"matchLabels": {"!": "a"}}})).is_err());
+    assert!(
+        Criteria::of_policy(&json!({"objectSelector": {"matchLabels": {"!": "a"}}}))
+            .unwrap_err()
+            .message
+            .contains("Invalid value: \"!\"")
+    );
 }
 
 #[test]
-fn what_configures_admission_is_exempt() {
+fn admission_configuration_is_exempt() {
     let all = json!({"rules": [rule(json!({}))], "resourceRules": [rule(json!({}))]});
     let (webhook, policy) = (Criteria::of_webhook(&all).unwrap(), Criteria::of_policy(&all).unwrap());
     let configuration = |plural: &str| kind("admissionregistration.k8s.io", "v1", plural);

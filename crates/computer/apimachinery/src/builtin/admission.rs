@@ -1,9 +1,9 @@
-//! Admission: what a cluster's other objects, and the labels of its namespaces, say about one that is written.
+//! The built-in admission plugins.
 //!
-//! These decisions need more than the object, which is why they are no [`crate::definition::Rules`]: the
-//! registry reads what they ask for. A new object is completed, then prepared and validated as its kind
-//! demands, then checked; quotas come last, in the transaction that stores it. Order and words are those of
-//! upstream's admission plugins, see the Kubernetes documentation "Admission Control in Kubernetes".
+//! Unlike [`crate::definition::Rules`], these depend on other objects, which the API server reads and passes in.
+//! Mutating plugins run first, then the kind's own rules, then validating plugins. Quota is charged last, in the
+//! transaction that stores the object. The order and messages match upstream; see "Admission Control in Kubernetes" in
+//! the Kubernetes documentation.
 
 pub mod classes;
 pub mod limits;
@@ -18,16 +18,16 @@ mod resources;
 mod runtime_class;
 mod service_account;
 
-pub use nodes::{check_own, check_pod_status, taint_new};
-pub use pod::{Needs, Surroundings, check, complete, complete_changed, needs};
+pub use nodes::{check_node_write, check_pod_status, taint_new};
+pub use pod::{PodAdmissionContext, PodDependencies, check, dependencies, mutate, mutate_update};
 pub use priority::check_default;
-pub(super) use resources::{is_for_pods, is_sidecar, of_pod};
-pub(super) use service_account::MIRROR;
+pub(super) use resources::{is_pod_level_resource, is_sidecar, pod_totals};
+pub(super) use service_account::MIRROR_ANNOTATION;
 pub use service_account::TOKEN_PATH;
 
 use serde_json::{Value, json};
 
-/// Adds an item to a list, which is made when absent.
+/// Appends `item` to a list field, creating the list if needed.
 fn append(value: &mut Value, key: &str, item: Value) {
     if let Some(fields) = value.as_object_mut() {
         match fields.entry(key).or_insert(Value::Null) {
@@ -36,6 +36,12 @@ fn append(value: &mut Value, key: &str, item: Value) {
         }
     }
 }
+
+#[allow(deprecated)]
+pub use pod::{Needs, Surroundings, complete, complete_changed, needs};
+
+#[allow(deprecated)]
+pub use nodes::check_own;
 
 #[cfg(test)]
 mod tests;

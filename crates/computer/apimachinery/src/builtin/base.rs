@@ -1,10 +1,10 @@
-//! The base layer: the objects that every logical cluster has from birth, without being stored.
+//! The base layer: bootstrap objects that every logical cluster serves without storing them.
 //!
-//! They carry no uid, creation time or resource version: those differ from cluster to cluster and
-//! are the registry's. Everything else is as a Kubernetes API server would have stored it.
+//! The registry adds the per-cluster UID, creation time and resource version. All other fields are fully defaulted, as
+//! if stored by a Kubernetes API server.
 //!
-//! The Service `kubernetes` has the endpoint that nodes send its connections to. `kube-dns` has none: what answers on
-//! its address is the node itself.
+//! The `kubernetes` Service has the API server as its endpoint. `kube-dns` has no endpoints because each node serves
+//! that address itself.
 
 mod components;
 mod extension;
@@ -32,7 +32,7 @@ pub const DEFAULT_STORAGE_CLASS: &str = "standard";
 /// Provisioner of [`DEFAULT_STORAGE_CLASS`].
 pub const DISK_PROVISIONER: &str = "disk.socialweb.computer";
 
-/// What the base layer needs to know of the server.
+/// Server settings that appear in base layer objects.
 #[derive(Clone, Debug)]
 pub struct BaseParams {
     /// Certificate of the CA that signs the API server's serving certificate, PEM.
@@ -94,8 +94,8 @@ fn namespace(name: &str) -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "Namespace",
-        "metadata": {"name": name, "labels": {super::NAMESPACE_NAME_LABEL: name}},
-        "spec": {"finalizers": [super::NAMESPACE_FINALIZER]},
+        "metadata": {"name": name, "labels": {crate::builtin::NAMESPACE_NAME_LABEL: name}},
+        "spec": {"finalizers": [crate::builtin::NAMESPACE_FINALIZER]},
         "status": {"phase": "Active"},
     })
 }

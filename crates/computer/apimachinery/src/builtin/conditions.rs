@@ -1,6 +1,6 @@
-//! Conditions of a status: lists of objects that are told apart by their `type`.
+//! Reads and updates `status.conditions`.
 
-use super::value::{list, text};
+use crate::builtin::common::value::{list, text};
 use serde_json::{Value, json};
 
 /// Whether the object has the condition with status `True`.
@@ -10,11 +10,12 @@ pub fn has_condition(object: &Value, type_: &str) -> bool {
     conditions.iter().any(|condition| text(condition, "type") == type_ && text(condition, "status") == "True")
 }
 
-/// Sets a condition. The time of its last change, `now` in RFC 3339, moves only with its status.
+/// Sets a condition. `lastTransitionTime` becomes `now` (RFC 3339) only if the condition's status changes.
 pub fn set_condition(object: &mut Value, type_: &str, status: &str, reason: &str, message: &str, now: &str) {
     let Some(fields) = object.as_object_mut() else { return };
-    let of = fields.entry("status").or_insert_with(|| json!({}));
-    let Some(conditions) = of.as_object_mut().map(|status| status.entry("conditions").or_insert_with(|| json!([])))
+    let object_status = fields.entry("status").or_insert_with(|| json!({}));
+    let Some(conditions) =
+        object_status.as_object_mut().map(|status| status.entry("conditions").or_insert_with(|| json!([])))
     else {
         return;
     };
@@ -22,13 +23,13 @@ pub fn set_condition(object: &mut Value, type_: &str, status: &str, reason: &str
         *conditions = json!([]);
     }
     let Some(conditions) = conditions.as_array_mut() else { return };
-    let known = conditions.iter().position(|condition| text(condition, "type") == type_);
-    let since = known.and_then(|at| conditions.get(at)).filter(|known| text(known, "status") == status);
-    let since = since.map_or(now, |known| text(known, "lastTransitionTime")).to_owned();
+    let existing = conditions.iter().position(|condition| text(condition, "type") == type_);
+    let since = existing.and_then(|at| conditions.get(at)).filter(|existing| text(existing, "status") == status);
+    let since = since.map_or(now, |existing| text(existing, "lastTransitionTime")).to_owned();
     let condition =
         json!({"type": type_, "status": status, "reason": reason, "message": message, "lastTransitionTime": since});
-    match known.and_then(|at| conditions.get_mut(at)) {
-        Some(known) => *known = condition,
+    match existing.and_then(|at| conditions.get_mut(at)) {
+        Some(existing) => *existing = condition,
         None => conditions.push(condition),
     }
 }

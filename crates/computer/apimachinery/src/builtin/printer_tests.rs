@@ -1,4 +1,4 @@
-//! What `kubectl get` shows of objects in the states that people look for.
+//! Tests of the table rows that `kubectl get` prints.
 
 use super::all;
 use crate::table::{IncludeObject, render};
@@ -39,7 +39,7 @@ fn state(name: &str, state: Value, ready: bool, restarts: u32) -> Value {
 fn pods() {
     let done = || state("i", json!({"terminated": {"exitCode": 0, "reason": "Completed"}}), true, 0);
     let waiting = |reason: &str| json!({"waiting": {"reason": reason}});
-    let ended = |code: i32, reason: &str| json!({"terminated": {"exitCode": code, "reason": reason}});
+    let terminated = |code: i32, reason: &str| json!({"terminated": {"exitCode": code, "reason": reason}});
     let table = [
         (pod(json!([]), json!([]), "Pending"), ["0/1", "Pending", "0"]),
         (pod(state("i", json!({"running": {}}), false, 0), json!([]), "Pending"), ["0/1", "Init:0/1", "0"]),
@@ -51,22 +51,22 @@ fn pods() {
             ),
             ["0/1", "Init:0/1", "0"],
         ),
-        (pod(state("i", ended(1, "Error"), false, 2), json!([]), "Pending"), ["0/1", "Init:Error", "2"]),
+        (pod(state("i", terminated(1, "Error"), false, 2), json!([]), "Pending"), ["0/1", "Init:Error", "2"]),
         (pod(done(), state("c", waiting("ContainerCreating"), false, 0), "Pending"), ["0/1", "ContainerCreating", "0"]),
         (pod(done(), state("c", json!({"running": {}}), true, 0), "Running"), ["1/1", "Running", "0"]),
         (pod(done(), state("c", json!({"running": {}}), false, 1), "Running"), ["0/1", "Running", "1"]),
         (pod(done(), state("c", waiting("CrashLoopBackOff"), false, 3), "Running"), ["0/1", "CrashLoopBackOff", "3"]),
         (pod(done(), state("c", waiting("ImagePullBackOff"), false, 0), "Pending"), ["0/1", "ImagePullBackOff", "0"]),
-        (pod(done(), state("c", ended(0, "Completed"), false, 0), "Succeeded"), ["0/1", "Completed", "0"]),
-        (pod(done(), state("c", ended(137, "OOMKilled"), false, 0), "Failed"), ["0/1", "OOMKilled", "0"]),
-        (pod(done(), state("c", ended(3, ""), false, 0), "Failed"), ["0/1", "ExitCode:3", "0"]),
+        (pod(done(), state("c", terminated(0, "Completed"), false, 0), "Succeeded"), ["0/1", "Completed", "0"]),
+        (pod(done(), state("c", terminated(137, "OOMKilled"), false, 0), "Failed"), ["0/1", "OOMKilled", "0"]),
+        (pod(done(), state("c", terminated(3, ""), false, 0), "Failed"), ["0/1", "ExitCode:3", "0"]),
     ];
     for (object, expected) in table {
         assert_eq!(cells(&row("Pod", object.clone()), &["Ready", "Status", "Restarts"]), expected, "{object}");
     }
-    let mut leaving = pod(done(), state("c", json!({"running": {}}), true, 0), "Running");
-    leaving["metadata"]["deletionTimestamp"] = "2026-01-01T00:04:00Z".into();
-    assert_eq!(row("Pod", leaving)["Status"], "Terminating");
+    let mut terminating = pod(done(), state("c", json!({"running": {}}), true, 0), "Running");
+    terminating["metadata"]["deletionTimestamp"] = "2026-01-01T00:04:00Z".into();
+    assert_eq!(row("Pod", terminating)["Status"], "Terminating");
     let mut restarted = pod(done(), state("c", json!({"running": {}}), true, 2), "Running");
     restarted["status"]["containerStatuses"][0]["lastState"] =
         json!({"terminated": {"finishedAt": "2026-01-01T00:04:00Z"}});

@@ -1,11 +1,10 @@
-//! Tables for the kinds' rules as the generic path runs them: defaults, preparation, validation. The newer groups
-//! have a module each, with what `kubectl get` shows of their kinds.
+//! Tests of the built-in kinds' defaulting, preparation, validation and table columns.
 
 mod access;
 mod cluster;
 mod core;
 mod extension;
-mod refusals;
+mod nested_fields;
 mod services;
 mod versions;
 mod workloads;
@@ -17,14 +16,14 @@ use serde_json::{Value, json};
 
 const UID: &str = "00000000-0000-4000-8000-000000000000";
 
-/// A kind by its name, alone or after its version: `events.k8s.io/v1 Event`.
+/// Looks up a kind by name, with an optional API version: `events.k8s.io/v1 Event`.
 fn definition(kind: &str) -> &'static ResourceDefinition {
     let (version, kind) = kind.split_once(' ').unwrap_or(("", kind));
     let mut all = all().iter().filter(|definition| definition.gvk.kind == kind);
     all.find(|definition| version.is_empty() || definition.gvk.api_version() == version).unwrap()
 }
 
-/// What is stored when `object` is written over `old`, and the violations as texts.
+/// Runs the write hooks and returns the resulting object and error messages.
 fn write(kind: &str, mut object: Value, old: Option<&Value>) -> (Value, Vec<String>) {
     let definition = definition(kind);
     object["apiVersion"] = definition.gvk.api_version().into();
@@ -48,13 +47,13 @@ fn write(kind: &str, mut object: Value, old: Option<&Value>) -> (Value, Vec<Stri
     (object, errors.iter().map(ToString::to_string).collect())
 }
 
-fn good(kind: &str, object: Value, old: Option<&Value>) -> Value {
+fn assert_valid(kind: &str, object: Value, old: Option<&Value>) -> Value {
     let (stored, errors) = write(kind, object, old);
     assert!(errors.is_empty(), "{kind}: {errors:?}");
     stored
 }
 
-fn wrong(kind: &str, object: Value, old: Option<&Value>) -> Vec<String> {
+fn errors_for(kind: &str, object: Value, old: Option<&Value>) -> Vec<String> {
     write(kind, object, old).1
 }
 
@@ -73,8 +72,8 @@ fn workload() -> Value {
     })
 }
 
-/// With one field of the spec changed.
-fn with(mut object: Value, key: &str, value: Value) -> Value {
+/// Sets one field of the spec.
+fn with_spec(mut object: Value, key: &str, value: Value) -> Value {
     object["spec"][key] = value;
     object
 }
@@ -93,72 +92,83 @@ fn workloads_get_defaults_and_keep_their_selector() {
     ] {
         let mut written = workload();
         written["status"] = json!({"observedGeneration": 7});
-        let stored = good(kind, written, None);
-        assert_eq!(stored["status"], status, "{kind}: a creator writes no status");
+        let stored = assert_valid(kind, written, None);
+        assert_eq!(stored["status"], status, "{kind}: create resets the status");
         assert_eq!(stored["spec"]["template"]["spec"]["restartPolicy"], "Always");
-        assert!(stored["spec"]["template"]["spec"].get("tolerations").is_none(), "{kind}: those are a Pod's own");
-        assert_eq!(good(kind, stored.clone(), Some(&stored)), stored, "{kind}: writing it again changes nothing");
+        assert!(
+            stored["spec"]["template"]["spec"].get("tolerations").is_none(),
+            "{kind}: only Pods get default tolerations"
+        );
+        assert_eq!(
+            assert_valid(kind, stored.clone(), Some(&stored)),
+            stored,
+            "{kind}: writing it again changes nothing"
+        );
         let mut other = workload();
         other["spec"]["selector"] = json!({"matchLabels": {"app": "b"}});
         other["spec"]["template"]["metadata"]["labels"]["app"] = "b".into();
-        assert!(wrong(kind, other, Some(&stored))[0].ends_with("field is immutable"), "{kind}");
+        assert!(errors_for(kind, other, Some(&stored))[0].ends_with("field is immutable"), "{kind}");
     }
-    let deployment = good("Deployment", workload(), None);
+    let deployment = assert_valid("Deployment", workload(), None);
     let rolling = json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "25%", "maxUnavailable": "25%"}});
     assert_eq!(deployment["spec"]["strategy"], rolling);
     assert_eq!(deployment["spec"]["replicas"], 1);
     assert_eq!(deployment["spec"]["revisionHistoryLimit"], 10);
     let rolling = json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}});
-    let set = good("DaemonSet", workload(), None);
+    let set = assert_valid("DaemonSet", workload(), None);
     assert_eq!(set["spec"]["updateStrategy"], rolling);
 
     let generation = |set: &Value| set["metadata"]["annotations"]["deprecated.daemonset.template.generation"].clone();
     assert_eq!(generation(&set), "1");
     let mut next = set.clone();
     next["metadata"]["annotations"] = json!({"a": "b"});
-    assert_eq!(generation(&good("DaemonSet", next.clone(), Some(&set))), "1", "nobody takes it away");
+    assert_eq!(
+        generation(&assert_valid("DaemonSet", next.clone(), Some(&set))),
+        "1",
+        "the annotation cannot be removed"
+    );
     next["spec"]["template"]["spec"]["containers"][0]["image"] = "other".into();
-    assert_eq!(generation(&good("DaemonSet", next, Some(&set))), "2");
+    assert_eq!(generation(&assert_valid("DaemonSet", next, Some(&set))), "2");
 }
 
 #[test]
-fn wrong_workloads_are_refused_in_upstreams_words() {
-    let stands_still = json!({"rollingUpdate": {"maxSurge": 0, "maxUnavailable": "0%"}});
+fn workload_errors_match_upstream() {
+    let zero_surge_and_unavailable = json!({"rollingUpdate": {"maxSurge": 0, "maxUnavailable": "0%"}});
     for (kind, object, expected) in [
         (
             "Deployment",
-            with(workload(), "selector", json!({"matchLabels": {"app": "b"}})),
+            with_spec(workload(), "selector", json!({"matchLabels": {"app": "b"}})),
             "spec.template.metadata.labels: Invalid value: {\"app\":\"a\"}: `selector` does not match template `labels`",
         ),
         (
             "ReplicaSet",
-            with(workload(), "selector", json!({})),
+            with_spec(workload(), "selector", json!({})),
             "spec.selector: Invalid value: {}: empty selector is invalid for replicaset",
         ),
         (
             "Deployment",
-            with(workload(), "replicas", json!(-1)),
+            with_spec(workload(), "replicas", json!(-1)),
             "spec.replicas: Invalid value: -1: must be greater than or equal to 0",
         ),
         (
             "DaemonSet",
-            with(workload(), "template", template(Some("Never"))),
+            with_spec(workload(), "template", template(Some("Never"))),
             "spec.template.spec.restartPolicy: Unsupported value: \"Never\": supported values: \"Always\"",
         ),
         (
             "Deployment",
-            with(workload(), "strategy", stands_still),
+            with_spec(workload(), "strategy", zero_surge_and_unavailable),
             "spec.strategy.rollingUpdate.maxUnavailable: Invalid value: \"0%\": may not be 0 when `maxSurge` is 0",
         ),
     ] {
-        assert_eq!(wrong(kind, object, None), [expected], "{kind}");
+        assert_eq!(errors_for(kind, object, None), [expected], "{kind}");
     }
 }
 
 #[test]
 fn jobs_find_their_pods_by_generated_labels() {
     let job = json!({"metadata": {"name": "j"}, "spec": {"template": template(Some("Never"))}});
-    let stored = good("Job", job, None);
+    let stored = assert_valid("Job", job, None);
     let spec = &stored["spec"];
     assert_eq!(spec["selector"], json!({"matchLabels": {CONTROLLER_UID_LABEL: UID}}));
     let labels = json!({
@@ -167,62 +177,68 @@ fn jobs_find_their_pods_by_generated_labels() {
     assert_eq!(spec["template"]["metadata"]["labels"], labels);
     assert_eq!(stored["metadata"]["labels"], labels, "a Job without labels takes its template's");
     assert_eq!((&spec["completions"], &spec["parallelism"], &spec["backoffLimit"]), (&json!(1), &json!(1), &json!(6)));
-    assert_eq!(good("Job", stored.clone(), Some(&stored)), stored);
+    assert_eq!(assert_valid("Job", stored.clone(), Some(&stored)), stored);
 
     let bare = json!({
         "metadata": {"name": "j"},
         "spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}},
     });
-    let stored = good("Job", bare, None);
+    let stored = assert_valid("Job", bare, None);
     assert_eq!(stored["metadata"]["labels"][JOB_NAME_LABEL], "j");
     let mut image = stored.clone();
     image["spec"]["template"]["spec"]["containers"][0]["image"] = "other".into();
-    assert!(wrong("Job", image, Some(&stored))[0].ends_with("field is immutable"));
-    let errors = wrong("Job", with(stored.clone(), "completions", json!(2)), Some(&stored));
+    assert!(errors_for("Job", image, Some(&stored))[0].ends_with("field is immutable"));
+    let errors = errors_for("Job", with_spec(stored.clone(), "completions", json!(2)), Some(&stored));
     assert_eq!(errors, ["spec.completions: Invalid value: 2: field is immutable"]);
-    good("Job", with(stored.clone(), "parallelism", json!(2)), Some(&stored));
-    good("Job", with(stored.clone(), "suspend", json!(true)), Some(&stored));
+    assert_valid("Job", with_spec(stored.clone(), "parallelism", json!(2)), Some(&stored));
+    assert_valid("Job", with_spec(stored.clone(), "suspend", json!(true)), Some(&stored));
 }
 
 #[test]
-fn jobs_do_not_restart_always() {
+fn jobs_reject_restart_policy_always() {
     let job = json!({"metadata": {"name": "j"}, "spec": {"template": template(None)}});
     let expected =
         "spec.template.spec.restartPolicy: Unsupported value: \"Always\": supported values: \"OnFailure\", \"Never\"";
-    assert_eq!(wrong("Job", job, None), [expected]);
+    assert_eq!(errors_for("Job", job, None), [expected]);
 }
 
 #[test]
 fn namespaces_have_their_label_and_finalizer() {
-    let stored = good("Namespace", json!({"metadata": {"name": "n"}, "status": {"phase": "Terminating"}}), None);
+    let stored =
+        assert_valid("Namespace", json!({"metadata": {"name": "n"}, "status": {"phase": "Terminating"}}), None);
     assert_eq!(stored["metadata"]["labels"], json!({NAMESPACE_NAME_LABEL: "n"}));
     assert_eq!(stored["spec"]["finalizers"], json!([NAMESPACE_FINALIZER]));
     assert_eq!(stored["status"], json!({"phase": "Active"}));
-    // An update without a spec does not let go of it.
-    let updated = good("Namespace", json!({"metadata": {"name": "n"}}), Some(&stored));
+    // An update that omits the spec keeps the finalizer.
+    let updated = assert_valid("Namespace", json!({"metadata": {"name": "n"}}), Some(&stored));
     assert_eq!(updated["spec"], stored["spec"]);
 }
 
 #[test]
-fn nodes_register_whole_and_keep_their_range() {
+fn nodes_keep_initial_status_and_pod_cidr() {
     let node = json!({
         "metadata": {"name": "n"}, "spec": {"podCIDR": "10.244.1.0/24"},
         "status": {"capacity": {"cpu": "1", "memory": "524288Ki"}},
     });
-    let stored = good("Node", node, None);
+    let stored = assert_valid("Node", node, None);
     assert_eq!(stored["spec"]["podCIDRs"], json!(["10.244.1.0/24"]));
     assert_eq!(stored["status"]["allocatable"], json!({"cpu": "1", "memory": "512Mi"}));
     let mut moved = stored.clone();
     moved["spec"] = json!({"podCIDR": "10.244.2.0/24"});
-    assert!(wrong("Node", moved, Some(&stored))[0].starts_with("spec.podCIDRs: Forbidden"));
+    assert!(errors_for("Node", moved, Some(&stored))[0].starts_with("spec.podCIDRs: Forbidden"));
     let twice = json!([{"key": "k", "effect": "NoSchedule"}, {"key": "k", "effect": "NoSchedule"}]);
-    assert!(wrong("Node", with(stored.clone(), "taints", twice), Some(&stored))[0].contains("Duplicate value"));
+    assert!(
+        errors_for("Node", with_spec(stored.clone(), "taints", twice), Some(&stored))[0].contains("Duplicate value")
+    );
     let unknown = json!([{"key": "k", "effect": "Sometimes"}]);
-    assert!(wrong("Node", with(stored.clone(), "taints", unknown), Some(&stored))[0].contains("Unsupported value"));
+    assert!(
+        errors_for("Node", with_spec(stored.clone(), "taints", unknown), Some(&stored))[0]
+            .contains("Unsupported value")
+    );
 }
 
 #[test]
-fn config_is_checked() {
+fn validates_config_maps_and_secrets() {
     for (kind, object, expected) in [
         ("ConfigMap", json!({"data": {"a b": ""}}), "data[a b]: Invalid value: \"a b\""),
         ("ConfigMap", json!({"data": {"a": ""}, "binaryData": {"a": ""}}), "data[a]: Invalid value: \"a\": duplicate"),
@@ -235,10 +251,10 @@ fn config_is_checked() {
     ] {
         let mut object = object;
         object["metadata"] = json!({"name": "c"});
-        let errors = wrong(kind, object, None);
+        let errors = errors_for(kind, object, None);
         assert!(errors[0].starts_with(expected), "{errors:?}");
     }
-    let secret = good("Secret", json!({"metadata": {"name": "s"}, "stringData": {"a": "b"}}), None);
+    let secret = assert_valid("Secret", json!({"metadata": {"name": "s"}, "stringData": {"a": "b"}}), None);
     assert_eq!((&secret["type"], &secret["data"]), (&json!("Opaque"), &json!({"a": "Yg=="})));
     assert!(secret.get("stringData").is_none());
 }

@@ -1,5 +1,5 @@
-//! Compares the definitions with recorded answers of a Kubernetes 1.36 API server. What is wanted to differ is in
-//! `tests/data/differences.txt`.
+//! Compares the definitions with recorded responses of a Kubernetes 1.36 API server. Intentional differences are listed
+//! in `tests/data/differences.txt`.
 
 use super::*;
 use crate::definition::Scope;
@@ -11,13 +11,13 @@ const DISCOVERY: &str = include_str!("../../tests/data/discovery.jsonl");
 const COMPONENTS: &str = include_str!("../../tests/data/openapi-components.jsonl");
 const DIFFERENCES: &str = include_str!("../../tests/data/differences.txt");
 
-/// What is wanted to differ, by name: the lines of the form `name: why`, without spaces in the name.
-fn wanted_differences() -> BTreeSet<&'static str> {
+/// Returns the names from the `name: reason` lines.
+fn allowed_differences() -> BTreeSet<&'static str> {
     let lines = DIFFERENCES.lines().filter_map(|line| line.split_once(": "));
     lines.map(|(name, _)| name).filter(|name| !name.contains(' ')).collect()
 }
 
-/// What discovery says of a definition: an entry per path.
+/// Builds the discovery entries of a resource and its subresources.
 fn discovery(definition: &ResourceDefinition) -> Vec<Value> {
     let namespaced = definition.scope == Scope::Namespaced;
     let group_version = definition.gvk.api_version();
@@ -64,7 +64,7 @@ fn by_path(entries: impl IntoIterator<Item = Value>) -> BTreeMap<String, Value> 
     entries.into_iter().map(|e| (format!("{} {}", e["groupVersion"], e["name"]), e)).collect()
 }
 
-/// Groups with their versions in the order of discovery, which is the one that clients look for kinds in.
+/// Returns the group-versions in discovery order, which clients use to resolve kinds.
 fn group_versions(entries: &[Value]) -> Vec<&str> {
     let mut found: Vec<&str> = entries.iter().map(|entry| entry["groupVersion"].as_str().unwrap()).collect();
     found.dedup();
@@ -72,7 +72,7 @@ fn group_versions(entries: &[Value]) -> Vec<&str> {
 }
 
 #[test]
-fn discovery_is_upstreams() {
+fn discovery_matches_upstream() {
     let expected: Vec<Value> = DISCOVERY.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let actual: Vec<Value> = all().iter().flat_map(discovery).collect();
     assert_eq!(group_versions(&expected), group_versions(&actual));
@@ -172,9 +172,9 @@ fn lists() -> BTreeMap<String, Value> {
 }
 
 #[test]
-fn schemas_are_upstreams() {
-    let (mut wrong, mut differing) = (Vec::new(), BTreeSet::new());
-    let (wanted, lists) = (wanted_differences(), lists());
+fn schemas_match_upstream() {
+    let (mut mismatches, mut differing) = (Vec::new(), BTreeSet::new());
+    let (allowed, lists) = (allowed_differences(), lists());
     for line in COMPONENTS.lines() {
         let recorded: BTreeMap<String, Value> = serde_json::from_str(line).unwrap();
         for (name, mut expected) in recorded {
@@ -190,14 +190,14 @@ fn schemas_are_upstreams() {
                 continue;
             }
             differing.insert(name.clone());
-            if !wanted.contains(name.as_str()) {
+            if !allowed.contains(name.as_str()) {
                 let actual = actual.map_or_else(|| "nothing".to_owned(), |actual| actual.to_string());
-                wrong.push(format!("{name}:\n  want {expected}\n  have {actual}"));
+                mismatches.push(format!("{name}:\n  want {expected}\n  have {actual}"));
             }
         }
     }
-    assert!(wrong.is_empty(), "{} components differ:\n{}", wrong.len(), wrong.join("\n"));
-    assert_eq!(wanted, differing.iter().map(String::as_str).collect(), "differences that are wanted and not there");
+    assert!(mismatches.is_empty(), "{} components differ:\n{}", mismatches.len(), mismatches.join("\n"));
+    assert_eq!(allowed, differing.iter().map(String::as_str).collect(), "differences.txt has stale entries");
 }
 
 #[test]

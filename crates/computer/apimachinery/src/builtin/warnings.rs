@@ -1,19 +1,19 @@
-//! What the writer of an object is warned of: it is taken, but hardly meant. The commonest of upstream's warnings,
-//! in its words.
+//! API warnings for valid objects that use deprecated fields or contain likely mistakes. Covers the most common
+//! upstream warnings, with the same messages.
 
-use super::admission::classes::{CLASS_ANNOTATION, INGRESS_ANNOTATION};
-use super::admission::security;
-use super::certificates::key_pair_error;
-use super::custom;
-use super::quantities::amount;
-use super::template;
-use super::value::{int, is_set, list, text};
+use crate::builtin::admission::classes::{CLASS_ANNOTATION, INGRESS_ANNOTATION};
+use crate::builtin::admission::security;
+use crate::builtin::common::quantities::amount;
+use crate::builtin::common::value::{int, is_set, list, text};
+use crate::builtin::groups::apiextensions;
+use crate::builtin::groups::certificates::key_pair_error;
+use crate::builtin::groups::core::template;
 use crate::definition::GroupResource;
 use serde_json::Value;
 use std::collections::HashSet;
 use std::collections::hash_map::{Entry, HashMap};
 
-/// Labels of nodes that have another name by now.
+/// Deprecated node labels.
 const NODE_LABELS: [(&str, &str); 5] = [
     ("beta.kubernetes.io/arch", "deprecated since v1.14; use \"kubernetes.io/arch\" instead"),
     ("beta.kubernetes.io/instance-type", "deprecated since v1.17; use \"node.kubernetes.io/instance-type\" instead"),
@@ -34,38 +34,29 @@ const ANNOTATIONS: [(&str, &str); 3] = [
     ("security.alpha.kubernetes.io/unsafe-sysctls", "non-functional in v1.11+; use the \"sysctls\" field instead"),
 ];
 
-/// What everybody is warned of who asks for a kind that is about to go.
-pub(super) fn deprecation(group: &str, resource: &str) -> Option<&'static str> {
-    match (group, resource) {
-        ("", "componentstatuses") => Some("v1 ComponentStatus is deprecated in v1.19+"),
-        ("", "endpoints") => Some("v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"),
-        _ => None,
-    }
-}
-
-/// What to warn of when an object is written over `old`. Of Pods and Ingresses, only new ones are looked at.
+/// Returns the warnings for a create or update. Pods and Ingresses are checked only on create.
 #[must_use]
 pub fn warnings(kind: &GroupResource, new: &Value, old: Option<&Value>) -> Vec<String> {
     let changes = |old: &Value| kind.resource != "pods" && new["spec"] != old["spec"];
-    if (kind.group.as_str(), kind.resource.as_str()) == (custom::GROUP, custom::PLURAL) {
-        return custom::warnings(new, old);
+    if (kind.group.as_str(), kind.resource.as_str()) == (apiextensions::GROUP, apiextensions::PLURAL) {
+        return apiextensions::warnings(new, old);
     }
-    if security::concerns(kind) && old.is_none_or(changes) {
-        let (path, pods) = template::of_object(kind, new);
-        return of_pods(pods, path);
+    if security::applies_to(kind) && old.is_none_or(changes) {
+        let (path, pods) = template::locate(kind, new);
+        return pod_warnings(pods, path);
     }
     let annotated = kind.resource == "ingresses" && is_set(&new["metadata"]["annotations"], INGRESS_ANNOTATION);
     if annotated && old.is_none() && !is_set(&new["spec"], "ingressClassName") {
-        let why = "is deprecated, please use 'spec.ingressClassName' instead";
-        return vec![format!("annotation {INGRESS_ANNOTATION:?} {why}")];
+        let message = "is deprecated, please use 'spec.ingressClassName' instead";
+        return vec![format!("annotation {INGRESS_ANNOTATION:?} {message}")];
     }
     match (kind.group.as_str(), kind.resource.as_str()) {
-        ("", "persistentvolumeclaims" | "persistentvolumes") => of_storage(new),
+        ("", "persistentvolumeclaims" | "persistentvolumes") => storage_warnings(new),
         ("", "secrets") if text(new, "type") == "kubernetes.io/tls" => {
             let data = &new["data"];
             key_pair_error(text(data, "tls.crt"), text(data, "tls.key")).into_iter().collect()
         }
-        ("", "services") => of_service(&new["spec"]),
+        ("", "services") => service_warnings(&new["spec"]),
         ("discovery.k8s.io", "endpointslices") if text(new, "addressType") == "FQDN" => {
             vec!["spec.addressType: FQDN endpoints are deprecated".to_owned()]
         }
@@ -73,110 +64,110 @@ pub fn warnings(kind: &GroupResource, new: &Value, old: Option<&Value>) -> Vec<S
     }
 }
 
-fn of_storage(object: &Value) -> Vec<String> {
-    let mut told = Vec::new();
+fn storage_warnings(object: &Value) -> Vec<String> {
+    let mut messages = Vec::new();
     if is_set(&object["metadata"]["annotations"], CLASS_ANNOTATION) {
-        let why = "deprecated since v1.8; use \"storageClassName\" attribute instead";
-        told.push(format!("metadata.annotations[{CLASS_ANNOTATION}]: {why}"));
+        let message = "deprecated since v1.8; use \"storageClassName\" attribute instead";
+        messages.push(format!("metadata.annotations[{CLASS_ANNOTATION}]: {message}"));
     }
-    fraction(&mut told, &object["spec"]["resources"], "requests", "storage", "spec.resources");
+    fraction(&mut messages, &object["spec"]["resources"], "requests", "storage", "spec.resources");
     for source in ["hostPath", "local"].into_iter().filter(|source| is_set(&object["spec"], source)) {
-        told.push(format!(
+        messages.push(format!(
             "spec.{source}: the data of this volume is lost when its node is released; use a PersistentVolumeClaim of \
              the default StorageClass to keep it"
         ));
     }
-    told
+    messages
 }
 
-fn of_service(spec: &Value) -> Vec<String> {
-    let mut told = Vec::new();
+fn service_warnings(spec: &Value) -> Vec<String> {
+    let mut messages = Vec::new();
     if text(spec, "type") != "ExternalName" && !text(spec, "externalName").is_empty() {
-        told.push("spec.externalName is ignored when spec.type is not \"ExternalName\"".to_owned());
+        messages.push("spec.externalName is ignored when spec.type is not \"ExternalName\"".to_owned());
     }
     if text(spec, "clusterIP") == "None" {
         if !text(spec, "loadBalancerIP").is_empty() {
-            told.push("spec.loadBalancerIP is ignored for headless services".to_owned());
+            messages.push("spec.loadBalancerIP is ignored for headless services".to_owned());
         }
         if text(spec, "sessionAffinity") == "ClientIP" {
-            told.push("spec.SessionAffinity is ignored for headless services".to_owned());
+            messages.push("spec.SessionAffinity is ignored for headless services".to_owned());
         }
     }
-    told
+    messages
 }
 
-/// `at` is where the Pods are described, with a dot at its end.
-fn of_pods(pods: &Value, at: &str) -> Vec<String> {
-    let mut told = Vec::new();
+/// `prefix` is the field path prefix of the Pod template.
+fn pod_warnings(pods: &Value, prefix: &str) -> Vec<String> {
+    let mut messages = Vec::new();
     let spec = &pods["spec"];
     for (map, path, outdated) in [
         (&spec["nodeSelector"], "spec.nodeSelector", NODE_LABELS.as_slice()),
         (&pods["metadata"]["annotations"], "metadata.annotations", &ANNOTATIONS),
     ] {
         let found = outdated.iter().filter(|(key, _)| is_set(map, key));
-        told.extend(found.map(|(key, why)| format!("{at}{path}[{key}]: {why}")));
+        messages.extend(found.map(|(key, message)| format!("{prefix}{path}[{key}]: {message}")));
     }
     if int(spec, "terminationGracePeriodSeconds").is_some_and(|seconds| seconds < 0) {
-        let why = "must be >= 0; negative values are invalid and will be treated as 1";
-        told.push(format!("{at}spec.terminationGracePeriodSeconds: {why}"));
+        let message = "must be >= 0; negative values are invalid and will be treated as 1";
+        messages.push(format!("{prefix}spec.terminationGracePeriodSeconds: {message}"));
     }
     let mut secrets = HashSet::new();
     for (i, secret) in list(spec, "imagePullSecrets").iter().enumerate() {
-        let (name, path) = (text(secret, "name"), format!("{at}spec.imagePullSecrets[{i}].name"));
+        let (name, path) = (text(secret, "name"), format!("{prefix}spec.imagePullSecrets[{i}].name"));
         if !secrets.insert(name) {
-            told.push(format!("{path}: duplicate name {name:?}"));
+            messages.push(format!("{path}: duplicate name {name:?}"));
         }
         if name.is_empty() {
-            told.push(format!("{path}: invalid empty name \"\""));
+            messages.push(format!("{path}: invalid empty name \"\""));
         }
     }
     let mut ports = HashMap::new();
     for field in ["initContainers", "containers", "ephemeralContainers"] {
         for (i, container) in list(spec, field).iter().enumerate() {
-            let path = format!("{at}spec.{field}[{i}]");
-            fractions(&mut told, container, &path);
-            hidden_variables(&mut told, container, &path);
+            let path = format!("{prefix}spec.{field}[{i}]");
+            fractions(&mut messages, container, &path);
+            hidden_variables(&mut messages, container, &path);
             for (j, port) in list(container, "ports").iter().enumerate() {
                 let path = format!("{path}.ports[{j}]");
                 let numbers = (int(port, "containerPort"), int(port, "hostPort"));
                 match ports.entry((numbers, text(port, "protocol"), text(port, "hostIP"))) {
                     Entry::Occupied(first) => {
-                        told.push(format!("{path}: duplicate port definition with {}", first.get()))
+                        messages.push(format!("{path}: duplicate port definition with {}", first.get()))
                     }
-                    Entry::Vacant(place) => _ = place.insert(path),
+                    Entry::Vacant(entry) => _ = entry.insert(path),
                 }
             }
         }
     }
-    told
+    messages
 }
 
-/// `100m` of memory is a tenth of a byte; `100M` was meant.
-fn fractions(told: &mut Vec<String>, container: &Value, path: &str) {
+/// Warns about fractional bytes, such as `100m` of memory written instead of `100M`.
+fn fractions(messages: &mut Vec<String>, container: &Value, path: &str) {
     for name in ["memory", "ephemeral-storage"] {
-        for of in ["limits", "requests"] {
-            fraction(told, &container["resources"], of, name, &format!("{path}.resources"));
+        for section in ["limits", "requests"] {
+            fraction(messages, &container["resources"], section, name, &format!("{path}.resources"));
         }
     }
 }
 
-fn fraction(told: &mut Vec<String>, resources: &Value, of: &str, name: &str, path: &str) {
-    if let Some(amount) = amount(resources, of, name).filter(|amount| amount.milli_value() % 1000 != 0) {
-        let why = format!("fractional byte value \"{amount}\" is invalid, must be an integer");
-        told.push(format!("{path}.{of}[{name}]: {why}"));
+fn fraction(messages: &mut Vec<String>, resources: &Value, section: &str, name: &str, path: &str) {
+    if let Some(amount) = amount(resources, section, name).filter(|amount| amount.milli_value() % 1000 != 0) {
+        let message = format!("fractional byte value \"{amount}\" is invalid, must be an integer");
+        messages.push(format!("{path}.{section}[{name}]: {message}"));
     }
 }
 
-/// A variable may be told again, to add to what it was.
-fn hidden_variables(told: &mut Vec<String>, container: &Value, path: &str) {
+/// Warns about duplicate environment variables, unless the later one extends the earlier value.
+fn hidden_variables(messages: &mut Vec<String>, container: &Value, path: &str) {
     let mut names = HashSet::new();
     for (i, variable) in list(container, "env").iter().enumerate() {
         let (name, value) = (text(variable, "name"), text(variable, "value"));
         let before = format!("$({name})");
         let adds = !is_set(variable, "valueFrom") && value != before && value.contains(&before);
         if !names.insert(name) && !adds {
-            let why = "which may be dropped when using apply";
-            told.push(format!("{path}.env[{i}]: hides previous definition of {name:?}, {why}"));
+            let message = "which may be dropped when using apply";
+            messages.push(format!("{path}.env[{i}]: hides previous definition of {name:?}, {message}"));
         }
     }
 }
@@ -188,13 +179,13 @@ mod tests {
     use base64::engine::general_purpose::STANDARD;
     use serde_json::json;
 
-    fn told(group: &str, resource: &str, new: &Value, old: Option<&Value>) -> Vec<String> {
+    fn warnings_for(group: &str, resource: &str, new: &Value, old: Option<&Value>) -> Vec<String> {
         warnings(&GroupResource { group: group.into(), resource: resource.into() }, new, old)
     }
 
     #[test]
-    fn what_is_hardly_meant() {
-        let container = |more: Value| json!({"containers": [{"name": "a", "ports": [{"containerPort": 80}]}, more]});
+    fn warns_about_likely_pod_mistakes() {
+        let container = |extra: Value| json!({"containers": [{"name": "a", "ports": [{"containerPort": 80}]}, extra]});
         for (spec, expected) in [
             (container(json!({"ports": [{"containerPort": 81}]})), None),
             (
@@ -238,23 +229,23 @@ mod tests {
         ] {
             let pod = json!({"spec": spec});
             let expected: Vec<&str> = expected.into_iter().collect();
-            assert_eq!(told("", "pods", &pod, None), expected);
-            assert!(told("", "pods", &pod, Some(&json!({}))).is_empty(), "it is not looked at again");
+            assert_eq!(warnings_for("", "pods", &pod, None), expected);
+            assert!(warnings_for("", "pods", &pod, Some(&json!({}))).is_empty(), "Pod updates produce no warnings");
         }
     }
 
     #[test]
-    fn what_makes_pods_is_looked_at_when_it_changes() {
+    fn workloads_are_checked_when_the_spec_changes() {
         let pods = json!({"metadata": {"annotations": {"security.alpha.kubernetes.io/sysctls": "a=b"}}});
         let job = json!({"spec": {"jobTemplate": {"spec": {"template": pods}}}});
-        let why = "non-functional in v1.11+; use the \"sysctls\" field instead";
+        let message = "non-functional in v1.11+; use the \"sysctls\" field instead";
         let path = "spec.jobTemplate.spec.template.metadata.annotations[security.alpha.kubernetes.io/sysctls]";
-        assert_eq!(told("batch", "cronjobs", &job, Some(&json!({}))), [format!("{path}: {why}")]);
-        assert!(told("batch", "cronjobs", &job, Some(&job)).is_empty());
+        assert_eq!(warnings_for("batch", "cronjobs", &job, Some(&json!({}))), [format!("{path}: {message}")]);
+        assert!(warnings_for("batch", "cronjobs", &job, Some(&job)).is_empty());
     }
 
     #[test]
-    fn what_has_no_effect_any_more() {
+    fn warns_about_deprecated_and_ignored_fields() {
         let annotated = json!({"metadata": {"annotations": {"volume.beta.kubernetes.io/storage-class": "fast"}}});
         let class = "metadata.annotations[volume.beta.kubernetes.io/storage-class]: deprecated since v1.8; use \
                      \"storageClassName\" attribute instead";
@@ -296,12 +287,12 @@ mod tests {
             ),
             ("discovery.k8s.io", "endpointslices", json!({"addressType": "IPv4"}), vec![]),
         ] {
-            assert_eq!(told(group, resource, &object, Some(&json!({}))), expected, "{object}");
+            assert_eq!(warnings_for(group, resource, &object, Some(&json!({}))), expected, "{object}");
         }
     }
 
     #[test]
-    fn certificates_without_a_certificate() {
+    fn warns_about_invalid_tls_secrets() {
         let pem = |types: &[&str]| {
             let blocks = types.iter().map(|type_| format!("-----BEGIN {type_}-----\naGk=\n-----END {type_}-----\n"));
             STANDARD.encode(blocks.collect::<String>())
@@ -327,18 +318,18 @@ mod tests {
         ] {
             let data = json!({"tls.crt": pem(certificate), "tls.key": pem(key)});
             let secret = json!({"type": "kubernetes.io/tls", "data": data});
-            assert_eq!(told("", "secrets", &secret, None), expected.into_iter().collect::<Vec<_>>());
+            assert_eq!(warnings_for("", "secrets", &secret, None), expected.into_iter().collect::<Vec<_>>());
         }
     }
 
     #[test]
-    fn classes_of_ingresses_are_no_annotations() {
+    fn warns_about_ingress_class_annotation() {
         let mut ingress = json!({"metadata": {"annotations": {"kubernetes.io/ingress.class": "nginx"}}});
         assert_eq!(
-            told("networking.k8s.io", "ingresses", &ingress, None),
+            warnings_for("networking.k8s.io", "ingresses", &ingress, None),
             ["annotation \"kubernetes.io/ingress.class\" is deprecated, please use 'spec.ingressClassName' instead"]
         );
         ingress["spec"] = json!({"ingressClassName": "nginx"});
-        assert!(told("networking.k8s.io", "ingresses", &ingress, None).is_empty());
+        assert!(warnings_for("networking.k8s.io", "ingresses", &ingress, None).is_empty());
     }
 }

@@ -1,10 +1,10 @@
-//! One field of a schedule.
+//! Parses one field of a cron expression.
 
-/// What a field may hold.
+/// The valid range of a field.
 pub(super) struct Bounds {
     min: u32,
     max: u32,
-    /// Names, of which the first stands for `min`.
+    /// Symbolic values, starting at `min`.
     names: &'static [&'static str],
 }
 
@@ -32,7 +32,7 @@ impl Field {
         u32::try_from(value).is_ok_and(|value| self.bits >> value & 1 == 1)
     }
 
-    /// Reads a list of ranges.
+    /// Parses a comma-separated list of ranges.
     pub(super) fn parse(text: &str, bounds: &Bounds) -> Result<Self, String> {
         let mut field = Self::default();
         for part in text.split(',').filter(|part| !part.is_empty()) {
@@ -44,7 +44,7 @@ impl Field {
     }
 }
 
-/// Reads `*`, a number, `a-b`, and each of them with `/step`.
+/// Parses `*`, `n` or `a-b`, each with an optional `/step`.
 fn range(text: &str, bounds: &Bounds) -> Result<Field, String> {
     let parts: Vec<&str> = text.split('/').collect();
     let ends: Vec<&str> = parts.first().copied().unwrap_or_default().split('-').collect();
@@ -54,9 +54,9 @@ fn range(text: &str, bounds: &Bounds) -> Result<Field, String> {
             is_any = true;
             (bounds.min, bounds.max)
         }
-        [one] => {
-            let one = number(one, bounds)?;
-            (one, one)
+        [value] => {
+            let value = number(value, bounds)?;
+            (value, value)
         }
         [start, end] => (number(start, bounds)?, number(end, bounds)?),
         _ => return Err(format!("too many hyphens: {text}")),
@@ -64,11 +64,11 @@ fn range(text: &str, bounds: &Bounds) -> Result<Field, String> {
     let step = match parts[..] {
         [_] => 1,
         [_, step] => {
-            let step = whole(step)?;
-            // `3/5` goes on to the end.
-            if let [one] = ends[..]
+            let step = parse_int(step)?;
+            // `3/5` means `3-max/5`.
+            if let [value] = ends[..]
                 && !is_any
-                && !one.is_empty()
+                && !value.is_empty()
             {
                 end = bounds.max;
             }
@@ -101,12 +101,12 @@ fn range(text: &str, bounds: &Bounds) -> Result<Field, String> {
 fn number(text: &str, bounds: &Bounds) -> Result<u32, String> {
     match bounds.names.iter().zip(bounds.min..).find(|(name, _)| name.eq_ignore_ascii_case(text)) {
         Some((_, number)) => Ok(number),
-        None => whole(text),
+        None => parse_int(text),
     }
 }
 
-fn whole(text: &str) -> Result<u32, String> {
-    let failed = |why: &str| format!("failed to parse int from {text}: strconv.Atoi: parsing {text:?}: {why}");
+fn parse_int(text: &str) -> Result<u32, String> {
+    let failed = |message: &str| format!("failed to parse int from {text}: strconv.Atoi: parsing {text:?}: {message}");
     match text.parse::<i64>() {
         Ok(number) if number < 0 => Err(format!("negative number ({number}) not allowed: {text}")),
         Ok(number) => u32::try_from(number).map_err(|_| failed("value out of range")),

@@ -8,7 +8,7 @@ fn next(schedule: &str, after: &str, zone: &str) -> String {
 }
 
 #[test]
-fn times_are_found() {
+fn finds_next_run() {
     let now = "2026-12-10T12:04:05Z";
     for (schedule, expected) in [
         ("* * * * *", "Thu 2026-12-10 12:05:00 +0000"),
@@ -19,7 +19,7 @@ fn times_are_found() {
         ("0 0 29 2 *", "Tue 2028-02-29 00:00:00 +0000"),
         ("0 0 31 2 *", "never"),
         ("0 0 * jan-mar MON", "Mon 2027-01-04 00:00:00 +0000"),
-        // Both restricted: either will do. With a star, both must.
+        // If both day fields are restricted, either may match. Otherwise both must.
         ("0 0 13 * fri", "Fri 2026-12-11 00:00:00 +0000"),
         ("0 0 13 * */2", "Sat 2026-12-12 00:00:00 +0000"),
         ("0 0 ? * 6", "Sat 2026-12-12 00:00:00 +0000"),
@@ -36,7 +36,7 @@ fn times_are_found() {
 }
 
 #[test]
-fn what_has_passed_is_counted_to_a_bound() {
+fn missed_run_count_is_capped() {
     let at = |text: &str| -> Timestamp { text.parse().unwrap() };
     let passed = |schedule: &str, after: &str, now: &str| {
         let passed = Schedule::parse(schedule).unwrap().passed(at(after), at(now), &TimeZone::UTC);
@@ -53,18 +53,18 @@ fn what_has_passed_is_counted_to_a_bound() {
 }
 
 #[test]
-fn clocks_that_change() {
-    // Spring forward: 2:30 does not exist on that day; fall back: an hour comes twice.
+fn handles_daylight_saving_transitions() {
+    // 2:30 is skipped in spring, and an hour is repeated in autumn.
     let zone = "Europe/Berlin";
     assert_eq!(next("30 2 * * *", "2026-03-28T12:00:00Z", zone), "Mon 2026-03-30 02:30:00 +0200");
     assert_eq!(next("0 * * * *", "2026-10-25T00:00:00Z", zone), "Sun 2026-10-25 02:00:00 +0100");
     assert_eq!(next("0 3 * * *", "2026-10-24T12:00:00Z", zone), "Sun 2026-10-25 03:00:00 +0100");
-    // A day that begins at one o'clock.
+    // This day starts at 01:00.
     assert_eq!(next("0 5 8 9 *", "2024-09-07T12:00:00Z", "America/Santiago"), "Sun 2024-09-08 05:00:00 -0300");
 }
 
 #[test]
-fn what_is_none_is_told_in_kubernetes_words() {
+fn parse_errors_match_upstream() {
     for (schedule, expected) in [
         ("", "empty spec string"),
         ("* * * *", "expected exactly 5 fields, found 4: [* * * *]"),
@@ -85,7 +85,7 @@ fn what_is_none_is_told_in_kubernetes_words() {
 
 proptest::proptest! {
     #[test]
-    fn no_text_panics(text in "[-*/,?@0-9a-z ]{0,24}") {
+    fn arbitrary_input_never_panics(text in "[-*/,?@0-9a-z ]{0,24}") {
         if let Ok(schedule) = Schedule::parse(&text) {
             let after: Timestamp = "2026-12-10T12:04:05Z".parse().unwrap();
             let next = schedule.next(after, &TimeZone::UTC);

@@ -1,10 +1,10 @@
-//! Finds what a configuration could only replace whole.
+//! Finds the atomic lists and maps in an apply configuration.
 
 use super::shape::{self, Shape, shape};
 use crate::schema::Schema;
 use serde_json::Value;
 
-/// The paths of the lists and objects of a value that are replaced whole when it is merged into another.
+/// Returns the paths of all lists and objects in `value` that a merge would replace as a whole.
 #[must_use]
 pub fn atomics(schema: &Schema, value: &Value) -> Vec<String> {
     let mut found = Vec::new();
@@ -17,17 +17,17 @@ fn collect(schema: Option<&Schema>, value: &Value, path: &mut String, found: &mu
         found.push(path.clone());
     }
     let length = path.len();
-    let mut below = |schema: Option<&Schema>, value: &Value, step: String| {
+    let mut visit = |schema: Option<&Schema>, value: &Value, step: String| {
         path.push_str(&step);
         collect(schema, value, path, found);
         path.truncate(length);
     };
     match value {
         Value::Object(fields) => {
-            fields.iter().for_each(|(name, value)| below(shape::field(schema, name), value, format!(".{name}")));
+            fields.iter().for_each(|(name, value)| visit(shape::field(schema, name), value, format!(".{name}")));
         }
         Value::Array(items) => {
-            items.iter().enumerate().for_each(|(at, item)| below(shape::items(schema), item, format!("[{at}]")));
+            items.iter().enumerate().for_each(|(at, item)| visit(shape::items(schema), item, format!("[{at}]")));
         }
         _ => {}
     }

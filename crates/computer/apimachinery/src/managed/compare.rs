@@ -1,4 +1,4 @@
-//! What differs between two states of an object.
+//! Computes the field-level difference between two states of an object.
 
 use super::element::Element;
 use super::set::FieldSet;
@@ -8,35 +8,35 @@ use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
-/// What differs, by field.
+/// The fields that differ between two states.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Comparison {
     /// Fields that only the new state has.
     pub added: FieldSet,
     /// Fields that only the old state has.
     pub removed: FieldSet,
-    /// Leaves that both have, with other values.
+    /// Leaf fields whose value changed.
     pub modified: FieldSet,
 }
 
 impl Comparison {
-    /// Whether nothing differs.
+    /// Whether the two states are equal.
     #[must_use]
     pub fn is_same(&self) -> bool {
         self.added.is_empty() && self.removed.is_empty() && self.modified.is_empty()
     }
 
-    /// Adds what is true of a value and of what is below it.
-    fn put(&mut self, element: impl Fn() -> Element, found: Found) {
-        let Found { added, removed, modified, below } = found;
+    /// Records the diff of a child node.
+    fn add_child(&mut self, element: impl Fn() -> Element, diff: NodeDiff) {
+        let NodeDiff { added, removed, modified, children } = diff;
         let sets = [
-            (&mut self.added, added, below.added),
-            (&mut self.removed, removed, below.removed),
-            (&mut self.modified, modified, below.modified),
+            (&mut self.added, added, children.added),
+            (&mut self.removed, removed, children.removed),
+            (&mut self.modified, modified, children.modified),
         ];
-        for (set, member, below) in sets {
-            if member || !below.is_empty() {
-                set.insert_node(element(), member, below);
+        for (set, member, children) in sets {
+            if member || !children.is_empty() {
+                set.insert_node(element(), member, children);
             }
         }
     }
@@ -45,86 +45,88 @@ impl Comparison {
 /// Compares two states of an object.
 #[must_use]
 pub fn compare(schema: &Schema, old: &Value, new: &Value) -> Comparison {
-    values(Some(schema), Some(old), Some(new)).below
+    compare_values(Some(schema), Some(old), Some(new)).children
 }
 
-/// What is true of a value: whether it is in one of the sets itself, and what is below it.
+/// The diff of one node and its descendants.
 #[derive(Default)]
-struct Found {
+struct NodeDiff {
     added: bool,
     removed: bool,
     modified: bool,
-    below: Comparison,
+    children: Comparison,
 }
 
-fn values(schema: Option<&Schema>, old: Option<&Value>, new: Option<&Value>) -> Found {
-    let nothing = Map::new();
-    let mut found = match (shape_of(schema, old), shape_of(schema, new)) {
+fn compare_values(schema: Option<&Schema>, old: Option<&Value>, new: Option<&Value>) -> NodeDiff {
+    let empty = Map::new();
+    let mut diff = match (shape_of(schema, old), shape_of(schema, new)) {
         (Shape::Object(old_fields), Shape::Object(new_fields)) => {
-            objects(schema, (old_fields, new_fields), (true, true))
+            compare_objects(schema, (old_fields, new_fields), (true, true))
         }
-        (Shape::Object(fields), _) if is_nothing(new) => objects(schema, (fields, &nothing), (true, new.is_some())),
-        (_, Shape::Object(fields)) if is_nothing(old) => objects(schema, (&nothing, fields), (old.is_some(), true)),
-        (Shape::List(old_items, identity), Shape::List(new_items, _)) => lists(schema, identity, old_items, new_items),
-        (Shape::List(items, identity), _) if is_nothing(new) => lists(schema, identity, items, &[]),
-        (_, Shape::List(items, identity)) if is_nothing(old) => lists(schema, identity, &[], items),
-        _ => Found { modified: old.is_some() && new.is_some() && old != new, ..Found::default() },
+        (Shape::Object(fields), _) if is_unset(new) => compare_objects(schema, (fields, &empty), (true, new.is_some())),
+        (_, Shape::Object(fields)) if is_unset(old) => compare_objects(schema, (&empty, fields), (old.is_some(), true)),
+        (Shape::List(old_items, identity), Shape::List(new_items, _)) => {
+            compare_lists(schema, identity, old_items, new_items)
+        }
+        (Shape::List(items, identity), _) if is_unset(new) => compare_lists(schema, identity, items, &[]),
+        (_, Shape::List(items, identity)) if is_unset(old) => compare_lists(schema, identity, &[], items),
+        _ => NodeDiff { modified: old.is_some() && new.is_some() && old != new, ..NodeDiff::default() },
     };
-    (found.added, found.removed) = (old.is_none() && new.is_some(), old.is_some() && new.is_none());
-    found
+    (diff.added, diff.removed) = (old.is_none() && new.is_some(), old.is_some() && new.is_none());
+    diff
 }
 
-/// Compares fields; `there` says which of the two objects there is at all.
-fn objects(
+/// Compares two objects. `present` indicates whether the old and the new object exist.
+fn compare_objects(
     schema: Option<&Schema>,
     (old, new): (&Map<String, Value>, &Map<String, Value>),
-    there: (bool, bool),
-) -> Found {
-    let mut below = Comparison::default();
-    let gone = old.keys().filter(|name| !new.contains_key(*name));
-    for name in new.keys().chain(gone) {
-        let otherwise = |there: bool| there.then(|| absent(schema, name)).flatten();
-        let old = old.get(name).or_else(|| otherwise(there.0));
-        let new = new.get(name).or_else(|| otherwise(there.1));
-        below.put(|| Element::field(name), values(shape::field(schema, name), old, new));
+    present: (bool, bool),
+) -> NodeDiff {
+    let mut children = Comparison::default();
+    let removed = old.keys().filter(|name| !new.contains_key(*name));
+    for name in new.keys().chain(removed) {
+        let implicit = |present: bool| present.then(|| implicit_value(schema, name)).flatten();
+        let old = old.get(name).or_else(|| implicit(present.0));
+        let new = new.get(name).or_else(|| implicit(present.1));
+        children.add_child(|| Element::field(name), compare_values(shape::field(schema, name), old, new));
     }
-    Found { below, ..Found::default() }
+    NodeDiff { children, ..NodeDiff::default() }
 }
 
-fn lists(schema: Option<&Schema>, identity: Identity<'_>, old: &[Value], new: &[Value]) -> Found {
+fn compare_lists(schema: Option<&Schema>, identity: Identity<'_>, old: &[Value], new: &[Value]) -> NodeDiff {
     let item_schema = shape::items(schema);
-    let (Some(old_items), Some(new_items)) = (group(identity, item_schema, old), group(identity, item_schema, new))
+    let (Some(old_items), Some(new_items)) =
+        (group_by_key(identity, item_schema, old), group_by_key(identity, item_schema, new))
     else {
-        // Items that cannot be told apart: the list is one thing.
-        return Found { modified: old != new, ..Found::default() };
+        // Treat the list as atomic if its items have no valid keys.
+        return NodeDiff { modified: old != new, ..NodeDiff::default() };
     };
-    let mut below = Comparison::default();
+    let mut children = Comparison::default();
     let elements: BTreeSet<&Element> = old_items.keys().chain(new_items.keys()).collect();
     for element in elements {
-        let found = match (of(&old_items, element), of(&new_items, element)) {
-            ([], [new]) => values(item_schema, None, Some(new)),
-            ([old], []) => values(item_schema, Some(old), None),
-            ([old], [new]) => values(item_schema, Some(old), Some(new)),
-            ([], _) => Found { added: true, ..Found::default() },
-            (_, []) => Found { removed: true, ..Found::default() },
-            (old, new) => Found { modified: old != new, ..Found::default() },
+        let diff = match (items_with_key(&old_items, element), items_with_key(&new_items, element)) {
+            ([], [new]) => compare_values(item_schema, None, Some(new)),
+            ([old], []) => compare_values(item_schema, Some(old), None),
+            ([old], [new]) => compare_values(item_schema, Some(old), Some(new)),
+            ([], _) => NodeDiff { added: true, ..NodeDiff::default() },
+            (_, []) => NodeDiff { removed: true, ..NodeDiff::default() },
+            (old, new) => NodeDiff { modified: old != new, ..NodeDiff::default() },
         };
-        below.put(|| element.clone(), found);
+        children.add_child(|| element.clone(), diff);
     }
-    Found { below, ..Found::default() }
+    NodeDiff { children, ..NodeDiff::default() }
 }
 
 fn shape_of<'v>(schema: Option<&'v Schema>, value: Option<&'v Value>) -> Shape<'v> {
     value.map_or(Shape::Leaf, |value| shape(schema, value))
 }
 
-fn is_nothing(value: Option<&Value>) -> bool {
+fn is_unset(value: Option<&Value>) -> bool {
     value.is_none_or(Value::is_null)
 }
 
-/// What an absent field of an object that is there stands for: structs are empty, and lists and maps
-/// that must be there are null, as Go writes them.
-fn absent(schema: Option<&Schema>, name: &str) -> Option<&'static Value> {
+/// Returns the value that Go serializes for an unset field: `{}` for a struct and `null` for a required list or map.
+fn implicit_value(schema: Option<&Schema>, name: &str) -> Option<&'static Value> {
     static EMPTY: LazyLock<Value> = LazyLock::new(|| Value::Object(Map::new()));
     static NULL: Value = Value::Null;
     let schema = schema?;
@@ -132,16 +134,16 @@ fn absent(schema: Option<&Schema>, name: &str) -> Option<&'static Value> {
     if field.is_struct {
         return Some(&EMPTY);
     }
-    let holds_many = field.items.is_some() || field.additional_properties.is_some();
-    (holds_many && schema.required.iter().any(|required| required == name)).then_some(&NULL)
+    let is_collection = field.items.is_some() || field.additional_properties.is_some();
+    (is_collection && schema.required.iter().any(|required| required == name)).then_some(&NULL)
 }
 
-fn of<'g, 'v>(groups: &'g BTreeMap<Element, Vec<&'v Value>>, element: &Element) -> &'g [&'v Value] {
+fn items_with_key<'g, 'v>(groups: &'g BTreeMap<Element, Vec<&'v Value>>, element: &Element) -> &'g [&'v Value] {
     groups.get(element).map_or(&[], Vec::as_slice)
 }
 
-/// The items by name. Some lists that should not have two of one name have them.
-fn group<'v>(
+/// Groups items by key. Stored lists can contain duplicate keys.
+fn group_by_key<'v>(
     identity: Identity<'_>,
     item_schema: Option<&Schema>,
     items: &'v [Value],

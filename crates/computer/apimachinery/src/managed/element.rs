@@ -1,9 +1,9 @@
-//! One step of a path into an object, as it is written in `fieldsV1` and in messages.
+//! Field path elements, and their encodings in `fieldsV1` and error messages.
 
 use serde_json::Value;
 use std::fmt::{self, Display, Formatter};
 
-/// A scalar as canonical JSON, which compares as the scalar does.
+/// A scalar encoded as canonical JSON, so that equal values have equal strings.
 pub(super) type Scalar = String;
 
 /// One step of a path.
@@ -11,21 +11,21 @@ pub(super) type Scalar = String;
 pub enum Element {
     /// A field of an object or a key of a map.
     Field(String),
-    /// The item of a list with these key fields, by name.
+    /// An associative list item, identified by its key fields sorted by name.
     Key(Vec<(String, Scalar)>),
     /// The item of a set.
     Value(Scalar),
-    /// The item at a place.
+    /// A list item, identified by index.
     Index(usize),
 }
 
 impl Element {
-    /// The field of this name.
+    /// Creates a field element.
     pub fn field(name: &str) -> Self {
         Self::Field(name.to_owned())
     }
 
-    /// Reads the form of `fieldsV1`: `f:<name>`, `k:<json object>`, `v:<json>` or `i:<index>`.
+    /// Parses a `fieldsV1` key: `f:<name>`, `k:<json object>`, `v:<json>` or `i:<index>`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (kind, text) = text.split_once(':')?;
@@ -43,7 +43,7 @@ impl Element {
         }
     }
 
-    /// The form of `fieldsV1`.
+    /// Encodes the element as a `fieldsV1` key.
     #[must_use]
     pub fn encode(&self) -> String {
         match self {
@@ -59,7 +59,7 @@ impl Element {
     }
 }
 
-/// The form of messages: `.name`, `[name="x"]`, `[="x"]`, `[0]`.
+/// Formats the element for error messages: `.name`, `[name="x"]`, `[="x"]` or `[0]`.
 impl Display for Element {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
@@ -74,7 +74,7 @@ impl Display for Element {
     }
 }
 
-/// A path in the form of messages: `.spec.containers[name="web"].image`.
+/// Formats a path for error messages, such as `.spec.containers[name="web"].image`.
 #[must_use]
 pub fn path_text(path: &[Element]) -> String {
     path.iter().map(ToString::to_string).collect()

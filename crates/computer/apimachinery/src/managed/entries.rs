@@ -1,9 +1,9 @@
-//! `metadata.managedFields`: who manages which fields of an object.
+//! Decodes, updates and encodes the entries of `metadata.managedFields`.
 
 use super::set::FieldSet;
 use serde_json::{Map, Value, json};
 
-/// How a manager came by its fields.
+/// The operation through which a manager acquired its fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
     /// By server-side apply.
@@ -21,29 +21,29 @@ impl Operation {
     }
 }
 
-/// Who writes, and how.
+/// Identifies a field manager.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manager {
-    /// The name that the client gave itself.
+    /// The client-supplied `fieldManager` name.
     pub name: String,
-    /// How it writes.
+    /// Apply or update.
     pub operation: Operation,
-    /// `<group>/<version>` of what it writes.
+    /// The `apiVersion` of the request.
     pub api_version: String,
     /// The subresource it writes; empty for the object itself.
     pub subresource: String,
 }
 
 impl Manager {
-    /// Whether both are one. An applier is the same in all versions.
-    fn is(&self, other: &Self) -> bool {
+    /// Whether both identify the same manager. The API version is ignored for appliers.
+    fn is_same(&self, other: &Self) -> bool {
         self.name == other.name
             && self.operation == other.operation
             && self.subresource == other.subresource
             && (self.operation == Operation::Apply || self.api_version == other.api_version)
     }
 
-    /// As conflicts name it.
+    /// Formats the manager for conflict messages.
     #[must_use]
     pub fn describe(&self) -> String {
         let mut text = format!("{:?}", self.name);
@@ -60,69 +60,68 @@ impl Manager {
 /// One manager's fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Who manages them.
+    /// The owning manager.
     pub manager: Manager,
-    /// When it last changed which fields it manages, or their values.
+    /// When the manager last changed its field set or the fields' values.
     pub time: Option<String>,
     /// The fields.
     pub fields: FieldSet,
 }
 
-/// Everyone who manages fields of an object.
+/// All field managers of an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ManagedFields(pub(super) Vec<Entry>);
 
 impl ManagedFields {
-    /// Reads `metadata.managedFields`; `None` if it is not of the form. Nothing is nobody's.
+    /// Decodes `metadata.managedFields`. An absent value has no entries; a malformed one returns `None`.
     #[must_use]
     pub fn decode(value: Option<&Value>) -> Option<Self> {
         let Some(value) = value.filter(|value| !value.is_null()) else { return Some(Self::default()) };
         value.as_array()?.iter().map(decode_entry).collect::<Option<_>>().map(Self)
     }
 
-    /// Whether it is the one empty entry with which a client asks to forget all managers.
+    /// Whether `value` is `[{}]`, which clients send to clear all managers.
     #[must_use]
     pub fn asks_for_reset(value: &Value) -> bool {
         value.as_array().is_some_and(|entries| matches!(&entries[..], [only] if only == &json!({})))
     }
 
-    /// Writes `metadata.managedFields`; `None` if nobody manages anything.
+    /// Encodes `metadata.managedFields`, or returns `None` if there are no entries.
     #[must_use]
     pub fn encode(&self) -> Option<Value> {
         let mut entries: Vec<&Entry> = self.0.iter().collect();
-        entries.sort_by(|a, b| rank(a).cmp(&rank(b)));
+        entries.sort_by(|a, b| sort_key(a).cmp(&sort_key(b)));
         (!entries.is_empty()).then(|| entries.into_iter().map(encode_entry).collect())
     }
 
-    /// Everyone's fields.
+    /// Returns one entry per manager.
     #[must_use]
     pub fn entries(&self) -> &[Entry] {
         &self.0
     }
 
-    /// What a manager manages.
-    pub(super) fn of(&self, manager: &Manager) -> Option<&Entry> {
-        self.0.iter().find(|entry| entry.manager.is(manager))
+    pub(super) fn entry(&self, manager: &Manager) -> Option<&Entry> {
+        self.0.iter().find(|entry| entry.manager.is_same(manager))
     }
 
-    /// Sets what a manager manages, and since when.
+    /// Inserts or replaces the entry of `manager`.
     pub(super) fn set(&mut self, manager: &Manager, fields: FieldSet, time: &str) {
         let time = Some(time.to_owned());
-        match self.0.iter_mut().find(|entry| entry.manager.is(manager)) {
+        match self.0.iter_mut().find(|entry| entry.manager.is_same(manager)) {
             Some(entry) => *entry = Entry { manager: manager.clone(), time, fields },
             None => self.0.push(Entry { manager: manager.clone(), time, fields }),
         }
     }
 
-    /// Changes everyone's fields but this manager's.
+    /// Applies `change` to the field set of every other manager.
     pub(super) fn change_others(&mut self, manager: &Manager, change: impl Fn(FieldSet) -> FieldSet) {
-        for entry in self.0.iter_mut().filter(|entry| !entry.manager.is(manager)) {
+        for entry in self.0.iter_mut().filter(|entry| !entry.manager.is_same(manager)) {
             entry.fields = change(std::mem::take(&mut entry.fields));
         }
     }
 
-    /// Forgets managers without fields, and makes one of the oldest updaters when there are too many.
-    pub(super) fn tidy(&mut self, max_updaters: usize) {
+    /// Removes empty entries and merges the oldest update entries if there are more than `max_updaters`.
+    pub(super) fn compact(&mut self, max_updaters: usize) {
         self.0.retain(|entry| !entry.fields.is_empty());
         let updaters =
             |entries: &[Entry]| entries.iter().filter(|entry| entry.manager.operation == Operation::Update).count();
@@ -130,18 +129,18 @@ impl ManagedFields {
         if surplus == 0 {
             return;
         }
-        self.0.sort_by(|a, b| rank(a).cmp(&rank(b)));
+        self.0.sort_by(|a, b| sort_key(a).cmp(&sort_key(b)));
         let entries = std::mem::take(&mut self.0);
-        // One more goes, because those that go together come back as one per version.
+        // Merge one extra entry, because the merged result (one per API version) also counts.
         surplus += 1;
         for entry in entries {
             if entry.manager.operation == Operation::Update && surplus > 0 {
                 surplus -= 1;
-                let manager = Manager { name: ANCIENT.to_owned(), ..entry.manager };
-                match self.0.iter_mut().find(|known| known.manager.is(&manager)) {
-                    Some(known) => {
-                        known.fields = std::mem::take(&mut known.fields).union(entry.fields);
-                        known.time = entry.time;
+                let manager = Manager { name: MERGED_MANAGER_NAME.to_owned(), ..entry.manager };
+                match self.0.iter_mut().find(|existing| existing.manager.is_same(&manager)) {
+                    Some(existing) => {
+                        existing.fields = std::mem::take(&mut existing.fields).union(entry.fields);
+                        existing.time = entry.time;
                     }
                     None => self.0.push(Entry { manager, ..entry }),
                 }
@@ -152,11 +151,11 @@ impl ManagedFields {
     }
 }
 
-/// The manager in whose name the oldest updates are kept.
-const ANCIENT: &str = "ancient-changes";
+/// Manager name of the merged update entries.
+const MERGED_MANAGER_NAME: &str = "ancient-changes";
 
 /// The order in which entries are written: appliers first, then by time and name.
-fn rank(entry: &Entry) -> impl Ord + '_ {
+fn sort_key(entry: &Entry) -> impl Ord + '_ {
     let Entry { manager, time, .. } = entry;
     (manager.operation, time, &manager.name, &manager.api_version, &manager.subresource)
 }

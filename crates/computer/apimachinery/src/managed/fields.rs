@@ -1,4 +1,4 @@
-//! The fields that an object has.
+//! Computes the field set of an object.
 
 use super::element::{Element, path_text};
 use super::set::FieldSet;
@@ -9,7 +9,7 @@ use serde_json::Value;
 /// The set of all fields of an object: its leaves, the items of its lists and the keys of its maps.
 ///
 /// # Errors
-/// When items of a list cannot be told apart, where and why.
+/// Fails with the path and cause if a list has missing or duplicate keys.
 pub fn fields_of(schema: &Schema, object: &Value) -> Result<FieldSet, String> {
     let mut walk = Walk { path: Vec::new(), set: FieldSet::default() };
     walk.value(Some(schema), object)?;
@@ -39,7 +39,7 @@ impl Walk {
             Shape::List(items, identity) => {
                 let item_schema = shape::items(schema);
                 let elements = shape::elements(identity, items, item_schema)
-                    .map_err(|why| format!("{}: {why}", path_text(&self.path)))?;
+                    .map_err(|message| format!("{}: {message}", path_text(&self.path)))?;
                 for (element, item) in elements.into_iter().zip(items) {
                     self.path.push(element);
                     self.value(item_schema, item)?;
@@ -52,17 +52,17 @@ impl Walk {
     }
 }
 
-/// The set with the named fields above its paths: of `.spec.selector.app`, also `.spec` and
-/// `.spec.selector`, but never a key of a map.
+/// Adds the parent struct fields of every path: `.spec.selector.app` adds `.spec` and `.spec.selector`. Map keys are
+/// not added.
 pub(super) fn with_named_parents(schema: Option<&Schema>, set: &FieldSet) -> FieldSet {
-    let mut complete = FieldSet::default();
-    for (element, member, below) in set.nodes() {
+    let mut expanded = FieldSet::default();
+    for (element, member, children) in set.nodes() {
         let (named, schema) = match element {
             Element::Field(name) => (shape::is_named(schema, name), shape::field(schema, name)),
             _ => (false, shape::items(schema)),
         };
-        let below_complete = with_named_parents(schema, below);
-        complete.insert_node(element.clone(), member || (named && !below.is_empty()), below_complete);
+        let expanded_children = with_named_parents(schema, children);
+        expanded.insert_node(element.clone(), member || (named && !children.is_empty()), expanded_children);
     }
-    complete
+    expanded
 }

@@ -1,7 +1,7 @@
 //! `FieldsV1`: a set of fields as JSON.
 //!
-//! Source: k8s.io/apimachinery `meta/v1.FieldsV1`; each member is an element with what is below it, and
-//! `.` says that the path itself is in the set where something is below it too.
+//! Each JSON key is a path element whose value holds its children. The key `.` marks a node that has children and is
+//! itself in the set. Source: k8s.io/apimachinery `meta/v1.FieldsV1`.
 
 use super::element::Element;
 use super::set::FieldSet;
@@ -10,32 +10,32 @@ use serde_json::{Map, Value};
 const SELF: &str = ".";
 
 impl FieldSet {
-    /// Reads `fieldsV1`; `None` if it is not of the form.
+    /// Decodes `fieldsV1`. Returns `None` if it is malformed.
     #[must_use]
     pub fn from_fields_v1(fields: &Value) -> Option<Self> {
         let mut set = Self::default();
-        for (text, below) in fields.as_object()? {
+        for (text, children) in fields.as_object()? {
             if text == SELF {
                 continue;
             }
             let element = Element::parse(text)?;
-            let fields = below.as_object()?;
-            // An element with nothing below is there for itself.
+            let fields = children.as_object()?;
+            // A leaf is always a member.
             let member = fields.is_empty() || fields.contains_key(SELF);
-            set.insert_node(element, member, Self::from_fields_v1(below)?);
+            set.insert_node(element, member, Self::from_fields_v1(children)?);
         }
         Some(set)
     }
 
-    /// Writes `fieldsV1`.
+    /// Encodes the set as `fieldsV1`.
     #[must_use]
     pub fn to_fields_v1(&self) -> Value {
         Value::Object(self.members())
     }
 
     fn members(&self) -> Map<String, Value> {
-        let members = self.nodes().map(|(element, member, below)| {
-            let mut fields = below.members();
+        let members = self.nodes().map(|(element, member, children)| {
+            let mut fields = children.members();
             if member && !fields.is_empty() {
                 fields.insert(SELF.to_owned(), Value::Object(Map::new()));
             }

@@ -1,4 +1,4 @@
-//! Puts a configuration over an object, and takes fields out of one.
+//! Merges an apply configuration into an object, and removes fields from an object.
 
 use super::element::{Element, path_text};
 use super::set::FieldSet;
@@ -7,11 +7,11 @@ use crate::schema::Schema;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The object with everything that the configuration says. Lists are in the configuration's order
-/// where it says something of them; what only the object has stays where it was among the others.
+/// Merges `configuration` into `object`. Applied list items follow the configuration's order; other items keep their
+/// relative position.
 ///
 /// # Errors
-/// When items of the configuration's lists cannot be told apart, where and why.
+/// Fails with the path and cause if a list in the configuration has missing or duplicate keys.
 pub fn merge(schema: &Schema, object: &Value, configuration: &Value) -> Result<Value, String> {
     Merge { path: Vec::new() }.values(Some(schema), Some(object), configuration)
 }
@@ -61,85 +61,90 @@ impl Merge {
         configuration: &[Value],
     ) -> Result<Value, String> {
         let item_schema = shape::items(schema);
-        let wanted = shape::elements(identity, configuration, item_schema)
-            .map_err(|why| format!("{}: {why}", path_text(&self.path)))?;
-        // Of several items of one name the first is meant; all stay if nothing is said of them.
-        let mut there: Vec<Option<Element>> = Vec::with_capacity(object.len());
+        let applied_keys = shape::elements(identity, configuration, item_schema)
+            .map_err(|message| format!("{}: {message}", path_text(&self.path)))?;
+        // If live items share a key, merge into the first. All are kept if that key is not applied.
+        let mut live_keys: Vec<Option<Element>> = Vec::with_capacity(object.len());
         let mut first: BTreeMap<&Element, &Value> = BTreeMap::new();
         for (index, item) in object.iter().enumerate() {
-            there.push(shape::element(identity, item, item_schema, index).ok());
+            live_keys.push(shape::element(identity, item, item_schema, index).ok());
         }
-        for (element, item) in there.iter().zip(object) {
+        for (element, item) in live_keys.iter().zip(object) {
             if let Some(element) = element {
                 first.entry(element).or_insert(item);
             }
         }
-        let said: BTreeSet<&Element> = wanted.iter().collect();
-        let is_said = |place: usize| there[place].as_ref().is_some_and(|element| said.contains(element));
-        let mut shared = wanted.iter().filter(|element| first.contains_key(element)).peekable();
+        let applied: BTreeSet<&Element> = applied_keys.iter().collect();
+        let is_applied =
+            |position: usize| live_keys[position].as_ref().is_some_and(|element| applied.contains(element));
+        let mut shared = applied_keys.iter().filter(|element| first.contains_key(element)).peekable();
         let mut merged = Vec::with_capacity(object.len() + configuration.len());
-        let mut place = 0;
-        for (element, item) in wanted.iter().zip(configuration) {
-            // What only the object has comes first, up to the item that the configuration says next.
-            while place < object.len() && !(is_said(place) && there[place].as_ref() == shared.peek().copied()) {
-                if !is_said(place) {
-                    merged.push(object[place].clone());
+        let mut position = 0;
+        for (element, item) in applied_keys.iter().zip(configuration) {
+            // First emit the live-only items that precede the next shared item.
+            while position < object.len()
+                && !(is_applied(position) && live_keys[position].as_ref() == shared.peek().copied())
+            {
+                if !is_applied(position) {
+                    merged.push(object[position].clone());
                 }
-                place += 1;
+                position += 1;
             }
-            if shared.next_if_eq(&element).is_some() && place < object.len() {
-                place += 1;
+            if shared.next_if_eq(&element).is_some() && position < object.len() {
+                position += 1;
             }
             self.path.push(element.clone());
             merged.push(self.values(item_schema, first.get(element).copied(), item)?);
             self.path.pop();
         }
-        merged.extend((place..object.len()).filter(|place| !is_said(*place)).map(|place| object[place].clone()));
+        merged.extend(
+            (position..object.len()).filter(|position| !is_applied(*position)).map(|position| object[position].clone()),
+        );
         Ok(Value::Array(merged))
     }
 }
 
-/// The object without these fields; `None` if nothing is left.
+/// Returns `object` without `fields`, or `None` if nothing remains.
 pub(super) fn remove(schema: Option<&Schema>, object: &Value, fields: &FieldSet) -> Option<Value> {
     match shape(schema, object) {
-        // Part of a leaf goes with the whole.
+        // Removing part of an atomic value removes all of it.
         Shape::Leaf => None,
         Shape::Object(members) => {
-            let mut left = Map::new();
+            let mut remaining = Map::new();
             for (name, value) in members {
                 let element = Element::field(name);
                 if fields.has(&element) {
                     continue;
                 }
                 let value = match fields.below(&element) {
-                    // What nobody asked to remove stays, also without anything in it.
+                    // Keep an object that becomes empty unless it was removed explicitly.
                     Some(below) => remove(shape::field(schema, name), value, below)
                         .or_else(|| value.is_object().then(|| Value::Object(Map::new()))),
                     None => Some(value.clone()),
                 };
                 if let Some(value) = value {
-                    left.insert(name.clone(), value);
+                    remaining.insert(name.clone(), value);
                 }
             }
-            (!left.is_empty()).then_some(Value::Object(left))
+            (!remaining.is_empty()).then_some(Value::Object(remaining))
         }
         Shape::List(items, identity) => {
             let item_schema = shape::items(schema);
-            let mut left = Vec::new();
+            let mut remaining = Vec::new();
             for (index, item) in items.iter().enumerate() {
                 let Ok(element) = shape::element(identity, item, item_schema, index) else {
-                    left.push(item.clone());
+                    remaining.push(item.clone());
                     continue;
                 };
                 if fields.has(&element) {
                     continue;
                 }
                 match fields.below(&element) {
-                    Some(below) => left.extend(remove(item_schema, item, below)),
-                    None => left.push(item.clone()),
+                    Some(below) => remaining.extend(remove(item_schema, item, below)),
+                    None => remaining.push(item.clone()),
                 }
             }
-            (!left.is_empty()).then_some(Value::Array(left))
+            (!remaining.is_empty()).then_some(Value::Array(remaining))
         }
     }
 }

@@ -4,11 +4,11 @@ use super::element::Element;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-/// A set of paths into an object. A path is in it or not whatever is true of the paths above and below.
+/// A set of field paths, stored as a trie. A path's membership is independent of its ancestors and descendants.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldSet(BTreeMap<Element, Node>);
 
-/// What a set says of one element: never nothing.
+/// A trie node. Invariant: it is a member or has children.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Node {
     /// The path that ends here is in the set.
@@ -17,19 +17,19 @@ struct Node {
 }
 
 impl Node {
-    fn says_nothing(&self) -> bool {
+    fn is_empty(&self) -> bool {
         !self.member && self.below.is_empty()
     }
 }
 
 impl FieldSet {
-    /// Whether it has no path.
+    /// Whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Adds a path; the empty one, which is the whole object, is no field.
+    /// Adds a path. The empty path is ignored.
     pub fn insert(&mut self, path: &[Element]) {
         let [head, tail @ ..] = path else { return };
         let node = self.0.entry(head.clone()).or_default();
@@ -47,24 +47,24 @@ impl FieldSet {
         }
     }
 
-    /// Whether the path of this one element is in it.
+    /// Whether the set contains the single-element path `element`.
     #[must_use]
     pub fn has(&self, element: &Element) -> bool {
         self.0.get(element).is_some_and(|node| node.member)
     }
 
-    /// What it says below an element.
+    /// Returns the paths under `element`, if any.
     #[must_use]
     pub fn below(&self, element: &Element) -> Option<&FieldSet> {
         self.0.get(element).map(|node| &node.below).filter(|below| !below.is_empty())
     }
 
-    /// Every element with whether it is a member, and what is below.
+    /// Iterates over `(element, is_member, children)` at the top level.
     pub(super) fn nodes(&self) -> impl Iterator<Item = (&Element, bool, &FieldSet)> {
         self.0.iter().map(|(element, node)| (element, node.member, &node.below))
     }
 
-    /// The paths of both.
+    /// The paths that are in either set.
     #[must_use]
     pub fn union(mut self, other: FieldSet) -> FieldSet {
         if self.is_empty() {
@@ -72,13 +72,13 @@ impl FieldSet {
         }
         for (element, node) in other.0 {
             match self.0.entry(element) {
-                Entry::Vacant(place) => {
-                    place.insert(node);
+                Entry::Vacant(entry) => {
+                    entry.insert(node);
                 }
-                Entry::Occupied(mut place) => {
-                    let mine = place.get_mut();
-                    mine.member |= node.member;
-                    mine.below = std::mem::take(&mut mine.below).union(node.below);
+                Entry::Occupied(mut entry) => {
+                    let existing = entry.get_mut();
+                    existing.member |= node.member;
+                    existing.below = std::mem::take(&mut existing.below).union(node.below);
                 }
             }
         }
@@ -91,7 +91,7 @@ impl FieldSet {
         let nodes = self.0.iter().filter_map(|(element, node)| {
             let other = other.0.get(element)?;
             let node = Node { member: node.member && other.member, below: node.below.intersection(&other.below) };
-            (!node.says_nothing()).then(|| (element.clone(), node))
+            (!node.is_empty()).then(|| (element.clone(), node))
         });
         FieldSet(nodes.collect())
     }
@@ -123,7 +123,7 @@ impl FieldSet {
                 node.member = false;
             }
             node.below.remove(&other.below, recursive);
-            !node.says_nothing()
+            !node.is_empty()
         });
     }
 

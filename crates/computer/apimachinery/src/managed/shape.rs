@@ -1,4 +1,4 @@
-//! How the parts of a value are told apart and merged: what the schema says of each node.
+//! Derives a value's merge strategy and list item keys from its schema.
 
 use super::element::Element;
 use crate::schema::{ListType, Schema};
@@ -7,8 +7,7 @@ use std::collections::BTreeSet;
 
 static EMPTY: Value = Value::String(String::new());
 
-/// How a value at a node of a schema is merged. What no schema describes is taken as it looks: its
-/// objects merge, its lists are replaced.
+/// How a value is merged. Without a schema, objects are merged and lists are replaced.
 pub(super) enum Shape<'v> {
     /// Replaced whole.
     Leaf,
@@ -18,16 +17,15 @@ pub(super) enum Shape<'v> {
     List(&'v [Value], Identity<'v>),
 }
 
-/// What tells the items of a list apart.
+/// How list items are identified.
 #[derive(Clone, Copy)]
 pub(super) enum Identity<'s> {
-    /// The item itself.
+    /// By value (list type `set`).
     Whole,
-    /// These fields.
+    /// By key fields (list type `map`).
     Keys(&'s [String]),
 }
 
-/// The shape of a value.
 pub(super) fn shape<'v>(schema: Option<&'v Schema>, value: &'v Value) -> Shape<'v> {
     match (value, schema) {
         (Value::Object(_), Some(schema)) if schema.map_atomic => Shape::Leaf,
@@ -40,7 +38,7 @@ pub(super) fn shape<'v>(schema: Option<&'v Schema>, value: &'v Value) -> Shape<'
     }
 }
 
-/// What tells the items of a list apart; `None` if it is replaced whole.
+/// Returns `None` for an atomic list.
 fn identity(schema: &Schema) -> Option<Identity<'_>> {
     match (schema.list_type, &schema.patch_merge_key) {
         (Some(ListType::Map), _) => Some(Identity::Keys(&schema.list_map_keys)),
@@ -66,10 +64,10 @@ pub(super) fn is_named(schema: Option<&Schema>, name: &str) -> bool {
     schema.is_some_and(|schema| schema.properties.contains_key(name))
 }
 
-/// Names an item of a list.
+/// Returns the path element that identifies a list item.
 ///
 /// # Errors
-/// What is wrong with it.
+/// Fails if the item has the wrong type or none of the key fields.
 pub(super) fn element(
     identity: Identity<'_>,
     item: &Value,
@@ -87,15 +85,15 @@ pub(super) fn element(
         (Identity::Keys(names), Value::Object(fields)) => {
             let default = |name: &str| {
                 let (schema, field) = (item_schema?, item_schema?.properties.get(name)?);
-                // Go has an empty name where there must be one and is none; validation says what is wrong with it.
+                // Go decodes a missing required string as "". Validation rejects it later.
                 let is_empty = schema.component.is_some()
                     && field.type_ == "string"
-                    && schema.required.iter().any(|of| of == name);
+                    && schema.required.iter().any(|required| required == name);
                 field.default.as_ref().or_else(|| is_empty.then_some(&EMPTY))
             };
             let value = |name: &str| fields.get(name).or_else(|| default(name));
             let keys = names.iter().filter_map(|name| Some((name.clone(), value(name)?.to_string())));
-            // In the order of their names, as in the form of `fieldsV1`.
+            // Keys are sorted by name, as in `fieldsV1`.
             let keys: BTreeSet<_> = keys.collect();
             if keys.is_empty() {
                 let names: Vec<_> = names.iter().map(|name| format!("{name:?}")).collect();
@@ -113,10 +111,10 @@ pub(super) fn element(
     }
 }
 
-/// Names every item of a list.
+/// Returns the path elements of all list items.
 ///
 /// # Errors
-/// What is wrong with the first that cannot be named, or that has the name of one before it.
+/// Fails at the first item with an invalid or duplicate key.
 pub(super) fn elements(
     identity: Identity<'_>,
     items: &[Value],

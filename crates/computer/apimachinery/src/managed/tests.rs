@@ -1,4 +1,4 @@
-//! Server-side apply: examples from its documentation, and what must hold of any configuration.
+//! Examples and property tests for server-side apply.
 
 use super::*;
 use crate::schema::{ListType, Schema};
@@ -67,8 +67,8 @@ fn manager(name: &str, operation: Operation) -> Manager {
     Manager { name: name.to_owned(), operation, api_version: "apps/v1".to_owned(), subresource: String::new() }
 }
 
-/// An object, and everyone who writes it.
-struct World {
+/// An object and its field managers.
+struct Fixture {
     schema: Schema,
     object: Value,
     managed: ManagedFields,
@@ -76,7 +76,7 @@ struct World {
 
 const NOW: &str = "2026-01-01T00:00:00Z";
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         Self { schema: schema(), object: json!({}), managed: ManagedFields::default() }
     }
@@ -107,12 +107,12 @@ impl World {
 fn conflicts(error: ApplyError) -> ApiError {
     match error {
         ApplyError::Conflicts(conflicts) => conflicts.into(),
-        ApplyError::Configuration(why) => panic!("{why}"),
+        ApplyError::Configuration(reason) => panic!("{reason}"),
     }
 }
 
 #[test]
-fn elements_and_sets_survive_their_written_form() {
+fn fields_v1_round_trips() {
     let fields = json!({
         "f:metadata": {"f:labels": {".": {}, "f:a.b/c": {}}},
         "f:spec": {
@@ -145,13 +145,13 @@ fn elements_and_sets_survive_their_written_form() {
 }
 
 #[test]
-fn an_update_owns_what_it_changes_and_takes_it_from_others() {
-    let mut world = World::new();
+fn update_takes_ownership_of_changed_fields() {
+    let mut fixture = Fixture::new();
     let first = json!({"metadata": {"name": "x", "labels": {"app": "web"}}, "spec": {"replicas": 1,
         "containers": [{"name": "a", "image": "one"}]}});
-    world.update("kubectl-create", first.clone());
+    fixture.update("kubectl-create", first.clone());
     assert_eq!(
-        world.fields("kubectl-create", Operation::Update),
+        fixture.fields("kubectl-create", Operation::Update),
         json!({
             "f:metadata": {"f:labels": {".": {}, "f:app": {}}},
             "f:spec": {".": {}, "f:replicas": {}, "f:containers": {".": {}, "k:{\"name\":\"a\"}":
@@ -161,79 +161,79 @@ fn an_update_owns_what_it_changes_and_takes_it_from_others() {
     let mut second = first;
     second["spec"]["replicas"] = 2.into();
     second["metadata"].as_object_mut().unwrap().remove("labels");
-    world.update("scaler", second);
-    assert_eq!(world.fields("scaler", Operation::Update), json!({"f:spec": {"f:replicas": {}}}));
-    let left = world.fields("kubectl-create", Operation::Update);
+    fixture.update("scaler", second);
+    assert_eq!(fixture.fields("scaler", Operation::Update), json!({"f:spec": {"f:replicas": {}}}));
+    let left = fixture.fields("kubectl-create", Operation::Update);
     assert_eq!(left["f:metadata"], Value::Null);
     assert_eq!(left["f:spec"].get("f:replicas"), None);
 }
 
 #[test]
 fn appliers_share_an_object_and_conflicts_name_the_field() {
-    let mut world = World::new();
-    world.apply("one", &json!({"metadata": {"name": "x"}, "spec": {"replicas": 1}}), false).unwrap();
-    world.apply("two", &json!({"spec": {"strategy": {"type": "Fast"}}}), false).unwrap();
+    let mut fixture = Fixture::new();
+    fixture.apply("one", &json!({"metadata": {"name": "x"}, "spec": {"replicas": 1}}), false).unwrap();
+    fixture.apply("two", &json!({"spec": {"strategy": {"type": "Fast"}}}), false).unwrap();
     // The same value is shared, not a conflict.
-    world.apply("three", &json!({"spec": {"replicas": 1}}), false).unwrap();
-    let refused = conflicts(world.apply("two", &json!({"spec": {"replicas": 5}}), false).unwrap_err());
-    assert_eq!(refused.code, 409);
+    fixture.apply("three", &json!({"spec": {"replicas": 1}}), false).unwrap();
+    let rejected = conflicts(fixture.apply("two", &json!({"spec": {"replicas": 5}}), false).unwrap_err());
+    assert_eq!(rejected.code, 409);
     assert_eq!(
-        refused.message,
+        rejected.message,
         "Apply failed with 2 conflicts: conflicts with \"one\":\n- .spec.replicas\nconflicts with \"three\":\n- \
          .spec.replicas"
     );
-    let cause = &refused.details.unwrap()["causes"][0];
+    let cause = &rejected.details.unwrap()["causes"][0];
     assert_eq!(cause["reason"], "FieldManagerConflict");
     assert_eq!(cause["field"], ".spec.replicas");
-    world.apply("two", &json!({"spec": {"replicas": 5}}), true).unwrap();
-    // What `two` no longer applies is gone; the others no longer have what it took.
-    assert_eq!(world.object["spec"], json!({"replicas": 5}));
-    assert_eq!(world.fields("one", Operation::Apply), Value::Null);
+    fixture.apply("two", &json!({"spec": {"replicas": 5}}), true).unwrap();
+    // The field that `two` omitted is removed, and the other managers lose the forced field.
+    assert_eq!(fixture.object["spec"], json!({"replicas": 5}));
+    assert_eq!(fixture.fields("one", Operation::Apply), Value::Null);
 }
 
 #[test]
-fn a_conflict_with_an_updater_tells_version_and_time() {
-    let mut world = World::new();
-    world.update("kubectl", json!({"spec": {"replicas": 1}}));
-    let refused = conflicts(world.apply("me", &json!({"spec": {"replicas": 2}}), false).unwrap_err());
+fn conflict_with_updater_includes_api_version() {
+    let mut fixture = Fixture::new();
+    fixture.update("kubectl", json!({"spec": {"replicas": 1}}));
+    let rejected = conflicts(fixture.apply("me", &json!({"spec": {"replicas": 2}}), false).unwrap_err());
     assert_eq!(
-        refused.message,
+        rejected.message,
         format!("Apply failed with 1 conflict: conflict with \"kubectl\" using apps/v1: .spec.replicas")
     );
 }
 
 #[test]
-fn what_an_applier_leaves_out_goes_unless_others_have_it() {
-    let mut world = World::new();
+fn omitted_fields_are_removed_unless_co_owned() {
+    let mut fixture = Fixture::new();
     let container = |name: &str| json!({"name": name, "image": "i"});
     let two = json!({"spec": {"containers": [container("a"), container("b")], "names": ["x", "y"]}});
-    world.apply("one", &two, false).unwrap();
+    fixture.apply("one", &two, false).unwrap();
     let b = json!({"spec": {"containers": [container("b")], "names": ["y"]}});
-    world.apply("two", &b, false).unwrap();
-    world.apply("one", &json!({"spec": {"replicas": 3}}), false).unwrap();
-    assert_eq!(world.object["spec"], json!({"replicas": 3, "containers": [container("b")], "names": ["y"]}));
-    world.apply("two", &json!({}), false).unwrap();
-    assert_eq!(world.object, json!({"spec": {"replicas": 3}}));
+    fixture.apply("two", &b, false).unwrap();
+    fixture.apply("one", &json!({"spec": {"replicas": 3}}), false).unwrap();
+    assert_eq!(fixture.object["spec"], json!({"replicas": 3, "containers": [container("b")], "names": ["y"]}));
+    fixture.apply("two", &json!({}), false).unwrap();
+    assert_eq!(fixture.object, json!({"spec": {"replicas": 3}}));
 }
 
 #[test]
-fn what_an_updater_put_below_an_appliers_field_stays() {
-    let mut world = World::new();
-    world.apply("one", &json!({"spec": {"containers": [{"name": "a", "image": "i"}]}}), false).unwrap();
-    let mut defaulted = world.object.clone();
+fn updater_fields_inside_an_applied_item_are_preserved() {
+    let mut fixture = Fixture::new();
+    fixture.apply("one", &json!({"spec": {"containers": [{"name": "a", "image": "i"}]}}), false).unwrap();
+    let mut defaulted = fixture.object.clone();
     defaulted["spec"]["containers"][0]["args"] = json!(["x"]);
-    world.update("kubectl-edit", defaulted);
-    world.apply("one", &json!({"spec": {"containers": [{"name": "a"}]}}), false).unwrap();
-    assert_eq!(world.object["spec"]["containers"], json!([{"name": "a", "args": ["x"]}]));
-    // The item is the applier's; what the updater had below it goes with it.
-    world.apply("one", &json!({"spec": {"containers": [{"name": "b"}]}}), false).unwrap();
+    fixture.update("kubectl-edit", defaulted);
+    fixture.apply("one", &json!({"spec": {"containers": [{"name": "a"}]}}), false).unwrap();
+    assert_eq!(fixture.object["spec"]["containers"], json!([{"name": "a", "args": ["x"]}]));
+    // The applier owns the item, so removing it also removes the updater's nested fields.
+    fixture.apply("one", &json!({"spec": {"containers": [{"name": "b"}]}}), false).unwrap();
     let names: Vec<_> =
-        world.object["spec"]["containers"].as_array().unwrap().iter().map(|c| c["name"].clone()).collect();
+        fixture.object["spec"]["containers"].as_array().unwrap().iter().map(|c| c["name"].clone()).collect();
     assert!(names.contains(&json!("b")), "{names:?}");
 }
 
 #[test]
-fn lists_keep_the_order_of_the_configuration_and_of_what_is_only_in_the_object() {
+fn merge_preserves_list_order() {
     let cases = [
         (json!(["a", "b", "c"]), json!(["c", "a"]), json!(["b", "c", "a"])),
         (json!(["a", "b"]), json!(["b", "a"]), json!(["b", "a"])),
@@ -250,68 +250,69 @@ fn lists_keep_the_order_of_the_configuration_and_of_what_is_only_in_the_object()
 }
 
 #[test]
-fn keys_have_defaults_and_items_must_be_told_apart() {
-    let mut world = World::new();
+fn list_keys_are_defaulted_and_must_be_unique() {
+    let mut fixture = Fixture::new();
     let ports = |ports: Value| json!({"spec": {"containers": [{"name": "a", "ports": ports}]}});
-    world.apply("one", &ports(json!([{"port": 80}, {"port": 80, "protocol": "UDP"}])), false).unwrap();
+    fixture.apply("one", &ports(json!([{"port": 80}, {"port": 80, "protocol": "UDP"}])), false).unwrap();
     assert_eq!(
-        world.fields("one", Operation::Apply)["f:spec"]["f:containers"]["k:{\"name\":\"a\"}"]["f:ports"],
+        fixture.fields("one", Operation::Apply)["f:spec"]["f:containers"]["k:{\"name\":\"a\"}"]["f:ports"],
         json!({
             "k:{\"port\":80,\"protocol\":\"TCP\"}": {".": {}, "f:port": {}},
             "k:{\"port\":80,\"protocol\":\"UDP\"}": {".": {}, "f:port": {}, "f:protocol": {}},
         })
     );
-    let refused = |configuration: Value| match World::new().apply("one", &configuration, false) {
-        Err(ApplyError::Configuration(why)) => why,
+    let rejected = |configuration: Value| match Fixture::new().apply("one", &configuration, false) {
+        Err(ApplyError::Configuration(reason)) => reason,
         other => panic!("{other:?}"),
     };
     assert_eq!(
-        refused(ports(json!([{"port": 80}, {"port": 80, "protocol": "TCP"}]))),
+        rejected(ports(json!([{"port": 80}, {"port": 80, "protocol": "TCP"}]))),
         ".spec.containers[name=\"a\"].ports: duplicate entries for key [port=80,protocol=\"TCP\"]"
     );
-    assert!(refused(json!({"spec": {"containers": [{"image": "i"}]}})).contains("omits all key fields [\"name\"]"));
-    assert_eq!(refused(json!({"spec": {"nonsense": 1}})), ".spec.nonsense: field not declared in schema");
+    assert!(rejected(json!({"spec": {"containers": [{"image": "i"}]}})).contains("omits all key fields [\"name\"]"));
+    assert_eq!(rejected(json!({"spec": {"nonsense": 1}})), ".spec.nonsense: field not declared in schema");
 }
 
 #[test]
-fn atomic_parts_are_one_field() {
-    let mut world = World::new();
-    world.apply("one", &json!({"spec": {"selector": {"a": "1", "b": "2"}}}), false).unwrap();
-    assert_eq!(world.fields("one", Operation::Apply), json!({"f:spec": {"f:selector": {}}}));
-    assert!(world.apply("two", &json!({"spec": {"selector": {"a": "1"}}}), false).is_err());
-    world.apply("one", &json!({"spec": {"selector": {"a": "1"}}}), false).unwrap();
-    assert_eq!(world.object["spec"]["selector"], json!({"a": "1"}));
+fn atomic_map_is_owned_as_one_field() {
+    let mut fixture = Fixture::new();
+    fixture.apply("one", &json!({"spec": {"selector": {"a": "1", "b": "2"}}}), false).unwrap();
+    assert_eq!(fixture.fields("one", Operation::Apply), json!({"f:spec": {"f:selector": {}}}));
+    let error = conflicts(fixture.apply("two", &json!({"spec": {"selector": {"a": "1"}}}), false).unwrap_err());
+    assert!(error.message.ends_with("conflict with \"one\": .spec.selector"), "{error}");
+    fixture.apply("one", &json!({"spec": {"selector": {"a": "1"}}}), false).unwrap();
+    assert_eq!(fixture.object["spec"]["selector"], json!({"a": "1"}));
 }
 
 #[test]
-fn an_object_from_before_its_first_apply_is_somebodys() {
-    let mut world = World::new();
-    world.object = json!({"metadata": {"uid": "1", "labels": {"a": "1"}}, "spec": {"replicas": 1}});
-    let error = conflicts(world.apply("me", &json!({"spec": {"replicas": 2}}), false).unwrap_err());
+fn unmanaged_fields_are_assigned_to_before_first_apply() {
+    let mut fixture = Fixture::new();
+    fixture.object = json!({"metadata": {"uid": "1", "labels": {"a": "1"}}, "spec": {"replicas": 1}});
+    let error = conflicts(fixture.apply("me", &json!({"spec": {"replicas": 2}}), false).unwrap_err());
     assert!(error.message.contains("\"before-first-apply\" using apps/v1"), "{}", error.message);
 }
 
 #[test]
-fn many_updaters_become_few() {
-    let mut world = World::new();
+fn oldest_update_entries_are_merged() {
+    let mut fixture = Fixture::new();
     for number in 0..30 {
-        let mut object = world.object.clone();
+        let mut object = fixture.object.clone();
         object["metadata"]["labels"][format!("l{number}")] = "x".into();
-        world.update(&format!("updater-{number:02}"), object);
+        fixture.update(&format!("updater-{number:02}"), object);
     }
-    assert!(world.managed.entries().len() <= 10, "{}", world.managed.entries().len());
-    let all = world.managed.entries().iter().fold(FieldSet::default(), |all, entry| all.union(entry.fields.clone()));
+    assert!(fixture.managed.entries().len() <= 10, "{}", fixture.managed.entries().len());
+    let all = fixture.managed.entries().iter().fold(FieldSet::default(), |all, entry| all.union(entry.fields.clone()));
     let labels = [Element::field("metadata"), Element::field("labels")];
     assert_eq!(all.paths().iter().filter(|path| path.starts_with(&labels)).count(), 31);
-    assert!(world.managed.entries().iter().any(|entry| entry.manager.name == "ancient-changes"));
+    assert!(fixture.managed.entries().iter().any(|entry| entry.manager.name == "ancient-changes"));
 }
 
 #[test]
-fn entries_are_read_back_and_a_reset_is_seen() {
-    let mut world = World::new();
-    world.update("b", json!({"spec": {"replicas": 1}}));
-    world.apply("a", &json!({"metadata": {"labels": {"x": "y"}}}), false).unwrap();
-    let written = world.managed.encode().unwrap();
+fn entries_round_trip_and_reset_is_detected() {
+    let mut fixture = Fixture::new();
+    fixture.update("b", json!({"spec": {"replicas": 1}}));
+    fixture.apply("a", &json!({"metadata": {"labels": {"x": "y"}}}), false).unwrap();
+    let written = fixture.managed.encode().unwrap();
     assert_eq!(written[0]["operation"], "Apply");
     assert_eq!(written[1]["fieldsV1"], json!({"f:spec": {".": {}, "f:replicas": {}}}));
     let read = ManagedFields::decode(Some(&written)).unwrap();
@@ -321,7 +322,7 @@ fn entries_are_read_back_and_a_reset_is_seen() {
     assert_eq!(ManagedFields::decode(Some(&json!([{"operation": "Steal"}]))), None);
 }
 
-/// Configurations whose scalars follow from their path, so that two never conflict.
+/// Generates configurations whose values depend only on their path, so they never conflict.
 fn configuration() -> impl Strategy<Value = Value> {
     let names = proptest::sample::subsequence(vec!["a", "b", "c", "d"], 0..=4);
     let labels = proptest::sample::subsequence(vec!["l", "m", "n"], 0..=3);
@@ -342,8 +343,8 @@ fn configuration() -> impl Strategy<Value = Value> {
                 })
                 .collect();
             let mut spec = Map::new();
-            let mut put = |name: &str, value: Value, wanted: bool| {
-                if wanted {
+            let mut put = |name: &str, value: Value, target: bool| {
+                if target {
                     spec.insert(name.to_owned(), value);
                 }
             };
@@ -364,7 +365,7 @@ fn configuration() -> impl Strategy<Value = Value> {
     )
 }
 
-/// The object with its lists in order, and without what is empty.
+/// Sorts all lists and removes empty objects.
 fn sorted(value: &Value) -> Value {
     match value {
         Value::Object(fields) => fields
@@ -384,40 +385,40 @@ fn sorted(value: &Value) -> Value {
 
 proptest! {
     #[test]
-    fn applying_again_changes_nothing(one in configuration(), two in configuration()) {
-        let mut world = World::new();
-        world.apply("one", &one, false).unwrap();
-        world.apply("two", &two, false).unwrap();
-        let (object, managed) = (world.object.clone(), world.managed.clone());
+    fn apply_is_idempotent(one in configuration(), two in configuration()) {
+        let mut fixture = Fixture::new();
+        fixture.apply("one", &one, false).unwrap();
+        fixture.apply("two", &two, false).unwrap();
+        let (object, managed) = (fixture.object.clone(), fixture.managed.clone());
         for (name, configuration) in [("one", &one), ("two", &two)] {
-            let empty = FieldSet::is_empty(&fields_of(&world.schema, configuration).unwrap());
-            prop_assert!(!world.apply(name, configuration, false).unwrap() || empty);
-            prop_assert_eq!(&world.object, &object);
-            prop_assert_eq!(world.managed.encode(), managed.encode());
+            let empty = FieldSet::is_empty(&fields_of(&fixture.schema, configuration).unwrap());
+            prop_assert!(!fixture.apply(name, configuration, false).unwrap() || empty);
+            prop_assert_eq!(&fixture.object, &object);
+            prop_assert_eq!(fixture.managed.encode(), managed.encode());
         }
     }
 
     #[test]
     fn the_order_of_appliers_does_not_matter(one in configuration(), two in configuration()) {
-        let (mut forth, mut back) = (World::new(), World::new());
-        forth.apply("one", &one, false).unwrap();
-        forth.apply("two", &two, false).unwrap();
-        back.apply("two", &two, false).unwrap();
-        back.apply("one", &one, false).unwrap();
-        prop_assert_eq!(sorted(&forth.object), sorted(&back.object));
-        prop_assert_eq!(forth.fields("one", Operation::Apply), back.fields("one", Operation::Apply));
+        let (mut forward, mut reversed) = (Fixture::new(), Fixture::new());
+        forward.apply("one", &one, false).unwrap();
+        forward.apply("two", &two, false).unwrap();
+        reversed.apply("two", &two, false).unwrap();
+        reversed.apply("one", &one, false).unwrap();
+        prop_assert_eq!(sorted(&forward.object), sorted(&reversed.object));
+        prop_assert_eq!(forward.fields("one", Operation::Apply), reversed.fields("one", Operation::Apply));
     }
 
     #[test]
-    fn what_its_only_owner_leaves_out_is_gone(one in configuration(), two in configuration(), next in configuration()) {
-        let mut world = World::new();
-        world.apply("one", &one, false).unwrap();
-        world.apply("two", &two, false).unwrap();
-        world.apply("one", &next, false).unwrap();
-        let mut expected = World::new();
+    fn fields_omitted_by_their_sole_owner_are_removed(one in configuration(), two in configuration(), next in configuration()) {
+        let mut fixture = Fixture::new();
+        fixture.apply("one", &one, false).unwrap();
+        fixture.apply("two", &two, false).unwrap();
+        fixture.apply("one", &next, false).unwrap();
+        let mut expected = Fixture::new();
         expected.apply("two", &two, false).unwrap();
         expected.apply("one", &next, false).unwrap();
-        prop_assert_eq!(sorted(&world.object), sorted(&expected.object));
+        prop_assert_eq!(sorted(&fixture.object), sorted(&expected.object));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Who manages what after a write, and what server-side apply makes of an object.
+//! Implements server-side apply and updates field ownership after each write.
 //!
 //! Source: the Kubernetes documentation of server-side apply, KEP-555, and the behaviour of
 //! sigs.k8s.io/structured-merge-diff.
@@ -14,13 +14,13 @@ use crate::status::ApiError;
 use serde_json::{Value, json};
 use std::sync::LazyLock;
 
-/// Managers that update, per object; of more, the oldest become one.
+/// Maximum update entries per object; the oldest are merged beyond this.
 const MAX_UPDATERS: usize = 10;
 
-/// The manager of what an object was before someone first applied it.
+/// Manager that owns the fields of a previously untracked object.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
-/// Fields that nobody manages: they name the object, or the system sets them.
+/// Identity and server-set fields, which have no manager.
 static SYSTEM_FIELDS: LazyLock<FieldSet> = LazyLock::new(|| {
     let metadata = [
         "creationTimestamp",
@@ -34,73 +34,72 @@ static SYSTEM_FIELDS: LazyLock<FieldSet> = LazyLock::new(|| {
         "selfLink",
         "uid",
     ];
-    let below = metadata.iter().map(|name| vec![Element::field("metadata"), Element::field(name)]);
-    let whole = ["apiVersion", "kind", "metadata"].iter().map(|name| vec![Element::field(name)]);
-    below.chain(whole).collect()
+    let nested = metadata.iter().map(|name| vec![Element::field("metadata"), Element::field(name)]);
+    let top_level = ["apiVersion", "kind", "metadata"].iter().map(|name| vec![Element::field(name)]);
+    nested.chain(top_level).collect()
 });
 
-/// A write, as far as it matters to who manages what.
+/// The context of a write for field management.
 #[derive(Clone, Copy, Debug)]
 pub struct Write<'a> {
     /// The schema of the object.
     pub schema: &'a Schema,
-    /// Who writes.
+    /// The manager making the request.
     pub manager: &'a Manager,
     /// Fields that this write does not change, such as the status.
     pub ignored: &'a FieldSet,
-    /// Now, in RFC 3339.
+    /// Current time in RFC 3339 format.
     pub now: &'a str,
 }
 
-/// What [`Write::apply`] makes of an object.
+/// The result of [`Write::apply`].
 #[derive(Clone, Debug)]
 pub struct Applied {
     /// The object, before defaults.
     pub object: Value,
-    /// Who manages what of it.
+    /// The updated field ownership.
     pub managed: ManagedFields,
     /// Whether the configuration changes anything.
     pub changed: bool,
 }
 
-/// Why a configuration is not applied.
+/// An error from [`Write::apply`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ApplyError {
-    /// Others manage fields that it would change.
+    /// The configuration would change fields owned by other managers.
     Conflicts(Conflicts),
-    /// It is not of the kind's shape: where and why.
+    /// The configuration does not match the schema. Holds the path and cause.
     Configuration(String),
 }
 
-/// Others' fields, by manager.
+/// Conflicting fields, grouped by manager.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflicts(Vec<Entry>);
 
 impl Write<'_> {
-    /// Who manages what after an update from `old` to `new`.
+    /// Returns the field ownership after an update from `old` to `new`.
     #[must_use]
     pub fn update(&self, old: &Value, new: &Value, mut managed: ManagedFields) -> ManagedFields {
         let Comparison { added, removed, modified } = compare(self.schema, old, new);
         let set = modified.union(added);
         managed.change_others(self.manager, |fields| fields.difference(&set).difference(&removed));
-        let before = managed.of(self.manager).map(|entry| entry.fields.clone());
-        let taken = self.manageable(set);
-        let mine = before.map(|fields| fields.difference(&removed)).unwrap_or_default();
-        if !taken.is_empty() {
-            managed.set(self.manager, mine.union(taken), self.now);
-        } else if let Some(entry) = managed.of(self.manager) {
+        let before = managed.entry(self.manager).map(|entry| entry.fields.clone());
+        let acquired = self.manageable(set);
+        let retained = before.map(|fields| fields.difference(&removed)).unwrap_or_default();
+        if !acquired.is_empty() {
+            managed.set(self.manager, retained.union(acquired), self.now);
+        } else if let Some(entry) = managed.entry(self.manager) {
             let time = entry.time.clone().unwrap_or_default();
-            managed.set(self.manager, mine, &time);
+            managed.set(self.manager, retained, &time);
         }
-        managed.tidy(MAX_UPDATERS);
+        managed.compact(MAX_UPDATERS);
         managed
     }
 
-    /// Puts a configuration over an object.
+    /// Applies `configuration` to `live`.
     ///
     /// # Errors
-    /// When others manage fields that it would change, unless `force` takes them; when it is not of the
-    /// kind's shape.
+    /// Fails if the configuration does not match the schema, or conflicts with another manager and `force` is false.
     pub fn apply(
         &self,
         live: &Value,
@@ -120,9 +119,9 @@ impl Write<'_> {
         }
         let merged = merge(schema, live, configuration).map_err(ApplyError::Configuration)?;
         let applied = fields_of(schema, configuration).map_err(ApplyError::Configuration)?;
-        let last = managed.of(self.manager).cloned();
+        let last = managed.entry(self.manager).cloned();
         let time = last.as_ref().and_then(|entry| entry.time.clone());
-        // With what nobody manages: the name holds the metadata when nothing else in it is applied any more.
+        // Include system fields while pruning: `name` keeps `metadata` alive if nothing else in it is applied.
         managed.set(self.manager, applied.clone().recursive_difference(self.ignored), self.now);
         let object = match &last {
             Some(last) => prune(schema, merged, &managed, &last.fields).map_err(ApplyError::Configuration)?,
@@ -133,7 +132,7 @@ impl Write<'_> {
         let changes = compare(schema, live, &object);
         let same = changes.is_same();
         let Comparison { added, removed, modified } = changes;
-        // Exported manifests have a status, which is not theirs to apply.
+        // Exported manifests include `status`, which must not cause conflicts.
         let set = modified.union(added).recursive_difference(self.ignored);
         let removed = removed.recursive_difference(self.ignored);
         let conflicts = self.conflicts(&managed, &set);
@@ -145,7 +144,7 @@ impl Write<'_> {
         if let (true, Some(time)) = (same, time) {
             managed.set(self.manager, fields, &time);
         }
-        managed.tidy(MAX_UPDATERS);
+        managed.compact(MAX_UPDATERS);
         Ok(Applied { object, managed, changed: !same })
     }
 
@@ -153,9 +152,9 @@ impl Write<'_> {
         fields.difference(&SYSTEM_FIELDS).recursive_difference(self.ignored)
     }
 
-    /// What others manage of the fields that a write sets.
+    /// Returns the fields in `set` that other managers own.
     fn conflicts(&self, managed: &ManagedFields, set: &FieldSet) -> Conflicts {
-        let others = managed.entries().iter().filter(|entry| managed.of(self.manager) != Some(entry));
+        let others = managed.entries().iter().filter(|entry| managed.entry(self.manager) != Some(entry));
         let conflicts = others.filter_map(|entry| {
             let fields = entry.fields.intersection(set);
             (!fields.is_empty()).then(|| Entry { fields, ..entry.clone() })
@@ -164,21 +163,21 @@ impl Write<'_> {
     }
 }
 
-/// Takes out what the applier applied last time and does not any more, unless others manage it too.
+/// Removes previously applied fields that the applier now omits, unless another manager owns them.
 fn prune(schema: &Schema, merged: Value, managed: &ManagedFields, last: &FieldSet) -> Result<Value, String> {
     if last.is_empty() {
         return Ok(merged);
     }
-    let complete = |set: &FieldSet| with_named_parents(Some(schema), set);
+    let with_parents = |set: &FieldSet| with_named_parents(Some(schema), set);
     let without = |fields: &FieldSet| remove(Some(schema), &merged, fields).unwrap_or_else(|| json!({}));
-    let everything = complete(&fields_of(schema, &merged)?);
-    let last = complete(last);
+    let everything = with_parents(&fields_of(schema, &merged)?);
+    let last = with_parents(last);
     let owned = managed.entries().iter().fold(FieldSet::default(), |all, entry| all.union(entry.fields.clone()));
-    let pruned = complete(&fields_of(schema, &without(&last))?);
-    // What someone manages stays, with what is below it.
-    let pruned = without(&everything.clone().difference(&pruned.union(complete(&owned))));
-    // And so does what was never the applier's.
-    let pruned = complete(&fields_of(schema, &pruned)?);
+    let pruned = with_parents(&fields_of(schema, &without(&last))?);
+    // Keep owned fields and their descendants.
+    let pruned = without(&everything.clone().difference(&pruned.union(with_parents(&owned))));
+    // Keep fields that the applier never owned.
+    let pruned = with_parents(&fields_of(schema, &pruned)?);
     Ok(without(&everything.difference(&pruned).intersection(&last)))
 }
 
@@ -193,7 +192,7 @@ impl Conflicts {
         Self(left.collect())
     }
 
-    /// Whether there are none.
+    /// Whether there are no conflicts.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -205,30 +204,30 @@ impl From<Conflicts> for ApiError {
     fn from(conflicts: Conflicts) -> Self {
         let mut all: Vec<(String, Vec<String>)> = Vec::new();
         for entry in &conflicts.0 {
-            let who = entry.manager.describe();
-            all.push((who, entry.fields.paths().iter().map(|path| path_text(path)).collect()));
+            let manager = entry.manager.describe();
+            all.push((manager, entry.fields.paths().iter().map(|path| path_text(path)).collect()));
         }
         all.sort();
         let count: usize = all.iter().map(|(_, paths)| paths.len()).sum();
         let message = match &all[..] {
-            [(who, paths)] if paths.len() == 1 => {
-                format!("Apply failed with 1 conflict: conflict with {who}: {}", paths.concat())
+            [(manager, paths)] if paths.len() == 1 => {
+                format!("Apply failed with 1 conflict: conflict with {manager}: {}", paths.concat())
             }
             all => {
-                let lines = all.iter().flat_map(|(who, paths)| {
+                let lines = all.iter().flat_map(|(manager, paths)| {
                     let paths = paths.iter().map(|path| format!("- {path}"));
-                    std::iter::once(format!("conflicts with {who}:")).chain(paths)
+                    std::iter::once(format!("conflicts with {manager}:")).chain(paths)
                 });
                 format!("Apply failed with {count} conflicts: {}", lines.collect::<Vec<_>>().join("\n"))
             }
         };
         let causes: Vec<Value> = all
             .iter()
-            .flat_map(|(who, paths)| {
+            .flat_map(|(manager, paths)| {
                 paths.iter().map(move |path| {
                     json!({
                         "reason": "FieldManagerConflict",
-                        "message": format!("conflict with {who}"),
+                        "message": format!("conflict with {manager}"),
                         "field": path,
                     })
                 })

@@ -9,24 +9,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 const INT_OR_STRING: &str = "io.k8s.apimachinery.pkg.util.intstr.IntOrString";
-/// Where v3 documents keep types.
+/// Prefix of `$ref` targets in v3 documents.
 pub(super) const REFERENCE: &str = "#/components/schemas/";
 
 /// Named types.
 #[derive(Debug)]
 pub(super) struct Components {
     schemas: BTreeMap<String, Arc<Schema>>,
-    /// The kinds that a named type is.
+    /// The group-version-kinds of each component.
     kinds: BTreeMap<String, BTreeSet<GroupVersionKind>>,
 }
 
 impl Components {
     pub(super) fn collect<'a>(
-        given: &BTreeMap<String, Arc<Schema>>,
+        explicit: &BTreeMap<String, Arc<Schema>>,
         definitions: impl Iterator<Item = &'a Arc<ResourceDefinition>>,
     ) -> Self {
-        let mut collected = Self { schemas: given.clone(), kinds: BTreeMap::new() };
-        for schema in given.values() {
+        let mut collected = Self { schemas: explicit.clone(), kinds: BTreeMap::new() };
+        for schema in explicit.values() {
             collected.add_inner(schema);
         }
         for definition in definitions {
@@ -60,19 +60,19 @@ impl Components {
         self.schemas.contains_key(name) || meta::component(name).is_some()
     }
 
-    /// The types named in `wanted` and all they refer to, in v3 form. `group_versions` are those
-    /// of the document, for the types that exist in every group.
+    /// Renders the components in `roots` and their transitive references in v3 form. `definitions` supplies the
+    /// group-versions for types that exist in every group.
     pub(super) fn closure(
         &self,
-        wanted: BTreeSet<String>,
+        roots: BTreeSet<String>,
         definitions: &[&Arc<ResourceDefinition>],
     ) -> Map<String, Value> {
-        let mut written = Map::new();
-        let mut pending: Vec<String> = wanted.into_iter().collect();
+        let mut rendered = Map::new();
+        let mut pending: Vec<String> = roots.into_iter().collect();
         let lists: BTreeMap<String, &Arc<ResourceDefinition>> =
             definitions.iter().map(|definition| (format!("{}List", component_name(definition)), *definition)).collect();
         while let Some(name) = pending.pop() {
-            if written.contains_key(&name) {
+            if rendered.contains_key(&name) {
                 continue;
             }
             let value = match (lists.get(&name), self.schemas.get(&name)) {
@@ -82,12 +82,12 @@ impl Components {
                     .map_or_else(|| json!({"type": "object"}), |value| with_every_group(value, definitions)),
             };
             collect_references(&value, &mut pending);
-            written.insert(name, value);
+            rendered.insert(name, value);
         }
-        written
+        rendered
     }
 
-    /// The body of a named type.
+    /// Renders a named component.
     fn component(&self, name: &str, schema: &Schema) -> Value {
         let mut value = match name {
             QUANTITY => json!({"oneOf": [{"type": "string"}, {"type": "number"}]}),
@@ -95,22 +95,21 @@ impl Components {
             _ => self.inline(schema, !name.starts_with("io.k8s.")),
         };
         if let Value::Object(fields) = &mut value {
-            // What a field says of its own use of the type is not the type's.
+            // A default belongs to the referring field, not to the type.
             fields.remove("default");
             if !schema.description.is_empty() {
                 fields.insert("description".into(), schema.description.clone().into());
             }
             if let Some(kinds) = self.kinds.get(name) {
-                self.complete_kind(fields, !name.starts_with("io.k8s."));
+                self.add_standard_fields(fields, !name.starts_with("io.k8s."));
                 fields.insert("x-kubernetes-group-version-kind".into(), kinds.iter().map(gvk_json).collect());
             }
         }
         value
     }
 
-    /// Every kind has `apiVersion`, `kind` and `metadata`, whether its schema says so or not; a custom
-    /// one's are described as those of any other.
-    fn complete_kind(&self, fields: &mut Map<String, Value>, custom: bool) {
+    /// Adds `apiVersion`, `kind` and `metadata` if missing. Custom resources always get the standard descriptions.
+    fn add_standard_fields(&self, fields: &mut Map<String, Value>, custom: bool) {
         let properties = fields.entry("properties").or_insert_with(|| json!({}));
         if let Value::Object(properties) = properties {
             for (name, description) in [("apiVersion", meta::API_VERSION_DESCRIPTION), ("kind", meta::KIND_DESCRIPTION)]
@@ -137,25 +136,25 @@ impl Components {
         }
     }
 
-    /// A use of a schema: a reference, with what is particular to this use, or the schema itself.
-    fn usage(&self, schema: &Schema, custom: bool) -> Value {
+    /// Renders a reference with field-specific attributes, or an inline schema for an unnamed type.
+    fn reference_or_inline(&self, schema: &Schema, custom: bool) -> Value {
         let Some(name) = &schema.component else { return self.inline(schema, custom) };
-        let mut own = Map::new();
+        let mut attributes = Map::new();
         let described = self.schemas.get(name).is_some_and(|component| component.description == schema.description);
         if !schema.description.is_empty() && !described {
-            own.insert("description".into(), schema.description.clone().into());
+            attributes.insert("description".into(), schema.description.clone().into());
         }
         if let Some(default) = &schema.default {
-            own.insert("default".into(), default.clone());
+            attributes.insert("default".into(), default.clone());
         } else if schema.is_struct {
-            own.insert("default".into(), json!({}));
+            attributes.insert("default".into(), json!({}));
         }
-        insert_merge_facts(&mut own, schema);
-        if own.is_empty() {
+        insert_merge_extensions(&mut attributes, schema);
+        if attributes.is_empty() {
             return reference(name);
         }
-        own.insert("allOf".into(), json!([reference(name)]));
-        Value::Object(own)
+        attributes.insert("allOf".into(), json!([reference(name)]));
+        Value::Object(attributes)
     }
 
     fn inline(&self, schema: &Schema, custom: bool) -> Value {
@@ -169,15 +168,18 @@ impl Components {
         text("format", &schema.format);
         text("description", &schema.description);
         if !schema.properties.is_empty() {
-            let properties: Map<_, _> =
-                schema.properties.iter().map(|(name, field)| (name.clone(), self.usage(field, custom))).collect();
+            let properties: Map<_, _> = schema
+                .properties
+                .iter()
+                .map(|(name, field)| (name.clone(), self.reference_or_inline(field, custom)))
+                .collect();
             out.insert("properties".into(), properties.into());
         }
         if let Some(values) = &schema.additional_properties {
-            out.insert("additionalProperties".into(), self.usage(values, custom));
+            out.insert("additionalProperties".into(), self.reference_or_inline(values, custom));
         }
         if let Some(items) = &schema.items {
-            out.insert("items".into(), self.usage(items, custom));
+            out.insert("items".into(), self.reference_or_inline(items, custom));
         }
         if !schema.required.is_empty() {
             out.insert("required".into(), schema.required.clone().into());
@@ -195,7 +197,7 @@ impl Components {
         };
         flag("nullable", schema.nullable);
         flag("x-kubernetes-int-or-string", schema.int_or_string);
-        // Built-in types leave this unsaid.
+        // Upstream omits this extension for built-in types.
         flag("x-kubernetes-preserve-unknown-fields", custom && schema.preserve_unknown_fields);
         if schema.map_atomic {
             out.insert("x-kubernetes-map-type".into(), "atomic".into());
@@ -203,7 +205,7 @@ impl Components {
         if let Some(constraints) = &schema.constraints {
             self.insert_constraints(&mut out, constraints);
         }
-        insert_merge_facts(&mut out, schema);
+        insert_merge_extensions(&mut out, schema);
         Value::Object(out)
     }
 }
@@ -217,37 +219,38 @@ impl Components {
                 out.insert(key.into(), value);
             }
         };
-        let of = constraints;
-        insert("title", (!of.title.is_empty()).then(|| of.title.clone().into()));
-        insert("minimum", of.minimum.map(number));
-        insert("exclusiveMinimum", of.exclusive_minimum.then(|| true.into()));
-        insert("maximum", of.maximum.map(number));
-        insert("exclusiveMaximum", of.exclusive_maximum.then(|| true.into()));
-        insert("multipleOf", of.multiple_of.map(number));
-        insert("pattern", of.pattern.as_ref().map(|pattern| pattern.as_str().into()));
+        insert("title", (!constraints.title.is_empty()).then(|| constraints.title.clone().into()));
+        insert("minimum", constraints.minimum.map(number));
+        insert("exclusiveMinimum", constraints.exclusive_minimum.then(|| true.into()));
+        insert("maximum", constraints.maximum.map(number));
+        insert("exclusiveMaximum", constraints.exclusive_maximum.then(|| true.into()));
+        insert("multipleOf", constraints.multiple_of.map(number));
+        insert("pattern", constraints.pattern.as_ref().map(|pattern| pattern.as_str().into()));
         for (key, count) in [
-            ("minLength", of.min_length),
-            ("maxLength", of.max_length),
-            ("minItems", of.min_items),
-            ("maxItems", of.max_items),
-            ("minProperties", of.min_properties),
-            ("maxProperties", of.max_properties),
+            ("minLength", constraints.min_length),
+            ("maxLength", constraints.max_length),
+            ("minItems", constraints.min_items),
+            ("maxItems", constraints.max_items),
+            ("minProperties", constraints.min_properties),
+            ("maxProperties", constraints.max_properties),
         ] {
             insert(key, count.map(Value::from));
         }
-        for (key, schemas) in [("allOf", &of.all_of), ("anyOf", &of.any_of), ("oneOf", &of.one_of)] {
+        for (key, schemas) in
+            [("allOf", &constraints.all_of), ("anyOf", &constraints.any_of), ("oneOf", &constraints.one_of)]
+        {
             insert(key, (!schemas.is_empty()).then(|| alternatives(schemas)));
         }
-        insert("not", of.not.as_ref().map(|schema| self.inline(schema, true)));
-        insert("x-kubernetes-embedded-resource", of.embedded_resource.then(|| true.into()));
+        insert("not", constraints.not.as_ref().map(|schema| self.inline(schema, true)));
+        insert("x-kubernetes-embedded-resource", constraints.embedded_resource.then(|| true.into()));
         insert(
             "x-kubernetes-validations",
-            (!of.rules.is_empty()).then(|| of.rules.iter().map(Rule::to_value).collect()),
+            (!constraints.rules.is_empty()).then(|| constraints.rules.iter().map(Rule::to_value).collect()),
         );
     }
 }
 
-fn insert_merge_facts(out: &mut Map<String, Value>, schema: &Schema) {
+fn insert_merge_extensions(out: &mut Map<String, Value>, schema: &Schema) {
     if let Some(list_type) = schema.list_type {
         let name = match list_type {
             ListType::Atomic => "atomic",
@@ -268,8 +271,7 @@ fn insert_merge_facts(out: &mut Map<String, Value>, schema: &Schema) {
     }
 }
 
-/// The name of a kind's type; a kind without one is named as custom resources are,
-/// `com.example.v1.Kind`.
+/// Returns the kind's component name. Custom resources use the form `com.example.v1.Kind`.
 pub(super) fn component_name(definition: &ResourceDefinition) -> String {
     if let Some(name) = &definition.schema.component {
         return name.clone();

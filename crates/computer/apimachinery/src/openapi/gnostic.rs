@@ -1,33 +1,33 @@
-//! The OpenAPI v2 document in protobuf, the only form in which kubectl asks for it.
+//! Encodes the OpenAPI v2 document as protobuf, the only encoding in which kubectl requests it.
 //!
-//! The messages are those of `OpenAPIv2.proto` of google/gnostic, as far as our documents use them. A
-//! table says which field of a message a JSON member is.
+//! Static tables map JSON members to the fields of google/gnostic's `OpenAPIv2.proto`. They cover only the members that
+//! our documents use.
 
 use crate::protobuf::wire::{put_bytes, put_double, put_nested, put_number};
 use serde_json::Value;
 
-/// What a JSON value becomes. A list becomes a repeated field, except in [`Type::Any`].
+/// The protobuf encoding of a JSON value. Arrays become repeated fields, except in [`Type::Any`].
 enum Type {
     Text,
     Number,
     Double,
     Bool,
-    /// Any JSON, as YAML, which it is.
+    /// Arbitrary JSON, stored in a YAML string field (JSON is valid YAML).
     Any,
     /// A list of any JSON.
-    Anys,
+    AnyList,
     Message(&'static Message),
     /// A message with the value in this field.
-    In(u32, &'static Type),
+    Wrapped(u32, &'static Type),
     /// A message with a repeated field of names (1) and values (2).
     Map(u32, &'static Type),
-    /// A parameter, whose message depends on where it is.
+    /// A parameter; the message type depends on its `in` member.
     Parameter,
-    /// `additionalProperties`: a schema or a truth value.
+    /// `additionalProperties`: a schema or a boolean.
     Additional,
 }
 
-/// The members of an object with their fields, and the field of its extensions.
+/// Maps JSON members to field numbers. `extensions` is the field for `x-*` members.
 struct Message {
     members: &'static [(&'static str, u32, Type)],
     extensions: u32,
@@ -56,17 +56,17 @@ static SCHEMA_FIELDS: Message = Message {
         ("maxProperties", 17, Type::Number),
         ("minProperties", 18, Type::Number),
         ("required", 19, TEXT),
-        ("enum", 20, Type::Anys),
+        ("enum", 20, Type::AnyList),
         ("additionalProperties", 21, Type::Additional),
-        ("type", 22, Type::In(1, &TEXT)),
-        ("items", 23, Type::In(1, &SCHEMA)),
+        ("type", 22, Type::Wrapped(1, &TEXT)),
+        ("items", 23, Type::Wrapped(1, &SCHEMA)),
         ("properties", 25, Type::Map(1, &SCHEMA)),
     ],
     extensions: 31,
 };
 const RESPONSE: Type = Type::Message(&RESPONSE_FIELDS);
 static RESPONSE_FIELDS: Message =
-    Message { members: &[("description", 1, TEXT), ("schema", 2, Type::In(1, &SCHEMA))], extensions: 5 };
+    Message { members: &[("description", 1, TEXT), ("schema", 2, Type::Wrapped(1, &SCHEMA))], extensions: 5 };
 const OPERATION: Type = Type::Message(&OPERATION_FIELDS);
 static OPERATION_FIELDS: Message = Message {
     members: &[
@@ -77,7 +77,7 @@ static OPERATION_FIELDS: Message = Message {
         ("produces", 6, TEXT),
         ("consumes", 7, TEXT),
         ("parameters", 8, Type::Parameter),
-        ("responses", 9, Type::Map(1, &Type::In(1, &RESPONSE))),
+        ("responses", 9, Type::Map(1, &Type::Wrapped(1, &RESPONSE))),
         ("schemes", 10, TEXT),
         ("deprecated", 11, Type::Bool),
     ],
@@ -118,7 +118,7 @@ static QUERY: Message = Message {
     ],
     extensions: 23,
 };
-static VARIABLE: Message = Message {
+static PATH_PARAMETER: Message = Message {
     members: &[
         ("required", 1, Type::Bool),
         ("in", 2, TEXT),
@@ -147,8 +147,8 @@ static DOCUMENT: Message = Message {
         ),
         ("paths", 8, Type::Map(2, &PATH)),
         ("definitions", 9, Type::Map(1, &SCHEMA)),
-        ("security", 12, Type::Map(1, &Type::In(1, &TEXT))),
-        ("securityDefinitions", 13, Type::Map(1, &Type::In(2, &API_KEY))),
+        ("security", 12, Type::Map(1, &Type::Wrapped(1, &TEXT))),
+        ("securityDefinitions", 13, Type::Map(1, &Type::Wrapped(2, &API_KEY))),
     ],
     extensions: 16,
 };
@@ -178,8 +178,8 @@ fn message(out: &mut Vec<u8>, message: &Message, value: &Value) {
 fn put(out: &mut Vec<u8>, field: u32, type_: &Type, value: &Value) {
     match (type_, value) {
         (Type::Any, value) => put_nested(out, field, |out| put_bytes(out, 2, value.to_string().as_bytes())),
-        (Type::Anys, Value::Array(values)) => values.iter().for_each(|value| put(out, field, &Type::Any, value)),
-        (Type::In(inner, type_), value) => put_nested(out, field, |out| put(out, *inner, type_, value)),
+        (Type::AnyList, Value::Array(values)) => values.iter().for_each(|value| put(out, field, &Type::Any, value)),
+        (Type::Wrapped(inner, type_), value) => put_nested(out, field, |out| put(out, *inner, type_, value)),
         (type_, Value::Array(values)) => values.iter().for_each(|value| put(out, field, type_, value)),
         (Type::Text, Value::String(text)) => put_bytes(out, field, text.as_bytes()),
         (Type::Bool, Value::Bool(value)) => put_number(out, field, u64::from(*value)),
@@ -205,7 +205,7 @@ fn put(out: &mut Vec<u8>, field: u32, type_: &Type, value: &Value) {
 fn parameter(out: &mut Vec<u8>, value: &Value) {
     put_nested(out, 1, |out| match value["in"].as_str() {
         Some("body") => put_nested(out, 1, |out| message(out, &BODY, value)),
-        Some("path") => put_nested(out, 2, |out| put_nested(out, 4, |out| message(out, &VARIABLE, value))),
+        Some("path") => put_nested(out, 2, |out| put_nested(out, 4, |out| message(out, &PATH_PARAMETER, value))),
         _ => put_nested(out, 2, |out| put_nested(out, 3, |out| message(out, &QUERY, value))),
     });
 }

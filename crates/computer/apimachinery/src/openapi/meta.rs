@@ -1,4 +1,4 @@
-//! The types of the API machinery that every group refers to.
+//! OpenAPI schemas of the `meta/v1` types and `Scale`, which all API groups share.
 
 use super::components::reference;
 pub(super) use crate::schema::OBJECT_META;
@@ -14,17 +14,17 @@ pub(super) const SCALE: &str = "io.k8s.api.autoscaling.v1.Scale";
 const RAW_EXTENSION: &str = "io.k8s.apimachinery.pkg.runtime.RawExtension";
 
 pub(super) const API_VERSION_DESCRIPTION: &str = "The version of the schema that this object follows.";
-pub(super) const METADATA_DESCRIPTION: &str = "The name, the labels and what else every object has.";
+pub(super) const METADATA_DESCRIPTION: &str = "Standard object metadata, such as the name and labels.";
 pub(super) const KIND_DESCRIPTION: &str = "The kind of this object, in CamelCase. It cannot be changed.";
 
-/// A type of the API machinery, in v3 form.
+/// Returns the v3 schema of a shared type.
 pub(super) fn component(name: &str) -> Option<Value> {
-    let own = |name: &str| reference(&format!("{META}{name}"));
+    let meta_ref = |name: &str| reference(&format!("{META}{name}"));
     let value = match name {
         LIST_META => object(
             "Metadata of a list.",
             &json!({
-                "continue": text("Given when the list is not complete: pass it as `continue` to get the rest."),
+                "continue": text("Set if more items are available. Pass it as `continue` to fetch the next page."),
                 "remainingItemCount": {"type": "integer", "format": "int64", "description": "How many items follow in the rest of the list."},
                 "resourceVersion": text("The version of the list, from which a watch can start."),
                 "selfLink": text("No longer set."),
@@ -35,22 +35,22 @@ pub(super) fn component(name: &str) -> Option<Value> {
             "Status",
             json!({
                 "status": text("`Success` or `Failure`."),
-                "message": text("What happened, for people."),
-                "reason": text("What happened, for machines."),
+                "message": text("Human-readable description of the result."),
+                "reason": text("Machine-readable reason for the failure."),
                 "code": {"type": "integer", "format": "int32", "description": "HTTP status code."},
-                "details": {"allOf": [own("StatusDetails")], "description": "More about the reason."},
-                "metadata": {"allOf": [own("ListMeta")], "default": {}},
+                "details": {"allOf": [meta_ref("StatusDetails")], "description": "Additional data for the reason."},
+                "metadata": {"allOf": [meta_ref("ListMeta")], "default": {}},
             }),
         ),
         _ => match name.strip_prefix(META) {
             Some("StatusDetails") => object(
-                "More about a Status.",
+                "Additional data about a Status.",
                 &json!({
-                    "causes": {"type": "array", "items": own("StatusCause"), "x-kubernetes-list-type": "atomic", "description": "What is wrong, one by one."},
+                    "causes": {"type": "array", "items": meta_ref("StatusCause"), "x-kubernetes-list-type": "atomic", "description": "The individual causes of the failure."},
                     "group": text("Group of the resource."),
                     "kind": text("Kind of the resource."),
                     "name": text("Name of the resource."),
-                    "retryAfterSeconds": {"type": "integer", "format": "int32", "description": "When to try again."},
+                    "retryAfterSeconds": {"type": "integer", "format": "int32", "description": "Seconds to wait before retrying."},
                     "uid": text("UID of the resource."),
                 }),
             ),
@@ -58,23 +58,23 @@ pub(super) fn component(name: &str) -> Option<Value> {
                 "One cause of a failure.",
                 &json!({
                     "field": text("The field that caused it, such as `items[0].name`."),
-                    "message": text("The cause, for people."),
-                    "reason": text("The cause, for machines."),
+                    "message": text("Human-readable description of the cause."),
+                    "reason": text("Machine-readable type of the cause."),
                 }),
             ),
             Some("DeleteOptions") => kind(
-                "How to delete an object.",
+                "Options for deleting an object.",
                 "DeleteOptions",
                 json!({
-                    "dryRun": {"type": "array", "items": {"type": "string"}, "x-kubernetes-list-type": "atomic", "description": "`All`: check, but change nothing."},
-                    "gracePeriodSeconds": {"type": "integer", "format": "int64", "description": "Time to stop in. Zero deletes at once."},
+                    "dryRun": {"type": "array", "items": {"type": "string"}, "x-kubernetes-list-type": "atomic", "description": "`All` validates the request without persisting it."},
+                    "gracePeriodSeconds": {"type": "integer", "format": "int64", "description": "Seconds allowed for graceful termination. Zero deletes immediately."},
                     "orphanDependents": {"type": "boolean", "description": "Deprecated: use propagationPolicy."},
-                    "preconditions": {"allOf": [own("Preconditions")], "description": "What must hold for the delete to happen."},
-                    "propagationPolicy": text("`Orphan`, `Background` or `Foreground`: what becomes of dependents."),
+                    "preconditions": {"allOf": [meta_ref("Preconditions")], "description": "Conditions that must hold for the deletion to proceed."},
+                    "propagationPolicy": text("How dependents are garbage collected: `Orphan`, `Background` or `Foreground`."),
                 }),
             ),
             Some("Preconditions") => object(
-                "What must hold before an object is deleted.",
+                "Conditions that must hold before an object is deleted.",
                 &json!({"resourceVersion": text("The version to delete."), "uid": text("The UID to delete.")}),
             ),
             Some("Patch") => {
@@ -108,15 +108,15 @@ pub(super) fn component(name: &str) -> Option<Value> {
                     value
                 }
                 "io.k8s.api.autoscaling.v1.ScaleSpec" => object(
-                    "Replicas that are wanted.",
-                    &json!({"replicas": {"type": "integer", "format": "int32", "description": "Wanted number."}}),
+                    "The desired scale.",
+                    &json!({"replicas": {"type": "integer", "format": "int32", "description": "Desired number of replicas."}}),
                 ),
                 "io.k8s.api.autoscaling.v1.ScaleStatus" => {
                     let fields = json!({
-                        "replicas": {"type": "integer", "format": "int32", "default": 0, "description": "Actual number."},
+                        "replicas": {"type": "integer", "format": "int32", "default": 0, "description": "Observed number of replicas."},
                         "selector": text("Label selector of the replicas, as a string."),
                     });
-                    let mut value = object("Replicas that there are.", &fields);
+                    let mut value = object("The observed scale.", &fields);
                     value["required"] = json!(["replicas"]);
                     value
                 }

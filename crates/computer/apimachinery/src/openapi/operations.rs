@@ -1,30 +1,31 @@
-//! Operations, apart from the two ways of writing them down.
+//! A model of API operations, shared by the OpenAPI v2 and v3 generators.
 
 use crate::definition::GroupVersionKind;
 
 /// A query parameter: name, OpenAPI type, description.
 pub(super) type Parameter = (&'static str, &'static str, &'static str);
 
-pub(super) const PRETTY: Parameter = ("pretty", "string", "If 'true', the answer is indented.");
-const DRY_RUN: Parameter = ("dryRun", "string", "'All': check, but change nothing.");
-const FIELD_MANAGER: Parameter = ("fieldManager", "string", "Name of who makes the change.");
+pub(super) const PRETTY: Parameter = ("pretty", "string", "If 'true', the response is indented.");
+const DRY_RUN: Parameter = ("dryRun", "string", "'All' validates the request without persisting it.");
+const FIELD_MANAGER: Parameter = ("fieldManager", "string", "Name of the client making the change.");
 const FIELD_VALIDATION: Parameter =
-    ("fieldValidation", "string", "What unknown and duplicate fields lead to: 'Ignore', 'Warn' or 'Strict'.");
-const GRACE: Parameter = ("gracePeriodSeconds", "integer", "Time to stop in. Zero deletes at once.");
+    ("fieldValidation", "string", "How to handle unknown and duplicate fields: 'Ignore', 'Warn' or 'Strict'.");
+const GRACE: Parameter =
+    ("gracePeriodSeconds", "integer", "Seconds allowed for graceful termination. Zero deletes immediately.");
 const ORPHAN: Parameter = ("orphanDependents", "boolean", "Deprecated: use propagationPolicy.");
 const PROPAGATION: Parameter = ("propagationPolicy", "string", "'Orphan', 'Background' or 'Foreground'.");
 const SELECTION: [Parameter; 8] = [
-    ("continue", "string", "Where to go on, from the list before."),
+    ("continue", "string", "Pagination token from the previous response."),
     ("fieldSelector", "string", "Restricts the objects by their fields."),
     ("labelSelector", "string", "Restricts the objects by their labels."),
-    ("limit", "integer", "Most objects to return at once."),
+    ("limit", "integer", "Maximum number of objects per page."),
     ("resourceVersion", "string", "The version to read at."),
     ("resourceVersionMatch", "string", "How resourceVersion is applied: 'Exact' or 'NotOlderThan'."),
-    ("sendInitialEvents", "boolean", "Whether a watch starts with the objects that there are."),
-    ("timeoutSeconds", "integer", "How long the call may last."),
+    ("sendInitialEvents", "boolean", "Whether a watch starts with events for existing objects."),
+    ("timeoutSeconds", "integer", "Request timeout in seconds."),
 ];
 
-/// What an operation does, which decides its parameters.
+/// The type of an operation, which determines its parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Get,
@@ -67,7 +68,7 @@ impl Action {
                 DRY_RUN,
                 FIELD_MANAGER,
                 FIELD_VALIDATION,
-                ("force", "boolean", "Takes over fields of others when applying."),
+                ("force", "boolean", "Takes ownership of conflicting fields in an apply request."),
             ],
             Self::Delete => vec![DRY_RUN, GRACE, ORPHAN, PROPAGATION],
             Self::DeleteCollection => {
@@ -78,7 +79,7 @@ impl Action {
         }
     }
 
-    /// HTTP status codes of success.
+    /// HTTP status codes of a successful response.
     pub(super) fn codes(self) -> &'static [(&'static str, &'static str)] {
         match self {
             Self::Post => &[("200", "OK"), ("201", "Created"), ("202", "Accepted")],
@@ -89,14 +90,13 @@ impl Action {
     }
 }
 
-/// What a request carries.
+/// A request body.
 #[derive(Clone, Debug)]
 pub(super) struct Body {
     /// Name of the type.
     pub(super) component: String,
-    /// Media types; `*/*` where any is taken for JSON.
+    /// Accepted media types; `*/*` if any type is parsed as JSON.
     pub(super) consumes: Vec<&'static str>,
-    /// Whether it must be there.
     pub(super) required: bool,
 }
 
@@ -111,8 +111,8 @@ pub(super) struct Operation {
     pub(super) tag: String,
     pub(super) description: String,
     pub(super) body: Option<Body>,
-    /// Name of the type of the answer; text without one.
-    pub(super) answer: Option<String>,
+    /// Component name of the response; `None` for plain text.
+    pub(super) response: Option<String>,
     pub(super) produces: Vec<&'static str>,
 }
 

@@ -9,23 +9,23 @@ const JSON: &str = "application/json";
 
 /// Every path of a kind.
 pub(super) fn paths(components: &Components, definition: &ResourceDefinition) -> Vec<Path> {
-    let writer = Writer::new(components, definition);
-    let mut paths = writer.collection();
-    paths.push(writer.item());
+    let builder = PathBuilder::new(components, definition);
+    let mut paths = builder.collection();
+    paths.push(builder.item());
     if definition.subresources.status {
-        paths.push(writer.object_subresource("status", &definition.gvk, component_name(definition)));
+        paths.push(builder.object_subresource("status", &definition.gvk, component_name(definition)));
     }
     if definition.subresources.scale.is_some() {
         let scale = GroupVersionKind { group: "autoscaling".into(), version: "v1".into(), kind: "Scale".into() };
-        paths.push(writer.object_subresource("scale", &scale, meta::SCALE.to_owned()));
+        paths.push(builder.object_subresource("scale", &scale, meta::SCALE.to_owned()));
     }
-    paths.extend(definition.subresources.connect.iter().map(|subresource| writer.connect(subresource)));
-    // Kinds that can only be created (reviews) have no item.
+    paths.extend(definition.subresources.connect.iter().map(|subresource| builder.connect(subresource)));
+    // Create-only kinds such as TokenReview have no per-object path.
     paths.retain(|path| !path.operations.is_empty());
     paths
 }
 
-struct Writer<'a> {
+struct PathBuilder<'a> {
     components: &'a Components,
     definition: &'a ResourceDefinition,
     component: String,
@@ -37,11 +37,11 @@ struct Writer<'a> {
     group_id: String,
     /// `apps_v1`
     tag: String,
-    /// `Namespaced` or nothing.
+    /// `Namespaced`, or empty for cluster-scoped kinds.
     scope: &'static str,
 }
 
-impl<'a> Writer<'a> {
+impl<'a> PathBuilder<'a> {
     fn new(components: &'a Components, definition: &'a ResourceDefinition) -> Self {
         let gvk = &definition.gvk;
         let root = format!("/{}", index_path(gvk));
@@ -79,7 +79,7 @@ impl<'a> Writer<'a> {
         &self.definition.gvk.kind
     }
 
-    /// The list of one namespace (or of the cluster), and that of all namespaces.
+    /// Returns the collection path and, for namespaced kinds, the all-namespaces path.
     fn collection(&self) -> Vec<Path> {
         let kind = self.kind();
         let mut operations = Vec::new();
@@ -190,8 +190,8 @@ impl<'a> Writer<'a> {
         Path { path: format!("{}/{{name}}/{name}", self.plural), parameters, operations }
     }
 
-    /// `readAppsV1NamespacedDeploymentScale`; `{}` in the verb takes the group's place:
-    /// `connectCoreV1GetNamespacedPodExec`.
+    /// Builds an operation ID such as `readAppsV1NamespacedDeploymentScale`. A `{}` in `verb` marks the position of the
+    /// group, as in `connectCoreV1GetNamespacedPodExec`.
     fn subresource_id(&self, verb: &str, name: &str) -> String {
         let rest = format!("{}{}{}", self.scope, self.kind(), capitalized(name));
         match verb.split_once("{}") {
@@ -200,7 +200,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// The type of a kind: the definition's own, or Kubernetes' by name.
+    /// Returns the component name of a subresource's kind.
     fn component_of(&self, gvk: &GroupVersionKind) -> String {
         if *gvk == self.definition.gvk {
             return self.component.clone();
@@ -236,7 +236,7 @@ impl<'a> Writer<'a> {
         operation
     }
 
-    fn operation(&self, method: &'static str, action: Action, id: String, answer: Option<String>) -> Operation {
+    fn operation(&self, method: &'static str, action: Action, id: String, response: Option<String>) -> Operation {
         let kind = self.kind();
         let description = match action {
             Action::Get => format!("read the specified {kind}"),
@@ -256,7 +256,7 @@ impl<'a> Writer<'a> {
             tag: self.tag.clone(),
             description,
             body: None,
-            answer,
+            response,
             produces: vec![JSON],
         }
     }
@@ -268,10 +268,10 @@ fn delete_options() -> Body {
 
 /// Query parameters of the streaming subresources of Pods and of their log.
 fn connect_parameters(kind: &str) -> Vec<Parameter> {
-    let container = ("container", "string", "The container; may be left out when there is one.");
+    let container = ("container", "string", "Container name. Optional if the Pod has only one.");
     let streams = [
         ("stderr", "boolean", "Whether to send standard error."),
-        ("stdin", "boolean", "Whether to take standard input."),
+        ("stdin", "boolean", "Whether to attach standard input."),
         ("stdout", "boolean", "Whether to send standard output."),
         ("tty", "boolean", "Whether the command has a terminal."),
     ];
@@ -284,13 +284,13 @@ fn connect_parameters(kind: &str) -> Vec<Parameter> {
         "PodPortForwardOptions" => vec![("ports", "integer", "Ports to forward.")],
         "log" => vec![
             container,
-            ("follow", "boolean", "Whether to go on as the log grows."),
-            ("limitBytes", "integer", "Most bytes to return."),
+            ("follow", "boolean", "Whether to stream new log lines."),
+            ("limitBytes", "integer", "Maximum number of bytes to return."),
             ("previous", "boolean", "The log of the container's previous run."),
-            ("sinceSeconds", "integer", "Only what is younger."),
-            ("sinceTime", "string", "Only what is younger."),
-            ("tailLines", "integer", "Only the last lines."),
-            ("timestamps", "boolean", "Whether lines start with their time."),
+            ("sinceSeconds", "integer", "Returns only lines from the last N seconds."),
+            ("sinceTime", "string", "Returns only lines logged after this time."),
+            ("tailLines", "integer", "Number of lines to return from the end of the log."),
+            ("timestamps", "boolean", "Whether to prefix each line with a timestamp."),
         ],
         _ => Vec::new(),
     }

@@ -101,13 +101,13 @@ fn v3(path: &str) -> Value {
     serde_json::from_slice(&documents().v3(path).unwrap().json).unwrap()
 }
 
-/// Every reference must lead to a type.
+/// Asserts that every `$ref` resolves.
 fn check_references(value: &Value, root: &Value) {
     match value {
         Value::Object(fields) => {
             if let Some(Value::String(target)) = fields.get("$ref") {
                 let pointer = target.strip_prefix('#').unwrap();
-                assert!(root.pointer(pointer).is_some(), "{target} leads nowhere");
+                assert!(root.pointer(pointer).is_some(), "unresolved reference {target}");
             }
             fields.values().for_each(|value| check_references(value, root));
         }
@@ -117,7 +117,7 @@ fn check_references(value: &Value, root: &Value) {
 }
 
 #[test]
-fn the_index_names_each_group_version_by_its_content() {
+fn index_urls_include_content_hashes() {
     let documents = documents();
     let index: Value = serde_json::from_slice(&documents.v3_index("/clusters/a")).unwrap();
     let urls: Vec<_> = index["paths"]
@@ -165,9 +165,9 @@ fn shared_types_are_named_once() {
     }
 }
 
-/// What kubectl looks for: the kind of a GET, patch media types, and `fieldValidation`.
+/// kubectl relies on the kind of the GET operation, the patch media types and `fieldValidation`.
 #[test]
-fn operations_tell_clients_what_is_supported() {
+fn operations_advertise_supported_features() {
     let document = v3("api/v1");
     let item = &document["paths"]["/api/v1/namespaces/{namespace}/pods/{name}"];
     assert_eq!(item["get"]["x-kubernetes-group-version-kind"], json!({"group": "", "version": "v1", "kind": "Pod"}));
@@ -217,7 +217,7 @@ fn custom_kinds_are_named_by_their_group() {
 }
 
 #[test]
-fn version_2_says_the_same() {
+fn v2_matches_v3() {
     let document: Value = serde_json::from_slice(&documents().v2().json).unwrap();
     check_references(&document, &document);
     assert_eq!(document["swagger"], "2.0");
@@ -235,7 +235,7 @@ fn version_2_says_the_same() {
 }
 
 #[test]
-fn given_types_take_precedence() {
+fn explicit_components_take_precedence() {
     let definition = definition(
         gvk("", "v1", "Pod"),
         "pods",
@@ -255,7 +255,7 @@ fn given_types_take_precedence() {
 }
 
 #[test]
-fn built_in_kinds_are_described_without_loose_ends() {
+fn built_in_references_resolve_and_operation_ids_are_unique() {
     let definitions: Vec<_> = crate::builtin::definitions().into_iter().map(Arc::new).collect();
     let documents = OpenApi::with_components(definitions, crate::builtin::components().clone());
     let mut ids = std::collections::BTreeSet::new();
@@ -289,9 +289,9 @@ fn fields(message: &[u8], number: u32) -> Vec<Vec<u8>> {
     found
 }
 
-/// The only field on the way that these numbers are.
-fn at(message: &[u8], way: &[u32]) -> Vec<u8> {
-    way.iter().fold(message.to_vec(), |message, number| {
+/// Follows a path of field numbers, each of which must occur exactly once.
+fn field_at(message: &[u8], path: &[u32]) -> Vec<u8> {
+    path.iter().fold(message.to_vec(), |message, number| {
         let mut found = fields(&message, *number);
         assert_eq!(found.len(), 1, "field {number}");
         found.remove(0)
@@ -300,44 +300,47 @@ fn at(message: &[u8], way: &[u32]) -> Vec<u8> {
 
 /// The value of a map's entry.
 fn entry(map: &[u8], entries: u32, name: &str) -> Vec<u8> {
-    let found = fields(map, entries).into_iter().find(|entry| at(entry, &[1]) == name.as_bytes());
-    at(&found.unwrap_or_else(|| panic!("no {name}")), &[2])
+    let found = fields(map, entries).into_iter().find(|entry| field_at(entry, &[1]) == name.as_bytes());
+    field_at(&found.unwrap_or_else(|| panic!("no {name}")), &[2])
 }
 
 #[test]
-fn version_2_in_protobuf_says_the_same() {
+fn v2_protobuf_matches_json() {
     let definitions: Vec<_> = crate::builtin::definitions().into_iter().map(Arc::new).collect();
     let documents = OpenApi::with_components(definitions, crate::builtin::components().clone());
     let json: Value = serde_json::from_slice(&documents.v2().json).unwrap();
     let document = documents.v2_protobuf();
-    assert_eq!(at(&document, &[1]), b"2.0");
-    assert_eq!(at(&document, &[2, 1]), TITLE.as_bytes());
-    let (paths, definitions) = (at(&document, &[8]), at(&document, &[9]));
+    assert_eq!(field_at(&document, &[1]), b"2.0");
+    assert_eq!(field_at(&document, &[2, 1]), TITLE.as_bytes());
+    let (paths, definitions) = (field_at(&document, &[8]), field_at(&document, &[9]));
     assert_eq!(fields(&paths, 2).len(), json["paths"].as_object().unwrap().len());
     assert_eq!(fields(&definitions, 1).len(), json["definitions"].as_object().unwrap().len());
 
     let pod = entry(&definitions, 1, "io.k8s.api.core.v1.Pod");
-    assert_eq!(at(&pod, &[22, 1]), b"object");
+    assert_eq!(field_at(&pod, &[22, 1]), b"object");
     let kinds = entry(&pod, 31, "x-kubernetes-group-version-kind");
-    assert_eq!(serde_json::from_slice::<Value>(&at(&kinds, &[2])).unwrap(), json!([gvk_json(&gvk("", "v1", "Pod"))]));
     assert_eq!(
-        at(&entry(&at(&pod, &[25]), 1, "spec"), &[1]),
+        serde_json::from_slice::<Value>(&field_at(&kinds, &[2])).unwrap(),
+        json!([gvk_json(&gvk("", "v1", "Pod"))])
+    );
+    assert_eq!(
+        field_at(&entry(&field_at(&pod, &[25]), 1, "spec"), &[1]),
         b"#/definitions/io.k8s.api.core.v1.PodSpec",
         "a reference"
     );
     let spec = entry(&definitions, 1, "io.k8s.api.core.v1.PodSpec");
-    let containers = entry(&at(&spec, &[25]), 1, "containers");
-    assert_eq!(at(&containers, &[23, 1, 1]), b"#/definitions/io.k8s.api.core.v1.Container", "items");
-    let selector = entry(&at(&spec, &[25]), 1, "nodeSelector");
-    assert_eq!(at(&selector, &[21, 1, 22, 1]), b"string", "additional properties");
+    let containers = entry(&field_at(&spec, &[25]), 1, "containers");
+    assert_eq!(field_at(&containers, &[23, 1, 1]), b"#/definitions/io.k8s.api.core.v1.Container", "items");
+    let selector = entry(&field_at(&spec, &[25]), 1, "nodeSelector");
+    assert_eq!(field_at(&selector, &[21, 1, 22, 1]), b"string", "additional properties");
 
-    let patch = at(&entry(&paths, 2, "/api/v1/namespaces/{namespace}/pods/{name}"), &[8]);
+    let patch = field_at(&entry(&paths, 2, "/api/v1/namespaces/{namespace}/pods/{name}"), &[8]);
     let parameters = fields(&patch, 8);
-    assert_eq!(at(&parameters[0], &[1, 1, 3]), b"body");
-    let query: Vec<_> = parameters[1..].iter().map(|parameter| at(parameter, &[1, 2, 3, 4])).collect();
+    assert_eq!(field_at(&parameters[0], &[1, 1, 3]), b"body");
+    let query: Vec<_> = parameters[1..].iter().map(|parameter| field_at(parameter, &[1, 2, 3, 4])).collect();
     assert!(query.contains(&b"fieldValidation".to_vec()));
-    let ok = entry(&at(&patch, &[9]), 1, "200");
-    assert_eq!(at(&ok, &[1, 2, 1, 1]), b"#/definitions/io.k8s.api.core.v1.Pod", "what it answers");
-    assert_eq!(at(&document, &[12, 1, 1]), b"BearerToken");
-    assert_eq!(at(&document, &[13, 1, 2, 2, 2]), b"authorization");
+    let ok = entry(&field_at(&patch, &[9]), 1, "200");
+    assert_eq!(field_at(&ok, &[1, 2, 1, 1]), b"#/definitions/io.k8s.api.core.v1.Pod", "response schema");
+    assert_eq!(field_at(&document, &[12, 1, 1]), b"BearerToken");
+    assert_eq!(field_at(&document, &[13, 1, 2, 2, 2]), b"authorization");
 }

@@ -1,4 +1,4 @@
-//! The OpenAPI v2 document: all group-versions at once.
+//! The OpenAPI v2 document, which covers all group-versions.
 
 use super::components::{Components, REFERENCE, collect_references, reference};
 use super::operations::{Operation, Parameter, Path};
@@ -13,17 +13,17 @@ pub(super) fn document<'a>(
     definitions: impl Iterator<Item = &'a Arc<ResourceDefinition>>,
 ) -> Value {
     let definitions: Vec<_> = definitions.collect();
-    let mut written = Map::new();
+    let mut path_items = Map::new();
     for definition in &definitions {
         for path in paths::paths(components, definition) {
             let item = path_item(&path);
-            written.insert(path.path, item);
+            path_items.insert(path.path, item);
         }
     }
-    let mut paths = Value::Object(written);
-    let mut named = vec![meta::WATCH_EVENT.to_owned()];
-    collect_references(&paths, &mut named);
-    let mut types = Value::Object(components.closure(named.into_iter().collect::<BTreeSet<_>>(), &definitions));
+    let mut paths = Value::Object(path_items);
+    let mut referenced = vec![meta::WATCH_EVENT.to_owned()];
+    collect_references(&paths, &mut referenced);
+    let mut types = Value::Object(components.closure(referenced.into_iter().collect::<BTreeSet<_>>(), &definitions));
     downgrade(&mut types, true);
     downgrade(&mut paths, false);
     json!({
@@ -36,20 +36,20 @@ pub(super) fn document<'a>(
     })
 }
 
-/// Turns v3 schemas into v2's: references stand alone, alternatives become strings, what v2 does
-/// not know goes. Where fields are `named` by users, one may be called `not`.
-fn downgrade(value: &mut Value, named: bool) {
+/// Converts v3 schemas to v2: unwraps references, turns `oneOf` into `string` and drops unsupported keywords. If
+/// `keys_are_names` is set, the keys are user-defined names, so a property called `not` is kept.
+fn downgrade(value: &mut Value, keys_are_names: bool) {
     match value {
-        Value::Object(fields) if named => fields.values_mut().for_each(|value| downgrade(value, false)),
+        Value::Object(fields) if keys_are_names => fields.values_mut().for_each(|value| downgrade(value, false)),
         Value::Object(fields) => {
             fields.remove("not");
             if let Some(Value::Array(all)) = fields.get_mut("allOf") {
-                for one in std::mem::take(all) {
-                    // What else a custom resource's schema demands there, v2 cannot say.
-                    if let Value::Object(one) = one
-                        && one.contains_key("$ref")
+                for schema in std::mem::take(all) {
+                    // v2 cannot express the other `allOf` constraints of a custom resource.
+                    if let Value::Object(schema) = schema
+                        && schema.contains_key("$ref")
                     {
-                        fields.extend(one);
+                        fields.extend(schema);
                     }
                 }
                 fields.remove("allOf");
@@ -97,12 +97,12 @@ fn query((name, type_, description): &Parameter) -> Value {
 }
 
 fn operation_json(operation: &Operation) -> Value {
-    let answer = operation.answer.as_deref().map_or_else(|| json!({"type": "string"}), reference);
+    let response = operation.response.as_deref().map_or_else(|| json!({"type": "string"}), reference);
     let mut responses: Map<String, Value> = operation
         .action
         .codes()
         .iter()
-        .map(|(code, words)| ((*code).to_owned(), json!({"description": words, "schema": answer})))
+        .map(|(code, description)| ((*code).to_owned(), json!({"description": description, "schema": response})))
         .collect();
     responses.insert("401".into(), json!({"description": "Unauthorized"}));
     let mut parameters = Vec::new();

@@ -9,18 +9,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub(super) fn document(components: &Components, definitions: &[Arc<ResourceDefinition>]) -> Value {
-    let mut written = Map::new();
+    let mut path_items = Map::new();
     for definition in definitions {
         for path in paths::paths(components, definition) {
             let item = path_item(&path);
-            written.insert(path.path, item);
+            path_items.insert(path.path, item);
         }
     }
-    let paths = Value::Object(written);
-    let mut named = vec![meta::WATCH_EVENT.to_owned()];
-    collect_references(&paths, &mut named);
+    let paths = Value::Object(path_items);
+    let mut referenced = vec![meta::WATCH_EVENT.to_owned()];
+    collect_references(&paths, &mut referenced);
     let definitions: Vec<_> = definitions.iter().collect();
-    let schemas = components.closure(named.into_iter().collect::<BTreeSet<_>>(), &definitions);
+    let schemas = components.closure(referenced.into_iter().collect::<BTreeSet<_>>(), &definitions);
     json!({
         "openapi": "3.0.0",
         "info": {"title": TITLE, "version": API_VERSION},
@@ -54,14 +54,14 @@ fn query((name, type_, description): &Parameter) -> Value {
 }
 
 fn operation_json(operation: &Operation) -> Value {
-    let answer = operation.answer.as_deref().map_or_else(|| json!({"type": "string"}), reference);
+    let response = operation.response.as_deref().map_or_else(|| json!({"type": "string"}), reference);
     let content: Map<String, Value> =
-        operation.produces.iter().map(|media| ((*media).to_owned(), json!({"schema": answer}))).collect();
+        operation.produces.iter().map(|media| ((*media).to_owned(), json!({"schema": response}))).collect();
     let mut responses: Map<String, Value> = operation
         .action
         .codes()
         .iter()
-        .map(|(code, words)| ((*code).to_owned(), json!({"description": words, "content": content})))
+        .map(|(code, description)| ((*code).to_owned(), json!({"description": description, "content": content})))
         .collect();
     responses.insert("401".into(), json!({"description": "Unauthorized"}));
     let mut value = json!({

@@ -5,7 +5,7 @@ use super::*;
 use proptest::prelude::*;
 
 #[test]
-fn names_duplicate_keys() {
+fn reports_duplicate_keys() {
     let (value, duplicates) = strict(br#"{"a":1,"b":{"c":1,"c":2},"l":[{"x":1},{"x":1,"x":3,"x":4}],"a":9}"#).unwrap();
     assert_eq!(value["a"], 9);
     assert_eq!(value["l"][1]["x"], 4);
@@ -13,7 +13,7 @@ fn names_duplicate_keys() {
 }
 
 #[test]
-fn says_what_go_says() {
+fn errors_match_go() {
     for (body, want) in [
         ("", "unexpected end of JSON input"),
         ("{", "unexpected end of JSON input"),
@@ -32,7 +32,7 @@ fn says_what_go_says() {
 }
 
 #[test]
-fn bounds_nesting() {
+fn limits_nesting() {
     let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
     assert!(strict(deep.as_bytes()).unwrap_err().ends_with("exceeded max depth"));
     let (value, _) = strict(b"[[{}]]").unwrap();
@@ -41,7 +41,7 @@ fn bounds_nesting() {
 }
 
 #[test]
-fn complains_as_upstream() {
+fn strict_errors_match_upstream() {
     assert_eq!(strict_decoding_error(&[], &[]), None);
     assert_eq!(
         strict_decoding_error(&["spec.foo".into()], &["a".into()]).unwrap(),

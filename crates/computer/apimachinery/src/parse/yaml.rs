@@ -1,8 +1,7 @@
-//! YAML as the JSON that it stands for.
+//! Converts between YAML and JSON.
 //!
-//! Plain scalars mean what they mean to Kubernetes, which reads YAML 1.1: `yes` is true and `0777` is octal.
-//! The work is linear in the length of the input, whatever is in it: nesting is bounded while it is read, and so is what
-//! aliases repeat.
+//! Plain scalars follow YAML 1.1, as in Kubernetes: `yes` is true and `0777` is octal. Nesting and alias expansion are
+//! limited during parsing, so the cost is linear in the input size.
 //!
 //! Source: <https://yaml.org/type/>, and the resolution rules of `sigs.k8s.io/yaml`.
 
@@ -18,22 +17,21 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::rc::Rc;
 
-/// How many times its own length a document may become by its aliases, at the least 64 KiB.
+/// Aliases may expand to this multiple of the input size, or to `MIN_ALIAS_BUDGET_BYTES` if that is larger.
 const MAX_GROWTH: usize = 4;
-const MIN_ROOM: usize = 64 << 10;
+const MIN_ALIAS_BUDGET_BYTES: usize = 64 << 10;
 
-/// The JSON text of the first document. Keys that are there twice are there twice in it, so that whoever reads the JSON
-/// can name them.
+/// Converts the first YAML document to JSON. Duplicate keys are preserved so that the JSON parser can report them.
 ///
 /// # Errors
 ///
-/// What is wrong, and in which line: `line 3: did not find expected ...`.
+/// Fails on invalid YAML, with a message such as `line 3: did not find expected ...`.
 pub fn to_json(bytes: &[u8]) -> Result<String, String> {
     let text = std::str::from_utf8(bytes).map_err(|_| "invalid UTF-8".to_owned())?;
     let mut reader = Reader {
         events: Parser::new_from_str(text),
         anchors: HashMap::new(),
-        room: text.len().saturating_mul(MAX_GROWTH).max(MIN_ROOM),
+        alias_budget: text.len().saturating_mul(MAX_GROWTH).max(MIN_ALIAS_BUDGET_BYTES),
     };
     let node = loop {
         match reader.next()? {
@@ -47,7 +45,7 @@ pub fn to_json(bytes: &[u8]) -> Result<String, String> {
     Ok(json)
 }
 
-/// A value, with every key in the order of the text.
+/// A YAML value. Mappings keep all keys in source order.
 enum Node {
     /// JSON text.
     Scalar(Cow<'static, str>),
@@ -80,12 +78,12 @@ impl Node {
         }
     }
 
-    /// Bytes of its JSON, and how deep it nests.
+    /// Returns the JSON size in bytes and the nesting depth.
     fn measure(&self) -> (usize, usize) {
         let sum = |children: &mut dyn Iterator<Item = (usize, &Rc<Node>)>| {
             children.fold((2, 1), |(size, depth), (key, child)| {
-                let (own, below) = child.measure();
-                (size + key + own + 1, depth.max(below + 1))
+                let (child_size, child_depth) = child.measure();
+                (size + key + child_size + 1, depth.max(child_depth + 1))
             })
         };
         match self {
@@ -96,7 +94,7 @@ impl Node {
     }
 }
 
-/// A node that an alias can repeat.
+/// An anchored node that aliases can refer to.
 struct Anchored {
     node: Rc<Node>,
     size: usize,
@@ -107,27 +105,28 @@ struct Reader<'a> {
     events: Parser<'a, StrInput<'a>>,
     anchors: HashMap<usize, Anchored>,
     /// Bytes that aliases may still add.
-    room: usize,
+    alias_budget: usize,
 }
 
 impl<'a> Reader<'a> {
     fn next(&mut self) -> Result<Event<'a>, String> {
         match self.events.next() {
             Some(Ok((event, _))) => Ok(event),
-            Some(Err(error)) => Err(said(&error)),
+            Some(Err(error)) => Err(format_scan_error(&error)),
             None => Ok(Event::StreamEnd),
         }
     }
 
-    /// The node that begins with `event`, inside `depth` others.
+    /// Parses the node that starts with `event`.
     fn node(&mut self, event: Event<'a>, depth: usize) -> Result<Rc<Node>, String> {
         let (anchor, node) = match event {
             Event::Alias(anchor) => {
-                let repeated = self.anchors.get(&anchor).ok_or("an alias inside what it repeats")?;
+                let repeated = self.anchors.get(&anchor).ok_or("an alias refers to its own enclosing anchor")?;
                 if depth + repeated.depth > MAX_DEPTH {
                     return Err("exceeded max depth".into());
                 }
-                self.room = self.room.checked_sub(repeated.size).ok_or("document contains excessive aliasing")?;
+                self.alias_budget =
+                    self.alias_budget.checked_sub(repeated.size).ok_or("document contains excessive aliasing")?;
                 return Ok(repeated.node.clone());
             }
             Event::Scalar(text, style, anchor, tag) => (anchor, Node::Scalar(scalar(&text, style, tag.as_deref())?)),
@@ -148,8 +147,9 @@ impl<'a> Reader<'a> {
         let node = Rc::new(node);
         if anchor > 0 {
             let (size, depth) = node.measure();
-            // Measuring what is inside other anchors again is work too.
-            self.room = self.room.checked_sub(size / 8).ok_or("document contains excessive aliasing")?;
+            // Nested anchors are measured repeatedly, so charge for that work.
+            self.alias_budget =
+                self.alias_budget.checked_sub(size / 8).ok_or("document contains excessive aliasing")?;
             self.anchors.insert(anchor, Anchored { node: node.clone(), size, depth });
         }
         Ok(node)
@@ -179,9 +179,9 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Adds what `<<` names: the fields of a mapping, or of several, where there are none yet.
+/// Applies `<<` merge keys. Existing fields take precedence.
 fn merge(fields: &mut Vec<(String, Rc<Node>)>, merged: &[Rc<Node>]) -> Result<(), String> {
-    let mut known: std::collections::HashSet<String> = fields.iter().map(|(key, _)| key.clone()).collect();
+    let mut seen: std::collections::HashSet<String> = fields.iter().map(|(key, _)| key.clone()).collect();
     let mut sources: Vec<&Rc<Node>> = Vec::new();
     for value in merged {
         match &**value {
@@ -190,10 +190,10 @@ fn merge(fields: &mut Vec<(String, Rc<Node>)>, merged: &[Rc<Node>]) -> Result<()
         }
     }
     for source in sources {
-        let Node::Mapping(more) = &**source else {
+        let Node::Mapping(extra) = &**source else {
             return Err("map merge requires map or sequence of maps as the value".into());
         };
-        fields.extend(more.iter().filter(|(key, _)| known.insert(key.clone())).cloned());
+        fields.extend(extra.iter().filter(|(key, _)| seen.insert(key.clone())).cloned());
     }
     Ok(())
 }
@@ -210,7 +210,7 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Cow<'stat
     Ok(resolved.unwrap_or_else(string))
 }
 
-/// What a plain scalar is, if not a string.
+/// Resolves a plain scalar to JSON, or returns `None` if it is a string.
 fn plain(text: &str) -> Result<Option<Cow<'static, str>>, String> {
     Ok(Some(match text {
         "" | "~" | "null" | "Null" | "NULL" => "null".into(),
@@ -246,7 +246,7 @@ fn number(text: &str) -> Option<Cow<'static, str>> {
     if let Some(whole) = whole {
         return Some(if whole == 0 { "0".into() } else { format!("{sign}{whole}").into() });
     }
-    // Go's numbers have no other letters.
+    // Go accepts no other characters in a number.
     if !digits.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'.' | b'e' | b'E' | b'+' | b'-')) {
         return None;
     }
@@ -256,6 +256,6 @@ fn number(text: &str) -> Option<Cow<'static, str>> {
     Some(if whole { format!("{value:.0}").into() } else { serde_json::Value::from(value).to_string().into() })
 }
 
-fn said(error: &ScanError) -> String {
+fn format_scan_error(error: &ScanError) -> String {
     format!("line {}: {}", error.marker().line(), error.info())
 }

@@ -6,10 +6,10 @@ use crate::schema::go_value;
 use crate::status::ApiError;
 use serde_json::Value;
 
-/// Operations per patch, as upstream.
+/// Maximum operations per patch, as upstream.
 const MAX_OPERATIONS: usize = 10_000;
 /// Bytes that all `copy` operations of a patch may add, so that copies of copies stay bounded.
-const MAX_COPIED: usize = 3 * 1024 * 1024;
+const MAX_COPIED_BYTES: usize = 3 * 1024 * 1024;
 /// Nodes that the depth checks of a patch may visit, so that moving a big tree often stays cheap.
 const MAX_VISITED: usize = 8_000_000;
 
@@ -17,7 +17,7 @@ const MAX_VISITED: usize = 8_000_000;
 ///
 /// # Errors
 ///
-/// 400 for what is not a patch, 413 for too many operations, 422 when an operation fails.
+/// Returns 400 for a malformed patch, 413 for too many operations and 422 if an operation fails.
 pub fn json_patch(doc: &Value, patch: &[u8]) -> Result<Value, ApiError> {
     let undecodable = |why: &str| ApiError::bad_request(format!("error decoding patch: {why}"));
     let (operations, _) = parse::value(patch).map_err(|why| undecodable(&why))?;
@@ -32,45 +32,45 @@ pub fn json_patch(doc: &Value, patch: &[u8]) -> Result<Value, ApiError> {
         );
         return Err(ApiError::new(413, "RequestEntityTooLarge", message));
     }
-    if let Some(wrong) = operations.iter().find(|operation| !operation.is_object()) {
-        let found = go_value(wrong, false);
+    if let Some(invalid) = operations.iter().find(|operation| !operation.is_object()) {
+        let found = go_value(invalid, false);
         return Err(undecodable(&format!("json: cannot unmarshal {found} into Go value of type jsonpatch.Operation")));
     }
-    operate(doc, &operations).map_err(|failed| unprocessable(failed.why))
+    apply_operations(doc, &operations).map_err(|failed| unprocessable(failed.why))
 }
 
-/// An operation of a patch that could not be done.
+/// A failed JSON patch operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failed {
-    /// Why, in upstream's words.
+    /// The error message, matching upstream.
     pub why: String,
-    /// Whether it was a `test`.
+    /// Whether the operation was `test`.
     pub is_test: bool,
 }
 
-/// Does the operations of a JSON patch, one after the other.
+/// Applies parsed JSON patch operations in order.
 ///
 /// # Errors
 ///
-/// The first that fails.
-pub fn operate(doc: &Value, operations: &[Value]) -> Result<Value, Failed> {
+/// Returns the first failure.
+pub fn apply_operations(doc: &Value, operations: &[Value]) -> Result<Value, Failed> {
     let mut result = doc.clone();
-    let mut bounds = Bounds { copied: 0, visits_left: MAX_VISITED };
+    let mut budget = Budget { copied: 0, visits_left: MAX_VISITED };
     for operation in operations {
-        apply(&mut result, operation, &mut bounds)
+        apply(&mut result, operation, &mut budget)
             .map_err(|why| Failed { why, is_test: operation.get("op").is_some_and(|op| op == "test") })?;
     }
     Ok(result)
 }
 
-/// What a patch has used up.
-struct Bounds {
+/// Tracks a patch's resource usage.
+struct Budget {
     copied: usize,
     visits_left: usize,
 }
 
-impl Bounds {
-    /// Keeps the object's nesting, and so every recursion over it, within what a body may have.
+impl Budget {
+    /// Fails if inserting `value` at `path` would exceed `MAX_DEPTH`.
     fn check_depth(&mut self, path: &Pointer, value: &Value) -> Result<(), String> {
         let levels = MAX_DEPTH.checked_sub(path.tokens.len()).ok_or("the patched object exceeds max depth")?;
         self.visit(value, levels)
@@ -91,7 +91,7 @@ impl Bounds {
     }
 }
 
-fn apply(doc: &mut Value, operation: &Value, bounds: &mut Bounds) -> Result<(), String> {
+fn apply(doc: &mut Value, operation: &Value, budget: &mut Budget) -> Result<(), String> {
     let kind = operation.get("op").and_then(Value::as_str).unwrap_or("unknown");
     let pointer = |field: &str| {
         let text = operation.get(field).and_then(Value::as_str);
@@ -102,17 +102,17 @@ fn apply(doc: &mut Value, operation: &Value, bounds: &mut Bounds) -> Result<(), 
         operation.get("value").cloned().ok_or_else(|| format!("{kind} operation missing value field: missing value"))
     };
     match kind {
-        "add" => add(doc, &pointer("path")?, value()?, kind, bounds),
+        "add" => add(doc, &pointer("path")?, value()?, kind, budget),
         "remove" => remove(doc, &pointer("path")?, kind).map(drop),
-        "replace" => replace(doc, &pointer("path")?, value()?, bounds),
+        "replace" => replace(doc, &pointer("path")?, value()?, budget),
         "move" => {
             let (from, path) = (pointer("from")?, pointer("path")?);
-            let below = path.tokens.len() > from.tokens.len() && path.tokens.starts_with(&from.tokens);
-            if below {
+            let is_descendant = path.tokens.len() > from.tokens.len() && path.tokens.starts_with(&from.tokens);
+            if is_descendant {
                 return Err(format!("move operation does not apply: {:?} is inside {:?}", path.text, from.text));
             }
             let value = remove(doc, &from, kind)?;
-            add(doc, &path, value, kind, bounds)
+            add(doc, &path, value, kind, budget)
         }
         "copy" => {
             let (from, path) = (pointer("from")?, pointer("path")?);
@@ -120,29 +120,33 @@ fn apply(doc: &mut Value, operation: &Value, bounds: &mut Bounds) -> Result<(), 
                 format!("copy operation does not apply: doc is missing from path: {}: missing value", from.text)
             })?;
             let value = value.clone();
-            bounds.copied += value.to_string().len();
-            if bounds.copied > MAX_COPIED {
+            budget.copied += value.to_string().len();
+            if budget.copied > MAX_COPIED_BYTES {
                 return Err(format!(
-                    "Unable to complete the copy, the accumulated size increase of copy is {}, exceeding the limit {MAX_COPIED}",
-                    bounds.copied
+                    "Unable to complete the copy, the accumulated size increase of copy is {}, exceeding the limit {MAX_COPIED_BYTES}",
+                    budget.copied
                 ));
             }
-            add(doc, &path, value, kind, bounds)
+            add(doc, &path, value, kind, budget)
         }
         "test" => {
             let path = pointer("path")?;
-            let wanted = operation.get("value").unwrap_or(&Value::Null);
+            let expected = operation.get("value").unwrap_or(&Value::Null);
             // An absent value equals null, as upstream.
             let found = path.get(doc).unwrap_or(&Value::Null);
-            if equal(found, wanted) { Ok(()) } else { Err(format!("testing value {} failed: test failed", path.text)) }
+            if equal(found, expected) {
+                Ok(())
+            } else {
+                Err(format!("testing value {} failed: test failed", path.text))
+            }
         }
         other => Err(format!("Unexpected kind: {other}")),
     }
 }
 
-/// A field that is not there is added, as upstream.
-fn replace(doc: &mut Value, path: &Pointer, value: Value, bounds: &mut Bounds) -> Result<(), String> {
-    bounds.check_depth(path, &value)?;
+/// Adds the field if it is missing, as upstream does.
+fn replace(doc: &mut Value, path: &Pointer, value: Value, budget: &mut Budget) -> Result<(), String> {
+    budget.check_depth(path, &value)?;
     let missing =
         |what| format!("replace operation does not apply: doc is missing {what}: {}: missing value", path.text);
     let Some((last, parents)) = path.tokens.split_last() else {
@@ -160,8 +164,8 @@ fn replace(doc: &mut Value, path: &Pointer, value: Value, bounds: &mut Bounds) -
     Ok(())
 }
 
-fn add(doc: &mut Value, path: &Pointer, value: Value, kind: &str, bounds: &mut Bounds) -> Result<(), String> {
-    bounds.check_depth(path, &value)?;
+fn add(doc: &mut Value, path: &Pointer, value: Value, kind: &str, budget: &mut Budget) -> Result<(), String> {
+    budget.check_depth(path, &value)?;
     let Some((last, parents)) = path.tokens.split_last() else {
         *doc = value;
         return Ok(());
@@ -251,4 +255,10 @@ fn index(token: &str, length: usize) -> Option<usize> {
     let index: i64 = token.parse().ok()?;
     let index = if index < 0 { index.checked_add(i64::try_from(length).ok()?)? } else { index };
     usize::try_from(index).ok().filter(|index| *index < length)
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `apply_operations`")]
+pub fn operate(doc: &Value, operations: &[Value]) -> Result<Value, Failed> {
+    apply_operations(doc, operations)
 }

@@ -1,6 +1,6 @@
 //! JSON merge patch.
 
-use super::{bounded, not_an_object};
+use super::{check_depth, not_an_object};
 use crate::status::ApiError;
 use serde_json::{Map, Value};
 
@@ -15,7 +15,7 @@ pub fn merge_patch(doc: &Value, patch: &Value) -> Result<Value, ApiError> {
     }
     let mut merged = doc.clone();
     merge(&mut merged, patch);
-    bounded(merged)
+    check_depth(merged)
 }
 
 fn merge(target: &mut Value, patch: &Value) {

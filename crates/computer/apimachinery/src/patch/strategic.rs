@@ -1,8 +1,8 @@
-//! Strategic merge patch: lists merge by key where the schema says so.
+//! Strategic merge patch, which merges lists by the keys declared in the schema.
 //!
 //! Source: k8s.io/apimachinery `pkg/util/strategicpatch`.
 
-use super::{bounded, not_an_object, unprocessable};
+use super::{check_depth, not_an_object, unprocessable};
 use crate::schema::Schema;
 use crate::status::ApiError;
 use serde_json::{Map, Value};
@@ -25,7 +25,7 @@ pub fn strategic_merge(doc: &Value, patch: &Value, schema: &Schema) -> Result<Va
         return Err(not_an_object(patch));
     };
     let original = doc.as_object().cloned().unwrap_or_default();
-    bounded(Value::Object(merge_object(original, fields, schema)?))
+    check_depth(Value::Object(merge_object(original, fields, schema)?))
 }
 
 fn merge_object(
@@ -55,7 +55,7 @@ fn merge_fields(
             continue;
         }
         if let Some(field) = name.strip_prefix(ELEMENT_ORDER) {
-            // Together with the list's own patch, if there is one.
+            // If the list itself is patched, the order is applied with that patch.
             if !patch.contains_key(field) {
                 let order = list_directive(name, value)?;
                 merge_list_field(&mut merged, field, &[], Some(order), schema)?;
@@ -128,10 +128,10 @@ fn merge_list_field(
     let items = field.items.as_deref().unwrap_or(&unknown);
     let original = match merged.remove(name) {
         Some(Value::Array(items)) => items,
-        // An order for a list that is not there orders nothing.
+        // Ignore an order directive for a missing list.
         None if patch.is_empty() && order.is_some() => return Ok(()),
         _ => {
-            merged.insert(name.to_owned(), Value::Array(as_told(patch, items)?));
+            merged.insert(name.to_owned(), Value::Array(list_from_patch(patch, items)?));
             return Ok(());
         }
     };
@@ -140,7 +140,7 @@ fn merge_list_field(
     } else if patch.is_empty() && order.is_some() {
         original
     } else {
-        as_told(patch, items)?
+        list_from_patch(patch, items)?
     };
     merged.insert(name.to_owned(), Value::Array(list));
     Ok(())
@@ -168,23 +168,23 @@ fn merge_list(
     }
     let directives = ListDirectives::read(patch, merge_key)?;
     if directives.replace {
-        return as_told(patch, schema);
+        return list_from_patch(patch, schema);
     }
     let mut merged = original.clone();
     merged.retain(|item| !item.get(merge_key).is_some_and(|key| directives.deleted.contains(key)));
-    // Of several items with one key (ports by number), the first is meant.
-    let mut places: HashMap<Value, usize> = HashMap::new();
-    for (place, item) in merged.iter().enumerate() {
+    // If items share a key (such as a port number), patch the first.
+    let mut positions: HashMap<Value, usize> = HashMap::new();
+    for (position, item) in merged.iter().enumerate() {
         if let Some(key) = item.get(merge_key) {
-            places.entry(key.clone()).or_insert(place);
+            positions.entry(key.clone()).or_insert(position);
         }
     }
     for (key, fields) in directives.merged {
-        let place = *places.entry(key.clone()).or_insert_with(|| {
+        let position = *positions.entry(key.clone()).or_insert_with(|| {
             merged.push(Value::Null);
             merged.len() - 1
         });
-        if let Some(slot) = merged.get_mut(place) {
+        if let Some(slot) = merged.get_mut(position) {
             let base = match slot.take() {
                 Value::Object(base) => base,
                 _ => Map::new(),
@@ -193,28 +193,28 @@ fn merge_list(
         }
     }
     let identity = Identity::Field(merge_key);
-    let named: Vec<Value> =
+    let listed: Vec<Value> =
         patch.iter().filter(|item| !is_deletion(item) && item.get(merge_key).is_some()).cloned().collect();
-    check_order(&named, order, identity)?;
-    Ok(arrange(merged, order.unwrap_or(&named), &original, identity))
+    check_order(&listed, order, identity)?;
+    Ok(arrange(merged, order.unwrap_or(&listed), &original, identity))
 }
 
 fn is_deletion(item: &Value) -> bool {
     item.get(DIRECTIVE).is_some_and(|directive| directive == "delete")
 }
 
-/// Whether an item only says that nothing of the old list stays.
+/// Whether `item` is exactly `{"$patch": "replace"}`.
 fn is_replacement(item: &Value) -> bool {
     item.as_object().is_some_and(|fields| fields.len() == 1 && fields.get(DIRECTIVE).is_some_and(|of| of == "replace"))
 }
 
-/// What the items of a list patch ask for.
+/// The parsed items of a list patch.
 struct ListDirectives<'a> {
-    /// `{"$patch": "replace"}`: nothing of the old list stays.
+    /// Whether `{"$patch": "replace"}` discards the original list.
     replace: bool,
     /// Keys of `{"$patch": "delete"}`.
     deleted: HashSet<&'a Value>,
-    /// Keys and fields of the others.
+    /// Keys and fields of the items to merge.
     merged: Vec<(&'a Value, &'a Map<String, Value>)>,
 }
 
@@ -242,12 +242,12 @@ impl<'a> ListDirectives<'a> {
     }
 }
 
-/// What tells the items of a list apart.
+/// How list items are identified.
 #[derive(Clone, Copy)]
 enum Identity<'k> {
-    /// The item itself: scalars.
+    /// By value, for scalars.
     Whole,
-    /// A field of the item.
+    /// By merge key.
     Field(&'k str),
 }
 
@@ -260,7 +260,7 @@ impl Identity<'_> {
     }
 }
 
-/// The first place of each key.
+/// Maps each key to the index of its first occurrence.
 fn ranks<'a>(list: &'a [Value], identity: Identity<'_>) -> HashMap<&'a Value, usize> {
     let mut ranks = HashMap::new();
     for (rank, item) in list.iter().enumerate() {
@@ -269,20 +269,21 @@ fn ranks<'a>(list: &'a [Value], identity: Identity<'_>) -> HashMap<&'a Value, us
     ranks
 }
 
-/// Puts items that `order` names in that order, and the others where they were among them: before
-/// the first named item that followed them in `original`.
+/// Sorts the items listed in `order`. Every other item is placed before the first listed item that followed it in
+/// `original`.
 fn arrange(merged: Vec<Value>, order: &[Value], original: &[Value], identity: Identity<'_>) -> Vec<Value> {
     let (order, original) = (ranks(order, identity), ranks(original, identity));
-    let place = |item: &Value| original.get(identity.of(item)).copied();
-    let (mut named, mut others): (Vec<_>, Vec<_>) =
+    let position = |item: &Value| original.get(identity.of(item)).copied();
+    let (mut listed, mut others): (Vec<_>, Vec<_>) =
         merged.into_iter().partition(|item| order.contains_key(identity.of(item)));
-    named.sort_by_key(|item| order.get(identity.of(item)).copied());
-    others.sort_by_key(|item| place(item).unwrap_or(usize::MAX));
-    let mut arranged = Vec::with_capacity(named.len() + others.len());
+    listed.sort_by_key(|item| order.get(identity.of(item)).copied());
+    others.sort_by_key(|item| position(item).unwrap_or(usize::MAX));
+    let mut arranged = Vec::with_capacity(listed.len() + others.len());
     let mut others = others.into_iter().peekable();
-    for item in named {
-        if let Some(named_place) = place(&item) {
-            while let Some(other) = others.next_if(|other| place(other).is_some_and(|other| other < named_place)) {
+    for item in listed {
+        if let Some(listed_position) = position(&item) {
+            while let Some(other) = others.next_if(|other| position(other).is_some_and(|other| other < listed_position))
+            {
                 arranged.push(other);
             }
         }
@@ -292,11 +293,11 @@ fn arrange(merged: Vec<Value>, order: &[Value], original: &[Value], identity: Id
     arranged
 }
 
-/// An order must name every item of the patch.
+/// `$setElementOrder` must list every item of the patch.
 fn check_order(patch: &[Value], order: Option<&[Value]>, identity: Identity<'_>) -> Result<(), ApiError> {
     let Some(order) = order else { return Ok(()) };
-    let named = ranks(order, identity);
-    if patch.iter().all(|item| named.contains_key(identity.of(item))) {
+    let listed = ranks(order, identity);
+    if patch.iter().all(|item| listed.contains_key(identity.of(item))) {
         return Ok(());
     }
     let (patch, order) = (Value::Array(patch.to_vec()), Value::Array(order.to_vec()));
@@ -305,13 +306,13 @@ fn check_order(patch: &[Value], order: Option<&[Value]>, identity: Identity<'_>)
     )))
 }
 
-/// A list where there is none to merge with. Its items may have one key: ports of one number by two protocols.
-fn as_told(patch: &[Value], schema: &Schema) -> Result<Vec<Value>, ApiError> {
-    let says_something = |item: &&Value| !is_deletion(item) && !is_replacement(item);
-    patch.iter().filter(says_something).map(|item| without_directives(item, schema)).collect()
+/// Builds a list from the patch alone. Duplicate keys are kept, such as one port number with two protocols.
+fn list_from_patch(patch: &[Value], schema: &Schema) -> Result<Vec<Value>, ApiError> {
+    let is_data = |item: &&Value| !is_deletion(item) && !is_replacement(item);
+    patch.iter().filter(is_data).map(|item| without_directives(item, schema)).collect()
 }
 
-/// The value as it is stored where there is nothing to merge with.
+/// Strips patch directives from a value that has no original to merge with.
 fn without_directives(value: &Value, schema: &Schema) -> Result<Value, ApiError> {
     match value {
         Value::Object(fields) => Ok(Value::Object(merge_object(Map::new(), fields, schema)?)),
@@ -320,8 +321,8 @@ fn without_directives(value: &Value, schema: &Schema) -> Result<Value, ApiError>
 }
 
 fn list_directive<'a>(name: &str, value: &'a Value) -> Result<&'a [Value], ApiError> {
-    let words = if name.starts_with(ELEMENT_ORDER) { "setElementOrder list" } else { "primitive list" };
-    value.as_array().map(Vec::as_slice).ok_or_else(|| ApiError::bad_request(format!("invalid patch format of {words}")))
+    let kind = if name.starts_with(ELEMENT_ORDER) { "setElementOrder list" } else { "primitive list" };
+    value.as_array().map(Vec::as_slice).ok_or_else(|| ApiError::bad_request(format!("invalid patch format of {kind}")))
 }
 
 fn bad_directive(directive: &str, patch: &Map<String, Value>) -> ApiError {

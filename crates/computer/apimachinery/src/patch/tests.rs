@@ -46,7 +46,7 @@ fn cause(error: &ApiError) -> &str {
 }
 
 #[test]
-fn an_object_may_be_replaced_whole() {
+fn replace_strategy_replaces_the_object() {
     let text = || Schema { type_: "string".into(), ..Schema::default() };
     let replaced = PatchStrategy { replace: true, ..PatchStrategy::default() };
     let selector = Schema { patch_strategy: replaced, ..object(vec![("a", text()), ("b", text())]) };
@@ -67,14 +67,14 @@ fn merges_lists_by_key_at_every_level() {
     });
     let got = merged(doc, patch);
     assert_eq!(got["containers"][0], want["containers"][0]);
-    // What the patch names comes first, as upstream.
+    // Patched items come first, as upstream.
     assert_eq!(names(&got["containers"]), ["a", "c", "b"]);
     assert_eq!((&got["args"], &got["kept"]), (&want["args"], &want["kept"]));
 }
 
 #[test]
-fn a_list_that_was_not_there_is_taken_as_it_is() {
-    // Port 53 by two protocols, whose key is the number.
+fn new_list_keeps_duplicate_keys() {
+    // Duplicate keys occur in practice, such as port 53 over TCP and UDP.
     let twice = json!([{"name": "a", "value": "1"}, {"name": "a", "value": "2"}]);
     let container = |env: Value| json!({"containers": [{"name": "c", "env": env}]});
     for (doc, patch) in [
@@ -91,7 +91,7 @@ fn a_list_that_was_not_there_is_taken_as_it_is() {
 }
 
 #[test]
-fn directives() {
+fn applies_directives() {
     let doc = json!({"containers": [{"name": "a", "image": "1"}, {"name": "b"}], "strategy": {"type": "RollingUpdate", "rollingUpdate": {"x": 1}}});
     let deleted = merged(doc.clone(), json!({"containers": [{"$patch": "delete", "name": "a"}]}));
     assert_eq!(names(&deleted["containers"]), ["b"]);
@@ -114,7 +114,7 @@ fn directives() {
 }
 
 #[test]
-fn sets_of_scalars() {
+fn merges_scalar_lists_as_sets() {
     let doc = json!({"finalizers": ["a", "b", "c"]});
     assert_eq!(merged(doc.clone(), json!({"finalizers": ["d", "a"]}))["finalizers"], json!(["d", "a", "b", "c"]));
     let deleted =
@@ -123,7 +123,7 @@ fn sets_of_scalars() {
 }
 
 #[test]
-fn element_order() {
+fn applies_element_order() {
     let doc = json!({"containers": [{"name": "a"}, {"name": "server"}, {"name": "b"}]});
     let patch = json!({"$setElementOrder/containers": [{"name": "b"}, {"name": "n"}, {"name": "a"}], "containers": [{"name": "n", "image": "1"}]});
     let got = merged(doc.clone(), patch);
@@ -136,7 +136,7 @@ fn element_order() {
 }
 
 #[test]
-fn leaves_no_directive_behind() {
+fn strips_directives_from_the_result() {
     let got = merged(
         json!({}),
         json!({"containers": [{"name": "a", "$patch": "delete"}, {"name": "b", "env": null}], "strategy": {"$retainKeys": ["type"], "type": "R"}, "args": ["1"]}),
@@ -145,7 +145,7 @@ fn leaves_no_directive_behind() {
 }
 
 #[test]
-fn items_need_their_key() {
+fn rejects_items_without_merge_key() {
     let error =
         strategic_merge(&json!({"containers": []}), &json!({"containers": [{"image": "1"}]}), &pod()).unwrap_err();
     assert_eq!(error.code, 422);
@@ -187,7 +187,7 @@ fn json_patch_operations() {
         apply(json!([{"op": "test", "path": "/a/b/0", "value": 1.0}, {"op": "test", "path": "/none", "value": null}]))
             .is_ok()
     );
-    for (bad, words) in [
+    for (bad, expected) in [
         (json!([{"op": "test", "path": "/a/b/0", "value": 2}]), "testing value /a/b/0 failed: test failed"),
         (
             json!([{"op": "remove", "path": "/x"}]),
@@ -217,7 +217,7 @@ fn json_patch_operations() {
             (error.code, error.message.as_str()),
             (422, "the server rejected our request due to an error in our request")
         );
-        assert_eq!(cause(&error), words);
+        assert_eq!(cause(&error), expected);
     }
     assert_eq!(apply(json!({"op": "add"})).unwrap_err().code, 400);
     assert!(
@@ -232,9 +232,11 @@ fn json_patch_is_bounded() {
     assert_eq!((error.code, error.reason.as_str()), (413, "RequestEntityTooLarge"));
     // Each copy nests the document once more and doubles it.
     let nest = vec![json!({"op": "copy", "from": "/a", "path": "/a/b"}); 5_000];
-    assert!(json_patch(&json!({"a": {}}), Value::Array(nest).to_string().as_bytes()).is_err());
+    let error = json_patch(&json!({"a": {}}), Value::Array(nest).to_string().as_bytes()).unwrap_err();
+    assert_eq!(cause(&error), "the patched object exceeds max depth");
     let double = vec![json!({"op": "copy", "from": "/a", "path": "/a/-"}); 60];
-    assert!(json_patch(&json!({"a": ["x"]}), Value::Array(double).to_string().as_bytes()).is_err());
+    let error = json_patch(&json!({"a": ["x"]}), Value::Array(double).to_string().as_bytes()).unwrap_err();
+    assert!(cause(&error).starts_with("Unable to complete the copy"), "{error:?}");
 }
 
 fn tree() -> impl Strategy<Value = Value> {
@@ -292,7 +294,7 @@ proptest! {
     }
 
     #[test]
-    fn json_patch_adds_what_it_then_finds(doc in tree(), path in "(/[ab]){1,2}", value in tree()) {
+    fn json_patch_test_succeeds_after_add(doc in tree(), path in "(/[ab]){1,2}", value in tree()) {
         let add = json!([{"op": "add", "path": path, "value": value}]).to_string();
         if let Ok(added) = json_patch(&doc, add.as_bytes()) {
             let test = json!([{"op": "test", "path": path, "value": value}]).to_string();
@@ -301,9 +303,9 @@ proptest! {
     }
 }
 
-/// What `kubectl apply` sends for a Deployment whose image changes and which gets a sidecar.
+/// The patch that `kubectl apply` sends to change an image and add a sidecar.
 #[test]
-fn a_patch_of_kubectl_apply_on_a_deployment() {
+fn applies_kubectl_patch_to_deployment() {
     let definitions = crate::builtin::definitions();
     let schema = &definitions.iter().find(|definition| definition.gvk.kind == "Deployment").unwrap().schema;
     let live = json!({"spec": {"replicas": 1, "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1}}, "template": {"spec": {

@@ -1,21 +1,21 @@
-//! JSON as the message that it stands for. What is not set is left out: a client reads that as it reads a zero.
+//! Encodes JSON objects as protobuf. Unset fields are omitted, and clients decode them as zero.
 
-use super::table::{Field, Fields, Shape, Type, known, message_of};
+use super::table::{Field, Fields, Shape, Type, message_fields, message_of};
 use super::wire::{put_bytes, put_double, put_nested, put_number};
 use super::{Error, MAGIC, malformed};
 use crate::schema::decode_bytes;
 use serde_json::Value;
 
-/// Whether objects of a kind can be written.
+/// Whether the kind has a protobuf encoding.
 #[must_use]
 pub fn is_known(api_version: &str, kind: &str) -> bool {
     message_of(api_version, kind).is_ok()
 }
 
-/// Writes a whole body: the envelope, and in it an object of a built-in kind, or a list of them.
+/// Encodes a built-in object or list, including the envelope.
 ///
 /// # Errors
-/// When it is of a kind that is not known, or does not respect the type of one of its fields.
+/// Fails if the kind is unknown or a field has the wrong type.
 pub fn encode(object: &Value) -> Result<Vec<u8>, Error> {
     let (api_version, kind) = (text(object, "apiVersion"), text(object, "kind"));
     let mut raw = Vec::new();
@@ -23,21 +23,21 @@ pub fn encode(object: &Value) -> Result<Vec<u8>, Error> {
     Ok(in_envelope(api_version, kind, &raw))
 }
 
-/// Writes an event of a watch, such as `ADDED`, with its length before it.
+/// Encodes a length-prefixed watch event of a type such as `ADDED`.
 ///
 /// # Errors
 /// As [`encode`].
-pub fn encode_event(what: &str, object: &Value) -> Result<Vec<u8>, Error> {
+pub fn encode_event(event_type: &str, object: &Value) -> Result<Vec<u8>, Error> {
     let object = encode(object)?;
     let mut frame = vec![0; 4];
-    put_bytes(&mut frame, 1, what.as_bytes());
+    put_bytes(&mut frame, 1, event_type.as_bytes());
     put_nested(&mut frame, 2, |out| put_bytes(out, 1, &object));
     let length = u32::try_from(frame.len() - 4).map_err(|_| malformed("an event is too long"))?;
     frame[..4].copy_from_slice(&length.to_be_bytes());
     Ok(frame)
 }
 
-/// A list that is written object by object, so that they need not be there all at once.
+/// Encodes a list incrementally, so that its items need not all be held as JSON.
 #[derive(Debug)]
 pub struct List<'a> {
     api_version: &'a str,
@@ -67,7 +67,7 @@ impl<'a> List<'a> {
         put_nested(&mut self.raw, 2, |out| message(out, self.item, object))
     }
 
-    /// The whole body.
+    /// Returns the encoded list, including the envelope.
     #[must_use]
     pub fn finish(self) -> Vec<u8> {
         in_envelope(self.api_version, self.kind, &self.raw)
@@ -82,19 +82,19 @@ fn in_envelope(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
         put_bytes(out, 2, kind.as_bytes());
     });
     put_bytes(&mut out, 2, raw);
-    // How the content is encoded, and its type: as it is, and this one.
+    // Empty `contentEncoding` and `contentType` mean uncompressed protobuf.
     put_bytes(&mut out, 3, b"");
     put_bytes(&mut out, 4, b"");
     out
 }
 
-/// Writes the fields of a message that stands for `object`.
+/// Encodes `object` as a message with the given fields.
 fn message(out: &mut Vec<u8>, fields: &Fields, object: &Value) -> Result<(), Error> {
     for (number, field) in fields {
         match field.name {
             "." => put(out, *number, field.type_, object)?,
             "=" => match (field.shape, field.type_, object) {
-                // What has a schema is allowed.
+                // `JSONSchemaPropsOrBool.allows` is true when a schema is present.
                 (Shape::One, Type::Bool, Value::Object(_)) => put_number(out, *number, 1),
                 (Shape::One, Type::Bool, Value::Bool(_))
                 | (Shape::One, Type::Message(_), Value::Object(_))
@@ -120,7 +120,7 @@ fn put_field(out: &mut Vec<u8>, number: u32, field: &Field, value: &Value) -> Re
                 put(out, 2, field.type_, value)
             })
         }),
-        _ => Err(malformed(format!("{} is of another type", field.name))),
+        _ => Err(malformed(format!("{} has the wrong type", field.name))),
     }
 }
 
@@ -128,10 +128,10 @@ fn put_field(out: &mut Vec<u8>, number: u32, field: &Field, value: &Value) -> Re
 fn put(out: &mut Vec<u8>, number: u32, type_: Type, value: &Value) -> Result<(), Error> {
     let mistyped = || malformed(format!("{value} is not of the type {type_:?}"));
     match (type_, value) {
-        // Among others in a list or map it has its place.
+        // A null list item or map value is encoded as empty to preserve the entry.
         (_, Value::Null) => put_bytes(out, number, b""),
         (Type::String, Value::String(text)) => put_bytes(out, number, text.as_bytes()),
-        (Type::Int, value) => put_number(out, number, whole(value).ok_or_else(mistyped)?.cast_unsigned()),
+        (Type::Int, value) => put_number(out, number, as_integer(value).ok_or_else(mistyped)?.cast_unsigned()),
         (Type::Bool, Value::Bool(value)) => put_number(out, number, u64::from(*value)),
         (Type::Double, Value::Number(value)) => put_double(out, number, value.as_f64().ok_or_else(mistyped)?),
         (Type::Bytes, Value::String(text)) => {
@@ -150,7 +150,7 @@ fn put(out: &mut Vec<u8>, number: u32, type_: Type, value: &Value) -> Result<(),
         }
         (Type::IntOrString, value) => {
             let text = value.as_str();
-            let int = if text.is_some() { 0 } else { whole(value).ok_or_else(mistyped)? };
+            let int = if text.is_some() { 0 } else { as_integer(value).ok_or_else(mistyped)? };
             put_nested(out, number, |out| {
                 put_number(out, 1, u64::from(text.is_some()));
                 put_number(out, 2, int.cast_unsigned());
@@ -161,7 +161,7 @@ fn put(out: &mut Vec<u8>, number: u32, type_: Type, value: &Value) -> Result<(),
             put_nested(out, number, |out| items.iter().try_for_each(|item| put(out, 1, Type::String, item)))?;
         }
         (Type::Message(name), value) => {
-            let fields = known(name)?;
+            let fields = message_fields(name)?;
             put_nested(out, number, |out| message(out, fields, value))?;
         }
         _ => return Err(mistyped()),
@@ -169,13 +169,13 @@ fn put(out: &mut Vec<u8>, number: u32, type_: Type, value: &Value) -> Result<(),
     Ok(())
 }
 
-/// An integer, which may have been written with a fraction of zero.
-fn whole(value: &Value) -> Option<i64> {
+/// Accepts integers and integral floats such as `1.0`.
+fn as_integer(value: &Value) -> Option<i64> {
     let fraction = || value.as_f64().filter(|number| number.fract() == 0.0 && number.abs() < 1e15);
     value.as_i64().or_else(|| fraction().map(|number| number as i64))
 }
 
-/// Seconds since 1970, and nanoseconds since the last of them.
+/// Returns Unix seconds and subsecond nanoseconds.
 fn since_epoch(text: &str) -> Option<(i64, u64)> {
     let time = crate::time::utc(text)?;
     let second = time.with().subsec_nanosecond(0).build().ok()?;

@@ -1,4 +1,4 @@
-//! What is on the wire, read from `messages.txt`: the fields of every message, and which message a kind is.
+//! Protobuf message descriptors, parsed from `messages.txt`.
 
 use super::Error;
 use serde_json::{Map, Value};
@@ -44,8 +44,8 @@ pub(super) struct Field {
 /// The fields of a message by number.
 pub(super) type Fields = BTreeMap<u32, Field>;
 
-/// The message of a kind, with its name: the package is the first label of its group. Options of a deletion are sent in
-/// the group of what is deleted, and a Status in none.
+/// Returns the message name and fields of a kind. The package is the first label of the API group, except for
+/// `DeleteOptions` (sent in any group) and `Status`, which are in `meta`.
 pub(super) fn message_of(api_version: &str, kind: &str) -> Result<(&'static str, &'static Fields), Error> {
     let (group, version) = api_version.split_once('/').unwrap_or(("core", api_version));
     let name = match (api_version, kind) {
@@ -56,18 +56,18 @@ pub(super) fn message_of(api_version: &str, kind: &str) -> Result<(&'static str,
     found.ok_or_else(|| Error::UnknownType(format!("{api_version} {kind}")))
 }
 
-pub(super) fn known(name: &str) -> Result<&'static Fields, Error> {
+pub(super) fn message_fields(name: &str) -> Result<&'static Fields, Error> {
     table().get(name).ok_or_else(|| Error::UnknownType(name.to_owned()))
 }
 
-/// The message of a type: the last three parts of its name in OpenAPI.
+/// Returns the message name for an OpenAPI component: its last three segments.
 pub(super) fn message_name(component: &str) -> &str {
     component.rmatch_indices('.').nth(2).map_or(component, |(at, _)| &component[at + 1..])
 }
 
-/// Whether Go leaves a field out that has this value: an empty list, an empty map, or the zero of a field that says
-/// nothing with it. `component` is the type's name in OpenAPI.
-pub(crate) fn is_left_out(component: &str, field: &str, value: &Value) -> bool {
+/// Whether Go's `omitempty` omits `field` when it has this value. `component` is the OpenAPI name of the enclosing
+/// type.
+pub(crate) fn is_omitted(component: &str, field: &str, value: &Value) -> bool {
     let found = table().get(message_name(component)).and_then(|fields| field_of(fields, field));
     found.is_some_and(|field| {
         !field.keeps_zero
@@ -79,15 +79,15 @@ pub(crate) fn is_left_out(component: &str, field: &str, value: &Value) -> bool {
     })
 }
 
-/// A field by its JSON name, also of a message whose fields are this one's own.
+/// Looks up a field by JSON name, including inlined messages.
 fn field_of(fields: &'static Fields, name: &str) -> Option<&'static Field> {
     fields.values().find_map(|field| match (field.name, field.type_) {
         (".", Type::Message(inner)) => field_of(table().get(inner)?, name),
-        (own, _) => (own == name).then_some(field),
+        (field_name, _) => (field_name == name).then_some(field),
     })
 }
 
-/// Whether a value is what a field that was not set looks like.
+/// Whether `value` is the zero value of its type.
 pub(super) fn is_zero(type_: Type, value: &Value) -> bool {
     match (type_, value) {
         (_, Value::Null) => true,
@@ -125,7 +125,7 @@ pub(super) fn table() -> &'static HashMap<Cow<'static, str>, Fields> {
     })
 }
 
-/// All lists of objects are alike.
+/// Builds the descriptor of a list kind; all have the same layout.
 fn list_of(item: &'static str) -> Fields {
     let field = |name, type_, shape| Field { name, type_: Type::Message(type_), shape, keeps_zero: false };
     [(1, field("metadata", "meta.v1.ListMeta", Shape::One)), (2, field("items", item, Shape::List))].into()

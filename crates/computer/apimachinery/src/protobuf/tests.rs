@@ -1,4 +1,4 @@
-//! Bodies as clients write them, bodies that are broken, and objects there and back.
+//! Tests for protobuf decoding, encoding and round trips.
 
 use super::table::{message_name, table};
 use super::*;
@@ -32,7 +32,7 @@ fn body(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn the_table_is_whole() {
+fn descriptor_table_is_complete() {
     for (name, fields) in table() {
         for field in fields.values() {
             if let Type::Message(inner) = field.type_ {
@@ -40,7 +40,7 @@ fn the_table_is_whole() {
             }
         }
     }
-    // Only what is in request bodies is read.
+    // Only kinds that can be created need to be decoded.
     let written = crate::builtin::all().iter().filter(|definition| definition.verbs.iter().any(|v| v == "create"));
     for definition in written {
         let (name, fields) = message_of(&definition.gvk.api_version(), &definition.gvk.kind).unwrap();
@@ -61,21 +61,21 @@ fn names(message: &str) -> Vec<&'static str> {
         .collect()
 }
 
-/// A field that has no number here would make a whole body unreadable.
+/// One field missing from the table would make the whole body undecodable.
 #[test]
-fn every_field_of_a_message_has_its_number() {
+fn every_schema_field_has_a_number() {
     let mut compared = 0;
     for (component, schema) in crate::builtin::components() {
         let Some((message, _)) = table().get_key_value(message_name(component)) else {
             let alike = table().keys().find(|name| name.eq_ignore_ascii_case(message_name(component)));
-            assert_eq!(alike, None, "{component} is spelt otherwise");
+            assert_eq!(alike, None, "{component} differs in case");
             continue;
         };
         let known = names(message);
         for property in schema.properties.keys().filter(|name| !matches!(name.as_str(), "apiVersion" | "kind")) {
             assert!(known.contains(&property.as_str()), "{message} has no {property}");
         }
-        // What clients always say they also say when it is empty, as the message of a condition is.
+        // Clients send required fields even when empty, such as a condition's `message`.
         for field in table()[message].values().filter(|field| schema.required.iter().any(|name| name == field.name)) {
             let has_zero = matches!(field.type_, Type::String | Type::Int | Type::Bool | Type::IntOrString);
             assert!(field.keeps_zero || !has_zero || field.shape != Shape::One, "{message}.{}", field.name);
@@ -86,8 +86,8 @@ fn every_field_of_a_message_has_its_number() {
 }
 
 #[test]
-fn a_deployment() {
-    // metadata: a name; everything else as a client writes what is not set.
+fn decodes_deployment() {
+    // Go clients encode unset fields as zero values.
     let meta = [
         bytes(1, "web"),
         bytes(2, ""),
@@ -128,7 +128,7 @@ fn a_deployment() {
 }
 
 #[test]
-fn special_types() {
+fn decodes_special_types() {
     let data = [bytes(1, "k"), bytes(2, [0xff, 0x00])].concat();
     let secret = decode(&body("v1", "Secret", &[bytes(2, data), bytes(3, "Opaque"), number(5, 0)].concat())).unwrap();
     assert_eq!((&secret["data"], &secret["immutable"]), (&json!({"k": "/wA="}), &json!(false)));
@@ -153,9 +153,9 @@ fn special_types() {
     assert_eq!(options["gracePeriodSeconds"], 0);
 }
 
-/// A pointer of Go's is only sent when it is set, and then says something with its zero, too.
+/// Go sends pointer fields only when set, so their zero values must be preserved.
 #[test]
-fn a_budget_that_allows_no_disruption() {
+fn preserves_zero_in_pointer_fields() {
     let none = [number(1, 0), number(2, 0), bytes(3, "")].concat();
     let raw = bytes(2, bytes(3, none));
     let budget = decode(&body("policy/v1", "PodDisruptionBudget", &raw)).unwrap();
@@ -163,28 +163,28 @@ fn a_budget_that_allows_no_disruption() {
 }
 
 #[test]
-fn a_list_that_is_never_left_out() {
+fn restores_required_empty_lists() {
     let node = decode(&body("storage.k8s.io/v1", "CSINode", &bytes(2, ""))).unwrap();
     assert_eq!(node["spec"], json!({"drivers": []}));
 }
 
 #[test]
-fn broken_bodies() {
+fn rejects_malformed_bodies() {
     assert_eq!(decode(&body("v1", "Nothing", b"")), Err(Error::UnknownType("v1 Nothing".into())));
     let pod = body("v1", "Pod", &bytes(1, bytes(1, "p")));
     for length in 0..pod.len() {
-        // Whatever a prefix says, it is read or refused, not crashed on.
+        // Truncated input must not panic.
         let _ = decode(&pod[..length]);
     }
-    assert!(decode(b"{}").is_err());
+    assert_eq!(decode(b"{}"), Err(malformed("missing magic prefix")));
     for raw in [number(1, 5), bytes(99, ""), bytes(1, bytes(1, [0xff])), vec![0xff; 20], vec![0x0a, 0xff, 0xff, 0x7f]] {
         assert!(matches!(decode(&body("v1", "Pod", &raw)), Err(Error::Malformed(_))), "{raw:?}");
     }
 }
 
-/// A schema may say `additionalProperties: false` or what they are like, `items` as one schema or a list.
+/// `additionalProperties` is a boolean or a schema; `items` is a schema or a list of schemas.
 #[test]
-fn fields_that_are_one_of_several_types() {
+fn decodes_union_types() {
     let schema = |field: u64, inner: Vec<u8>| bytes(field, inner);
     let text = bytes(5, "string");
     let either = |allows: i64, schema: Option<&[u8]>| {
@@ -213,7 +213,7 @@ fn fields_that_are_one_of_several_types() {
     assert_eq!(definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"], expected);
 }
 
-/// A value in which everything is set that there is.
+/// Builds a value with every field set.
 fn sample(schema: &Schema) -> Value {
     let component = schema.component.as_deref().unwrap_or_default().rsplit('.').next().unwrap_or_default();
     match (component, schema.type_.as_str(), schema.format.as_str()) {
@@ -229,7 +229,7 @@ fn sample(schema: &Schema) -> Value {
         (_, "array", _) => json!([schema.items.as_deref().map(sample)]),
         _ => {
             let others = schema.additional_properties.as_deref().map(|schema| ("key".to_owned(), sample(schema)));
-            // What kind an object in an object is, is not on the wire.
+            // Protobuf does not encode the `apiVersion` and `kind` of nested objects.
             let is_object = schema.properties.contains_key("metadata");
             let named =
                 schema.properties.iter().filter(|(name, _)| !is_object || !["apiVersion", "kind"].contains(&&***name));
@@ -239,7 +239,7 @@ fn sample(schema: &Schema) -> Value {
 }
 
 #[test]
-fn every_kind_there_and_back() {
+fn every_kind_round_trips() {
     for definition in crate::builtin::all() {
         let mut object = sample(&definition.schema);
         object["apiVersion"] = definition.gvk.api_version().into();
@@ -249,9 +249,9 @@ fn every_kind_there_and_back() {
     }
 }
 
-/// As Kubernetes 1.34 writes them, but for what is not set, which it writes as empty.
+/// Expects the bytes that Kubernetes 1.34 produces, except that unset fields are omitted.
 #[test]
-fn bodies_of_kubernetes() {
+fn encoding_matches_upstream() {
     let object = json!({
         "apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {
@@ -279,7 +279,7 @@ fn bodies_of_kubernetes() {
 }
 
 #[test]
-fn lists_are_written_whole_or_item_by_item() {
+fn incremental_list_encoding_matches_full_encoding() {
     let item = |name: &str| json!({"metadata": {"name": name}, "spec": {"replicas": 0}});
     let metadata = json!({"resourceVersion": "7", "remainingItemCount": 0});
     let whole = json!({
@@ -296,7 +296,7 @@ fn lists_are_written_whole_or_item_by_item() {
 }
 
 #[test]
-fn what_cannot_be_written() {
+fn encode_rejects_unknown_kinds_and_wrong_types() {
     for (object, mistyped) in [
         (json!({"apiVersion": "example.com/v1", "kind": "Widget"}), false),
         (json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": 1}}), true),
@@ -306,6 +306,6 @@ fn what_cannot_be_written() {
         (Value::Null, false),
     ] {
         assert_eq!(matches!(encode(&object), Err(Error::Malformed(_))), mistyped, "{object}");
-        assert!(encode(&object).is_err(), "{object}");
+        assert_eq!(matches!(encode(&object), Err(Error::UnknownType(_))), !mistyped, "{object}");
     }
 }

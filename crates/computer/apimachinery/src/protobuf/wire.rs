@@ -1,4 +1,4 @@
-//! The wire format: fields of a message, one after the other.
+//! Reads and writes the protobuf wire format.
 
 /// A field's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,10 +24,10 @@ impl<'a> Reader<'a> {
         let Some(tag) = self.next_varint()? else { return Ok(None) };
         let number = u32::try_from(tag >> 3).map_err(|_| "a field number is out of range")?;
         let payload = match tag & 7 {
-            0 => Payload::Varint(self.next_varint()?.ok_or("it is cut off")?),
+            0 => Payload::Varint(self.next_varint()?.ok_or("unexpected end of input")?),
             1 => Payload::Fixed64(u64::from_le_bytes(self.array()?)),
             2 => {
-                let length = self.next_varint()?.ok_or("it is cut off")?;
+                let length = self.next_varint()?.ok_or("unexpected end of input")?;
                 let length = usize::try_from(length).map_err(|_| "a length is out of range")?;
                 Payload::Bytes(self.take(length)?)
             }
@@ -35,12 +35,12 @@ impl<'a> Reader<'a> {
                 self.array::<4>()?;
                 Payload::Fixed32
             }
-            _ => return Err("a wire type is unknown"),
+            _ => return Err("unknown wire type"),
         };
         Ok(Some((number, payload)))
     }
 
-    /// A number of at most ten bytes; `None` at the end.
+    /// Reads a varint of at most ten bytes. Returns `None` at the end of input.
     pub(crate) fn next_varint(&mut self) -> Result<Option<u64>, &'static str> {
         if self.rest.is_empty() {
             return Ok(None);
@@ -53,23 +53,22 @@ impl<'a> Reader<'a> {
                 return Ok(Some(number));
             }
         }
-        Err("a number is too long")
+        Err("varint is too long")
     }
 
     fn take(&mut self, length: usize) -> Result<&'a [u8], &'static str> {
-        let (taken, rest) = self.rest.split_at_checked(length).ok_or("it is cut off")?;
+        let (taken, rest) = self.rest.split_at_checked(length).ok_or("unexpected end of input")?;
         self.rest = rest;
         Ok(taken)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], &'static str> {
-        let (taken, rest) = self.rest.split_first_chunk::<N>().ok_or("it is cut off")?;
+        let (taken, rest) = self.rest.split_first_chunk::<N>().ok_or("unexpected end of input")?;
         self.rest = rest;
         Ok(*taken)
     }
 }
 
-/// Appends a number.
 fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push((number & 0x7f) as u8 | 0x80);
@@ -78,31 +77,31 @@ fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-/// Appends a field of a number or a truth value.
+/// Appends an integer or boolean field.
 pub(crate) fn put_number(out: &mut Vec<u8>, field: u32, number: u64) {
     put_varint(out, u64::from(field) << 3);
     put_varint(out, number);
 }
 
-/// Appends a field of a floating-point number.
+/// Appends a `double` field.
 pub(crate) fn put_double(out: &mut Vec<u8>, field: u32, number: f64) {
     put_varint(out, u64::from(field) << 3 | 1);
     out.extend_from_slice(&number.to_le_bytes());
 }
 
-/// Appends a field of text or of a message that is already written.
+/// Appends a length-delimited field.
 pub(crate) fn put_bytes(out: &mut Vec<u8>, field: u32, bytes: &[u8]) {
     put_varint(out, u64::from(field) << 3 | 2);
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }
 
-/// Appends a field of a message that `write` writes.
+/// Appends a nested message whose content is produced by `write`.
 pub(crate) fn put_nested<R>(out: &mut Vec<u8>, field: u32, write: impl FnOnce(&mut Vec<u8>) -> R) -> R {
     put_varint(out, u64::from(field) << 3 | 2);
     let start = out.len();
     let result = write(out);
-    // Its length is known only now, and goes before it.
+    // Append the length now that it is known, then rotate it in front of the content.
     let end = out.len();
     put_varint(out, (end - start) as u64);
     let length = out.len() - end;

@@ -1,22 +1,21 @@
-//! Fields of format `byte`, which are base64 in JSON, as Go reads them.
+//! Go-compatible base64 decoding for fields with `format: byte`.
 
 use base64::Engine as _;
 use base64::alphabet;
 use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig, STANDARD};
 
-/// What the last digit says beyond the last byte counts for nothing.
+/// Ignores non-zero trailing bits, as Go does.
 const LENIENT: GeneralPurpose =
     GeneralPurpose::new(&alphabet::STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
 
-/// The bytes that a text stands for; `None` when it is no base64. Line breaks are skipped: a block of YAML ends
-/// with one.
+/// Decodes base64, or returns `None` if it is invalid. Line breaks are skipped because YAML block scalars end with one.
 #[must_use]
 pub fn decode_bytes(text: &str) -> Option<Vec<u8>> {
     let digits: Vec<u8> = text.bytes().filter(|byte| !matches!(byte, b'\r' | b'\n')).collect();
     LENIENT.decode(digits).ok()
 }
 
-/// The text that stands for the same bytes and has neither line breaks nor anything else that means nothing.
+/// Re-encodes base64 without line breaks or trailing bits.
 pub(super) fn canonical(text: &str) -> Option<String> {
     decode_bytes(text).map(|bytes| STANDARD.encode(bytes))
 }

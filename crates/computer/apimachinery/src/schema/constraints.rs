@@ -1,5 +1,4 @@
-//! What a schema can demand of a value besides its type: bounds, patterns, alternatives. Kubernetes' own
-//! types have none of it; custom resources do.
+//! Value constraints such as bounds, patterns and `anyOf`. Only custom resource schemas use them.
 
 use super::rules::Rule;
 use super::validate::{MAX_ERRORS, invalid, join, required};
@@ -12,10 +11,10 @@ use serde_json::{Map, Value};
 use std::collections::HashSet;
 use std::sync::OnceLock;
 
-/// Largest compiled pattern, bytes.
+/// Maximum size of a compiled pattern.
 const MAX_PATTERN_BYTES: usize = 1 << 20;
 
-/// Demands on a value, OpenAPI v3's by their own names.
+/// The OpenAPI v3 validation keywords of a schema node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Constraints {
     /// `title`.
@@ -60,7 +59,7 @@ pub struct Constraints {
     pub rules: Vec<Rule>,
 }
 
-/// A regular expression of RE2, compiled when it is first used.
+/// An RE2 regular expression, compiled on first use.
 #[derive(Clone, Debug)]
 pub struct Pattern {
     source: String,
@@ -74,19 +73,19 @@ impl PartialEq for Pattern {
 }
 
 impl Pattern {
-    /// The pattern of this source.
+    /// Creates a pattern without compiling it.
     #[must_use]
     pub fn new(source: &str) -> Self {
         Self { source: source.to_owned(), compiled: OnceLock::new() }
     }
 
-    /// Its source.
+    /// Returns the source text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.source
     }
 
-    /// Whether it can be read.
+    /// Whether the pattern compiles.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         self.regex().is_some()
@@ -100,14 +99,14 @@ impl Pattern {
         self.compiled.get_or_init(compile).as_ref()
     }
 
-    /// Whether it is found in `text`; what cannot be read is found nowhere.
+    /// Whether the pattern matches anywhere in `text`. An invalid pattern never matches.
     pub(super) fn is_match(&self, text: &str) -> bool {
         self.regex().is_some_and(|regex| regex.is_match(text))
     }
 }
 
 impl Constraints {
-    /// Adds every violation by a value of the right type.
+    /// Validates a value that has already passed the type check.
     pub(super) fn check(&self, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
         match value {
             Value::Number(_) => self.check_number(value, path, errors),
@@ -116,8 +115,8 @@ impl Constraints {
             Value::Object(fields) => {
                 let count = fields.len();
                 if below(count, self.min_properties) {
-                    let least = self.min_properties.unwrap_or_default();
-                    errors.push(said(path, value, &format!("should have at least {least} properties")));
+                    let min = self.min_properties.unwrap_or_default();
+                    errors.push(body_error(path, value, &format!("should have at least {min} properties")));
                 }
                 if above(count, self.max_properties) {
                     errors.push(too_many(path, count, self.max_properties.unwrap_or_default()));
@@ -133,22 +132,22 @@ impl Constraints {
 
     fn check_number(&self, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
         let Some(number) = value.as_f64() else { return };
-        if let Some(least) = self.minimum
-            && (number < least || self.exclusive_minimum && number <= least)
+        if let Some(min) = self.minimum
+            && (number < min || self.exclusive_minimum && number <= min)
         {
             let relation = if self.exclusive_minimum { "greater than" } else { "greater than or equal to" };
-            errors.push(said(path, value, &format!("should be {relation} {least}")));
+            errors.push(body_error(path, value, &format!("should be {relation} {min}")));
         }
-        if let Some(most) = self.maximum
-            && (number > most || self.exclusive_maximum && number >= most)
+        if let Some(max) = self.maximum
+            && (number > max || self.exclusive_maximum && number >= max)
         {
             let relation = if self.exclusive_maximum { "less than" } else { "less than or equal to" };
-            errors.push(said(path, value, &format!("should be {relation} {most}")));
+            errors.push(body_error(path, value, &format!("should be {relation} {max}")));
         }
         if let Some(factor) = self.multiple_of.filter(|factor| *factor > 0.0) {
             let times = number / factor;
             if (times - times.round()).abs() > 1e-9 * times.abs().max(1.0) {
-                errors.push(said(path, value, &format!("should be a multiple of {factor}")));
+                errors.push(body_error(path, value, &format!("should be a multiple of {factor}")));
             }
         }
     }
@@ -156,27 +155,27 @@ impl Constraints {
     fn check_text(&self, value: &Value, text: &str, path: &str, errors: &mut Vec<FieldError>) {
         let length = text.chars().count();
         if below(length, self.min_length) {
-            let least = self.min_length.unwrap_or_default();
-            errors.push(said(path, value, &format!("should be at least {least} chars long")));
+            let min = self.min_length.unwrap_or_default();
+            errors.push(body_error(path, value, &format!("should be at least {min} chars long")));
         }
         if above(length, self.max_length) {
-            let most = self.max_length.unwrap_or_default();
+            let max = self.max_length.unwrap_or_default();
             errors.push(FieldError {
                 kind: FieldErrorKind::TooLong,
                 field: path.to_owned(),
                 value: None,
-                detail: format!("may not be more than {most} bytes"),
+                detail: format!("may not be more than {max} bytes"),
             });
         }
         if let Some(pattern) = self.pattern.as_ref().filter(|pattern| !pattern.is_match(text)) {
-            errors.push(said(path, value, &format!("should match '{}'", pattern.as_str())));
+            errors.push(body_error(path, value, &format!("should match '{}'", pattern.as_str())));
         }
     }
 
     fn check_items(&self, value: &Value, items: &[Value], path: &str, errors: &mut Vec<FieldError>) {
         if below(items.len(), self.min_items) {
-            let least = self.min_items.unwrap_or_default();
-            errors.push(said(path, value, &format!("should have at least {least} items")));
+            let min = self.min_items.unwrap_or_default();
+            errors.push(body_error(path, value, &format!("should have at least {min} items")));
         }
         if above(items.len(), self.max_items) {
             errors.push(too_many(path, items.len(), self.max_items.unwrap_or_default()));
@@ -190,7 +189,7 @@ impl Constraints {
     }
 
     fn check_alternatives(&self, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
-        let fits = |schema: &Schema| {
+        let is_valid = |schema: &Schema| {
             let mut found = Vec::new();
             schema.validate_node(value, None, &mut path.to_owned(), &mut found);
             found.is_empty()
@@ -201,31 +200,31 @@ impl Constraints {
                 schema.validate_node(value, None, &mut path.to_owned(), errors);
             }
         }
-        let fits_all = errors.len() == before;
-        // Upstream names no field here but in the words.
-        let mut refuse = |why: String| errors.push(invalid("<nil>", &"".into(), format!("{path:?} {why}")));
-        if !fits_all {
-            refuse("must validate all the schemas (allOf)".into());
+        let all_valid = errors.len() == before;
+        // Upstream puts the path in the message and leaves the field unset.
+        let mut report = |message: String| errors.push(invalid("<nil>", &"".into(), format!("{path:?} {message}")));
+        if !all_valid {
+            report("must validate all the schemas (allOf)".into());
         }
-        if !self.any_of.is_empty() && !self.any_of.iter().any(fits) {
-            refuse("must validate at least one schema (anyOf)".into());
+        if !self.any_of.is_empty() && !self.any_of.iter().any(is_valid) {
+            report("must validate at least one schema (anyOf)".into());
         }
         if !self.one_of.is_empty() {
-            match self.one_of.iter().filter(|schema| fits(schema)).count() {
+            match self.one_of.iter().filter(|schema| is_valid(schema)).count() {
                 1 => {}
-                0 => refuse("must validate one and only one schema (oneOf). Found none valid".into()),
+                0 => report("must validate one and only one schema (oneOf). Found none valid".into()),
                 many => {
-                    refuse(format!("must validate one and only one schema (oneOf). Found {many} valid alternatives"));
+                    report(format!("must validate one and only one schema (oneOf). Found {many} valid alternatives"));
                 }
             }
         }
-        if self.not.as_ref().is_some_and(fits) {
-            refuse("must not validate the schema (not)".into());
+        if self.not.as_ref().is_some_and(is_valid) {
+            report("must not validate the schema (not)".into());
         }
     }
 }
 
-/// An object within another has a kind, and metadata like every object.
+/// Validates the `apiVersion`, `kind` and `metadata` of an embedded resource.
 fn check_embedded(fields: &Map<String, Value>, path: &str, errors: &mut Vec<FieldError>) {
     for name in ["apiVersion", "kind"] {
         let at = join(path, name);
@@ -234,9 +233,9 @@ fn check_embedded(fields: &Map<String, Value>, path: &str, errors: &mut Vec<Fiel
             Some(value) if !value.is_string() => errors.push(invalid(&at, value, "must be a string".into())),
             Some(value) if value == "" => errors.push(invalid(&at, value, "must not be empty".into())),
             Some(Value::String(text)) if name == "kind" => {
-                let refuse = |why| format!("may have mixed case, but should otherwise match: {why}");
-                let wrong = dns1035_label(&text.to_lowercase()).into_iter().map(refuse);
-                errors.extend(wrong.map(|why| invalid(&at, &text.as_str().into(), why)));
+                let report = |message| format!("may have mixed case, but should otherwise match: {message}");
+                let violations = dns1035_label(&text.to_lowercase()).into_iter().map(report);
+                errors.extend(violations.map(|message| invalid(&at, &text.as_str().into(), message)));
             }
             Some(Value::String(text)) if text.matches('/').count() > 1 => {
                 errors.push(invalid(&at, &text.as_str().into(), format!("unexpected GroupVersion string: {text}")));
@@ -245,33 +244,33 @@ fn check_embedded(fields: &Map<String, Value>, path: &str, errors: &mut Vec<Fiel
         }
     }
     let Some(metadata) = fields.get("metadata") else { return };
-    if let Some(why) = object_meta().unmarshal_error(metadata, "") {
-        return errors.push(invalid(&join(path, "metadata"), metadata, why));
+    if let Some(message) = object_meta().unmarshal_error(metadata, "") {
+        return errors.push(invalid(&join(path, "metadata"), metadata, message));
     }
     let has = |name: &str| metadata[name].as_str().is_some_and(|text| !text.is_empty());
-    let wrong = validate_object_meta(metadata, has("namespace"), path_segment);
-    // What is no object yet needs no name.
-    let wrong = wrong.into_iter().filter(|error| has("name") || error.field != "metadata.name");
-    errors.extend(wrong.map(|error| FieldError { field: join(path, &error.field), ..error }));
+    let violations = validate_object_meta(metadata, has("namespace"), path_segment);
+    // An embedded resource does not need a name.
+    let violations = violations.into_iter().filter(|error| has("name") || error.field != "metadata.name");
+    errors.extend(violations.map(|error| FieldError { field: join(path, &error.field), ..error }));
 }
 
-fn below(count: usize, least: Option<u64>) -> bool {
-    least.is_some_and(|least| (count as u64) < least)
+fn below(count: usize, min: Option<u64>) -> bool {
+    min.is_some_and(|min| (count as u64) < min)
 }
 
-fn above(count: usize, most: Option<u64>) -> bool {
-    most.is_some_and(|most| (count as u64) > most)
+fn above(count: usize, max: Option<u64>) -> bool {
+    max.is_some_and(|max| (count as u64) > max)
 }
 
-fn said(path: &str, value: &Value, what: &str) -> FieldError {
-    invalid(path, value, format!("{path} in body {what}"))
+fn body_error(path: &str, value: &Value, detail: &str) -> FieldError {
+    invalid(path, value, format!("{path} in body {detail}"))
 }
 
-fn too_many(path: &str, count: usize, most: u64) -> FieldError {
+fn too_many(path: &str, count: usize, max: u64) -> FieldError {
     FieldError {
         kind: FieldErrorKind::TooMany,
         field: path.to_owned(),
         value: Some(count.into()),
-        detail: format!("must have at most {most} items"),
+        detail: format!("must have at most {max} items"),
     }
 }

@@ -1,4 +1,4 @@
-//! Type mismatches in the words of the decoder of built-in kinds, which is Go's.
+//! Reports type mismatches in built-in kinds with the messages of Go's JSON decoder.
 
 use super::formats::fits as fits_format;
 use super::{QUANTITY, Schema};
@@ -6,30 +6,29 @@ use crate::quantity::Quantity;
 use serde_json::Value;
 
 impl Schema {
-    /// The first type mismatch in the words of a built-in kind's decoder: `Deployment in version
-    /// "v1" cannot be handled as a Deployment: json: cannot unmarshal string into Go struct field
-    /// DeploymentSpec.spec.replicas of type int32`. Go's names for types are taken from the
-    /// schema's components; named string types are told as `string`.
+    /// Returns upstream's error for the first type mismatch, such as `Deployment in version "v1" cannot be handled as a
+    /// Deployment: json: cannot unmarshal string into ...`. Go type names are derived from component names; named
+    /// string types are reported as `string`.
     #[must_use]
     pub fn decode_error(&self, object: &Value, kind: &str, version: &str) -> Option<String> {
-        let why = self.unmarshal_error(object, kind)?;
-        Some(format!("{kind} in version {version:?} cannot be handled as a {kind}: {why}"))
+        let message = self.unmarshal_error(object, kind)?;
+        Some(format!("{kind} in version {version:?} cannot be handled as a {kind}: {message}"))
     }
 
-    /// The first type mismatch alone.
+    /// Like `decode_error`, without the kind and version prefix.
     pub(super) fn unmarshal_error(&self, value: &Value, owner: &str) -> Option<String> {
-        self.mismatch(value, &mut Place { path: Vec::new(), owner })
+        self.mismatch(value, &mut Location { path: Vec::new(), owner })
     }
 
-    fn mismatch<'a>(&'a self, value: &'a Value, place: &mut Place<'a>) -> Option<String> {
+    fn mismatch<'a>(&'a self, value: &'a Value, location: &mut Location<'a>) -> Option<String> {
         if value.is_null() {
             return None;
         }
-        if let Some(whole) = self.named(value) {
-            return whole.mismatch(value, place);
+        if let Some(resolved) = self.resolve_recursive(value) {
+            return resolved.mismatch(value, location);
         }
         if self.component.as_deref() == Some(QUANTITY) {
-            return Quantity::from_value(value).err().map(|why| why.to_string());
+            return Quantity::from_value(value).err().map(|message| message.to_string());
         }
         if self.int_or_string || self.format == "int-or-string" {
             let int32 = value.is_i64() && fits_format("int32", value);
@@ -46,33 +45,33 @@ impl Schema {
             _ => true,
         };
         if !fits {
-            return Some(place.complain(value, &self.go_type()));
+            return Some(location.type_error(value, &self.go_type()));
         }
         match value {
             Value::Object(fields) => {
-                let outer = place.owner;
+                let outer = location.owner;
                 if let Some(component) = &self.component {
-                    place.owner = short(component);
+                    location.owner = short_name(component);
                 }
                 let found = fields.iter().find_map(|(name, value)| {
                     let schema = self.field(name)?;
-                    // Go names struct fields, not the keys of maps.
-                    let named = self.properties.contains_key(name);
-                    if named {
-                        place.path.push(name);
+                    // Go's error paths include struct fields but not map keys.
+                    let is_struct_field = self.properties.contains_key(name);
+                    if is_struct_field {
+                        location.path.push(name);
                     }
-                    let found = schema.mismatch(value, place);
-                    if named {
-                        place.path.pop();
+                    let found = schema.mismatch(value, location);
+                    if is_struct_field {
+                        location.path.pop();
                     }
                     found
                 });
-                place.owner = outer;
+                location.owner = outer;
                 found
             }
             Value::Array(items) => {
                 let schema = self.items.as_ref()?;
-                items.iter().find_map(|item| schema.mismatch(item, place))
+                items.iter().find_map(|item| schema.mismatch(item, location))
             }
             Value::String(text) if self.format == "byte" => {
                 base64_error(text).map(|at| format!("illegal base64 data at input byte {at}"))
@@ -108,16 +107,16 @@ impl Schema {
     }
 }
 
-/// Where in the object the decoder is.
-struct Place<'a> {
+/// The decoder's position in the object.
+struct Location<'a> {
     /// JSON names of struct fields.
     path: Vec<&'a str>,
     /// Name of the innermost struct.
     owner: &'a str,
 }
 
-impl Place<'_> {
-    fn complain(&self, value: &Value, go_type: &str) -> String {
+impl Location<'_> {
+    fn type_error(&self, value: &Value, go_type: &str) -> String {
         let value = go_value(value, numeric_type(go_type));
         if self.path.is_empty() {
             return format!("json: cannot unmarshal {value} into Go value of type {go_type}");
@@ -130,7 +129,7 @@ impl Place<'_> {
     }
 }
 
-/// Go tells the number itself only where it wanted another number.
+/// Describes a value as Go does. A number's value is included only if the target type is `numeric`.
 pub(crate) fn go_value(value: &Value, numeric: bool) -> String {
     match value {
         Value::Null => "null".into(),
@@ -147,12 +146,11 @@ fn numeric_type(go_type: &str) -> bool {
     matches!(go_type, "int32" | "int64" | "float64")
 }
 
-fn short(component: &str) -> &str {
+fn short_name(component: &str) -> &str {
     component.rsplit('.').next().unwrap_or(component)
 }
 
-/// Where `text` stops being padded standard base64, as Go counts; `None` when all is well. Line
-/// breaks are skipped, as Go does.
+/// Returns the offset that Go reports for invalid padded base64, or `None` if it is valid. Line breaks are skipped.
 pub(super) fn base64_error(text: &str) -> Option<usize> {
     let (mut in_quantum, mut padding) = (0_usize, 0_usize);
     for (at, byte) in text.bytes().enumerate().filter(|(_, byte)| !matches!(byte, b'\r' | b'\n')) {

@@ -1,17 +1,17 @@
-//! Which fields an object may have: unknown ones are named or pruned, nulls are dropped.
+//! Detects and prunes unknown fields, and normalizes null and empty values.
 
 use super::bytes::canonical;
 use super::validate::push_field;
 use super::{QUANTITY, Schema, object_meta};
-use crate::protobuf::is_left_out;
+use crate::protobuf::is_omitted;
 use crate::time::utc;
 use serde_json::{Map, Value};
 use std::fmt::Write as _;
 
-/// Unknown fields named per object, as upstream.
+/// Maximum unknown fields reported per object, as upstream.
 const MAX_UNKNOWN: usize = 100;
 
-/// Lists that a component must have, and that its writers may leave out all the same: then there is nothing in them.
+/// Required lists that default to empty when omitted, as `(component, field)`.
 const MAY_BE_MISSING: [(&str, &str); 3] = [
     ("io.k8s.api.batch.v1.PodFailurePolicy", "rules"),
     ("io.k8s.api.core.v1.LimitRangeSpec", "limits"),
@@ -28,7 +28,7 @@ impl Schema {
         found
     }
 
-    /// The same of a value that is a part of an object.
+    /// Like [`Self::unknown_fields`], for a nested value without implicit `apiVersion`, `kind` and `metadata`.
     #[must_use]
     pub fn unknown_fields_of_part(&self, part: &Value) -> Vec<String> {
         let mut found = Vec::new();
@@ -39,8 +39,8 @@ impl Schema {
     fn collect_unknown(&self, value: &Value, path: &mut String, root: bool, found: &mut Vec<String>) {
         let root = root || self.is_embedded_resource();
         if self.is_free_form() && !root {
-            if let Some(whole) = self.named_aloud(value) {
-                whole.collect_unknown(value, path, false, found);
+            if let Some(resolved) = self.resolve_recursive_strict(value) {
+                resolved.collect_unknown(value, path, false, found);
             }
             return;
         }
@@ -52,10 +52,10 @@ impl Schema {
                         return;
                     }
                     push_field(path, name);
-                    match self.known(name, root) {
-                        Known::Schema(schema) => schema.collect_unknown(value, path, false, found),
-                        Known::Anything => {}
-                        Known::No => found.push(path.clone()),
+                    match self.lookup(name, root) {
+                        FieldLookup::Schema(schema) => schema.collect_unknown(value, path, false, found),
+                        FieldLookup::FreeForm => {}
+                        FieldLookup::Unknown => found.push(path.clone()),
                     }
                     path.truncate(length);
                 }
@@ -81,19 +81,19 @@ impl Schema {
     fn prune_node(&self, value: &mut Value, root: bool) {
         let root = root || self.is_embedded_resource();
         if self.is_free_form() && !root {
-            if let Some(whole) = self.named(value) {
-                whole.prune_node(value, false);
+            if let Some(resolved) = self.resolve_recursive(value) {
+                resolved.prune_node(value, false);
             }
             return;
         }
         match value {
-            Value::Object(fields) => fields.retain(|name, value| match self.known(name, root) {
-                Known::Schema(schema) => {
+            Value::Object(fields) => fields.retain(|name, value| match self.lookup(name, root) {
+                FieldLookup::Schema(schema) => {
                     schema.prune_node(value, false);
                     true
                 }
-                Known::Anything => true,
-                Known::No => false,
+                FieldLookup::FreeForm => true,
+                FieldLookup::Unknown => false,
             }),
             Value::Array(items) => {
                 if let Some(schema) = &self.items {
@@ -104,34 +104,35 @@ impl Schema {
         }
     }
 
-    /// Makes of an object what the decoder of built-in kinds makes of it: what says nothing is absent, as nulls do,
-    /// times are in UTC, and base64 is without line breaks. What is inside free-form fields is the user's and stays.
+    /// Normalizes a built-in object as a round trip through Go would: drops nulls and `omitempty` zero values, converts
+    /// times to UTC and removes line breaks from base64. Free-form fields are left unchanged.
     pub fn normalise(&self, object: &mut Value) {
         self.decode(object, false);
     }
 
-    /// The same of a configuration to apply, where what says nothing is wanted so, be it otherwise now.
-    pub fn normalise_wanted(&self, object: &mut Value) {
+    /// Like [`Self::normalise`], but keeps zero values, because an apply configuration uses them to overwrite live
+    /// values.
+    pub fn normalise_apply_config(&self, object: &mut Value) {
         self.decode(object, true);
     }
 
-    fn decode(&self, object: &mut Value, wanted: bool) {
+    fn decode(&self, object: &mut Value, keep_zero: bool) {
         if self.is_free_form() {
-            if let Some(whole) = self.named(object) {
-                whole.decode(object, wanted);
+            if let Some(resolved) = self.resolve_recursive(object) {
+                resolved.decode(object, keep_zero);
             }
             return;
         }
         match object {
-            Value::Object(fields) => self.decode_fields(fields, wanted),
+            Value::Object(fields) => self.decode_fields(fields, keep_zero),
             Value::Array(items) => {
                 if let Some(schema) = &self.items {
-                    items.iter_mut().for_each(|item| schema.decode_among(item, wanted));
+                    items.iter_mut().for_each(|item| schema.decode_element(item, keep_zero));
                 }
             }
             Value::String(text) if self.format == "date-time" => {
-                let fine = self.component.as_deref().is_some_and(|component| component.ends_with(".MicroTime"));
-                if let Some(time) = in_utc(text, fine) {
+                let microseconds = self.component.as_deref().is_some_and(|component| component.ends_with(".MicroTime"));
+                if let Some(time) = in_utc(text, microseconds) {
                     *text = time;
                 }
             }
@@ -144,11 +145,11 @@ impl Schema {
         }
     }
 
-    fn decode_fields(&self, fields: &mut Map<String, Value>, wanted: bool) {
+    fn decode_fields(&self, fields: &mut Map<String, Value>, keep_zero: bool) {
         if self.properties.is_empty()
             && let Some(values) = &self.additional_properties
         {
-            fields.values_mut().for_each(|value| values.decode_among(value, wanted));
+            fields.values_mut().for_each(|value| values.decode_element(value, keep_zero));
             return;
         }
         fields.retain(|name, value| {
@@ -156,20 +157,20 @@ impl Schema {
                 return false;
             }
             if let Some(schema) = self.field(name) {
-                schema.decode(value, wanted);
+                schema.decode(value, keep_zero);
             }
-            wanted || !is_blank(value) || !self.leaves_out(name, value)
+            keep_zero || !is_zero(value) || !self.omits(name, value)
         });
-        let component = self.component.as_deref().filter(|_| !wanted).unwrap_or_default();
-        for (_, name) in MAY_BE_MISSING.iter().filter(|(of, _)| *of == component) {
+        let component = self.component.as_deref().filter(|_| !keep_zero).unwrap_or_default();
+        for (_, name) in MAY_BE_MISSING.iter().filter(|(owner, _)| *owner == component) {
             fields.entry(*name).or_insert_with(|| Value::Array(Vec::new()));
         }
     }
 
-    /// A value among others in a list or a map: a null is the zero of its type to Go.
-    fn decode_among(&self, value: &mut Value, wanted: bool) {
+    /// Normalizes a list item or map value. Go decodes null there as the zero value.
+    fn decode_element(&self, value: &mut Value, keep_zero: bool) {
         if !value.is_null() {
-            return self.decode(value, wanted);
+            return self.decode(value, keep_zero);
         }
         *value = match self.type_.as_str() {
             _ if self.component.as_deref() == Some(QUANTITY) => "0".into(),
@@ -182,15 +183,15 @@ impl Schema {
         };
     }
 
-    /// Whether Go does not write a field with this value. What its clients send back after they read an object would
-    /// otherwise be another one, which rolls out anew or may not be.
-    fn leaves_out(&self, name: &str, value: &Value) -> bool {
-        let known = self.component.as_deref().is_some_and(|component| is_left_out(component, name, value));
-        known && !self.required.iter().any(|required| required == name)
+    /// Whether Go omits the field when it has this value. If it were stored, a Go client's read-modify-write would drop
+    /// it, triggering a rollout or an immutability error.
+    fn omits(&self, name: &str, value: &Value) -> bool {
+        let omitted = self.component.as_deref().is_some_and(|component| is_omitted(component, name, value));
+        omitted && !self.required.iter().any(|required| required == name)
     }
 
-    /// Makes of a custom resource what its decoder makes of it: a null where none is allowed is absent, unless a
-    /// default takes its place, and metadata is as that of built-in kinds.
+    /// Drops nulls from a custom resource's fields unless they are nullable or have a default. Normalizes metadata as
+    /// for built-in kinds.
     pub fn drop_nulls(&self, object: &mut Value) {
         self.drop_nulls_of(object, true);
     }
@@ -205,7 +206,7 @@ impl Schema {
                 }
                 let Some(schema) = self.field(name) else { return true };
                 if value.is_null() {
-                    // What `additionalProperties: true` allows is the user's own.
+                    // Preserve values allowed by `additionalProperties: true`.
                     let free = schema.is_free_form() && !self.properties.contains_key(name);
                     return schema.nullable || schema.default.is_some() || free;
                 }
@@ -221,45 +222,45 @@ impl Schema {
         }
     }
 
-    fn known(&self, name: &str, root: bool) -> Known<'_> {
+    fn lookup(&self, name: &str, root: bool) -> FieldLookup<'_> {
         match self.field(name) {
-            // A custom resource's schema may only narrow the names in metadata.
+            // A custom resource's schema can only restrict `name` and `generateName`.
             schema if root && name == "metadata" && schema.is_none_or(|schema| schema.component.is_none()) => {
-                Known::Schema(object_meta())
+                FieldLookup::Schema(object_meta())
             }
-            Some(schema) => Known::Schema(schema),
-            None if self.preserve_unknown_fields || self.is_free_form() => Known::Anything,
-            None if root && matches!(name, "apiVersion" | "kind") => Known::Anything,
-            None => Known::No,
+            Some(schema) => FieldLookup::Schema(schema),
+            None if self.preserve_unknown_fields || self.is_free_form() => FieldLookup::FreeForm,
+            None if root && matches!(name, "apiVersion" | "kind") => FieldLookup::FreeForm,
+            None => FieldLookup::Unknown,
         }
     }
 }
 
-enum Known<'a> {
+enum FieldLookup<'a> {
     Schema(&'a Schema),
-    Anything,
-    No,
+    FreeForm,
+    Unknown,
 }
 
-/// A time to the second, or to the microsecond where it is `fine`; `None` when it is written so already, or is none.
+/// Formats a time in UTC with second or microsecond precision. Returns `None` if it is already normalized or is
+/// invalid.
 ///
-/// One later than a [`jiff::Timestamp`] can be becomes the last of those: whoever reads objects by type would fail on it, and
-/// with it on the whole list.
-fn in_utc(text: &str, fine: bool) -> Option<String> {
-    let (last, format) = if fine {
+/// Clamps to the maximum [`jiff::Timestamp`]; a later time would make typed clients fail to decode the entire list.
+fn in_utc(text: &str, microseconds: bool) -> Option<String> {
+    let (max, format) = if microseconds {
         ("9999-12-30T22:00:00.000000Z", "%Y-%m-%dT%H:%M:%S%.6fZ")
     } else {
         ("9999-12-30T22:00:00Z", "%Y-%m-%dT%H:%M:%SZ")
     };
-    if text.len() == last.len() && text.ends_with('Z') {
-        return (text > last).then(|| last.to_owned());
+    if text.len() == max.len() && text.ends_with('Z') {
+        return (text > max).then(|| max.to_owned());
     }
     let time = utc(text)?.strftime(format).to_string();
-    Some(if *time > *last { last.to_owned() } else { time })
+    Some(if *time > *max { max.to_owned() } else { time })
 }
 
-/// Whether a value is the empty one of its type.
-fn is_blank(value: &Value) -> bool {
+/// Whether `value` is the zero value of its type.
+fn is_zero(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::Bool(value) => !value,
@@ -267,5 +268,13 @@ fn is_blank(value: &Value) -> bool {
         Value::String(text) => text.is_empty(),
         Value::Array(items) => items.is_empty(),
         Value::Object(fields) => fields.is_empty(),
+    }
+}
+
+impl Schema {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `normalise_apply_config`")]
+    pub fn normalise_wanted(&self, object: &mut Value) {
+        self.normalise_apply_config(object)
     }
 }

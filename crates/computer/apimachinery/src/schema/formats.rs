@@ -1,4 +1,4 @@
-//! The formats of strings and numbers that are checked; others are notes to the reader.
+//! Validates the `format` of strings and numbers. Unknown formats are ignored.
 //!
 //! Source: the formats that Kubernetes supports in CustomResourceDefinitions, and RFC 3339, 3986, 4122, 5322.
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 use std::net::IpAddr;
 use std::sync::LazyLock;
 
-/// What texts can be checked for.
+/// The supported string formats.
 const KNOWN: [&str; 27] = [
     "bsonobjectid",
     "byte",
@@ -38,19 +38,19 @@ const KNOWN: [&str; 27] = [
     "uuid5",
 ];
 
-/// Numbers that issuers of cards begin with, and how long theirs are.
+/// Valid issuer prefixes and lengths of credit card numbers.
 static CARD: LazyLock<Pattern> = LazyLock::new(|| {
     let pattern = "^(?:4[0-9]{12}(?:[0-9]{3})?|5[1-5][0-9]{14}|6(?:011|5[0-9][0-9])[0-9]{12}|3[47][0-9]{13}\
                    |3(?:0[0-5]|[68][0-9])[0-9]{11}|(?:2131|1800|35[0-9]{3})[0-9]{11})$";
     Pattern::new(pattern)
 });
 
-/// Whether texts are checked for a format.
+/// Whether `format` is a supported string format.
 pub(crate) fn is_known(format: &str) -> bool {
     KNOWN.contains(&format)
 }
 
-/// Whether a value has the format; one that is not known has every value.
+/// Whether `value` matches `format`. An unknown format accepts every value.
 pub(super) fn fits(format: &str, value: &Value) -> bool {
     match (format, value) {
         ("int32", Value::Number(number)) => {
@@ -70,10 +70,10 @@ fn fits_text(format: &str, text: &str) -> bool {
         "byte" => super::decode::base64_error(text).is_none(),
         "ipv4" => text.contains('.') && address(text).is_some(),
         "ipv6" => text.contains(':') && address(text).is_some(),
-        "cidr" => text.split_once('/').is_some_and(|(of, bits)| {
-            let Some(address) = address(of) else { return false };
-            let most = if address.is_ipv4() { 32 } else { 128 };
-            bits.bytes().all(|byte| byte.is_ascii_digit()) && bits.parse::<u8>().is_ok_and(|bits| bits <= most)
+        "cidr" => text.split_once('/').is_some_and(|(ip, bits)| {
+            let Some(address) = address(ip) else { return false };
+            let max = if address.is_ipv4() { 32 } else { 128 };
+            bits.bytes().all(|byte| byte.is_ascii_digit()) && bits.parse::<u8>().is_ok_and(|bits| bits <= max)
         }),
         "mac" => is_mac(text),
         "uuid" => is_uuid(text, None),
@@ -121,20 +121,20 @@ fn is_uuid(text: &str, version: Option<char>) -> bool {
     plain.len() == 32 && is_hex(&plain) && version.is_none_or(|version| plain.chars().nth(12) == Some(version))
 }
 
-/// An address, in which numbers may begin with zeros, as upstream has it for old objects' sake.
+/// Parses an IP address, allowing leading zeros as upstream does for backward compatibility.
 fn address(text: &str) -> Option<IpAddr> {
     let plain = |part: &str| match part.trim_start_matches('0') {
         "" if !part.is_empty() => "0".to_owned(),
         rest => rest.to_owned(),
     };
-    let sloppy = || text.split('.').map(plain).collect::<Vec<_>>().join(".").parse().ok();
-    text.parse().ok().or_else(sloppy)
+    let lenient = || text.split('.').map(plain).collect::<Vec<_>>().join(".").parse().ok();
+    text.parse().ok().or_else(lenient)
 }
 
 /// `00:11:22:33:44:55`, the same with dashes, or `0011.2233.4455`; 6, 8 or 20 bytes.
 fn is_mac(text: &str) -> bool {
-    [(':', 2), ('-', 2), ('.', 4)].into_iter().any(|(between, digits)| {
-        let parts: Vec<&str> = text.split(between).collect();
+    [(':', 2), ('-', 2), ('.', 4)].into_iter().any(|(separator, digits)| {
+        let parts: Vec<&str> = text.split(separator).collect();
         matches!(parts.len() * digits, 12 | 16 | 40) && parts.iter().all(|part| part.len() == digits && is_hex(part))
     })
 }
@@ -162,7 +162,7 @@ fn is_uri(text: &str) -> bool {
     is_port && !host.contains([' ', '\\', '^', '`', '{', '|', '}']) && escapes(rest)
 }
 
-/// Names with dots between them. The last of several is no number: an address is no name.
+/// Dot-separated labels. The top-level domain must not be numeric, which excludes IP addresses.
 fn is_hostname(text: &str) -> bool {
     let is_label = |label: &str| {
         let is_letter = |letter: char| letter == '-' || letter.is_alphanumeric();
@@ -175,7 +175,7 @@ fn is_hostname(text: &str) -> bool {
     text.len() <= 255 && text.split('.').all(is_label) && text.rsplit_once('.').is_none_or(|(_, last)| is_domain(last))
 }
 
-/// `a@b.c` or `Somebody <a@b.c>`.
+/// `a@b.c` or `Name <a@b.c>`.
 fn is_email(text: &str) -> bool {
     let address = match text.trim_end().strip_suffix('>') {
         Some(named) => named.rsplit_once('<').map_or("", |(_, address)| address),
@@ -188,13 +188,13 @@ fn is_email(text: &str) -> bool {
     address.rsplit_once('@').is_some_and(|(name, host)| (is_dotted(name) || is_quoted(name)) && is_dotted(host))
 }
 
-/// The sum by which a wrong digit of a card's number is found.
+/// Computes the Luhn checksum.
 fn luhn(digits: &str) -> u32 {
     let digits = digits.chars().rev().filter_map(|digit| digit.to_digit(10)).enumerate();
     digits.map(|(at, digit)| if at.is_multiple_of(2) { digit } else { digit * 2 % 10 + digit / 5 }).sum()
 }
 
-/// The number of a book, whose last digit is made of the others.
+/// Verifies the length and check digit of an ISBN.
 fn is_isbn(text: &str, length: usize) -> bool {
     let plain: Vec<char> = text.chars().filter(|letter| *letter != '-' && !letter.is_whitespace()).collect();
     let value = |(at, letter): (usize, &char)| match letter {
@@ -212,7 +212,7 @@ fn is_isbn(text: &str, length: usize) -> bool {
     }
 }
 
-/// Whether some number in the text has a unit of time: `1h30m`, `2 days`, and so `PT1H`, too.
+/// Whether the text contains a number with a time unit, as in `1h30m`, `2 days` or `PT1H`.
 fn is_duration(text: &str) -> bool {
     const LONG: [&str; 8] = ["nano", "micro", "milli", "sec", "min", "hour", "day", "week"];
     const SHORT: [&str; 12] = ["ns", "us", "µs", "μs", "ms", "s", "m", "h", "hr", "d", "w", "wk"];
@@ -238,9 +238,9 @@ fn is_duration(text: &str) -> bool {
 mod tests {
     use super::fits_text;
 
-    /// As a Kubernetes API server answers, but for names of hosts that it refuses for a dash.
+    /// Expected results match upstream, except for hostnames that upstream rejects because of a dash.
     #[test]
-    fn formats_are_upstreams() {
+    fn formats_match_upstream() {
         let cases: [(&str, &[&str], &[&str]); 16] = [
             (
                 "hostname",
@@ -293,9 +293,9 @@ mod tests {
         ];
         for (format, good, bad) in cases {
             assert!(super::is_known(format));
-            let taken = |text: &&str| fits_text(format, text);
-            assert_eq!(good.iter().copied().filter(|text| !taken(text)).collect::<Vec<_>>(), [""; 0], "{format}");
-            assert_eq!(bad.iter().copied().filter(taken).collect::<Vec<_>>(), [""; 0], "{format}");
+            let accepted = |text: &&str| fits_text(format, text);
+            assert_eq!(good.iter().copied().filter(|text| !accepted(text)).collect::<Vec<_>>(), [""; 0], "{format}");
+            assert_eq!(bad.iter().copied().filter(accepted).collect::<Vec<_>>(), [""; 0], "{format}");
         }
     }
 }

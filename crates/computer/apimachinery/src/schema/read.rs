@@ -8,8 +8,7 @@ use serde_json::Value;
 use std::sync::Arc;
 
 impl Schema {
-    /// Reads `JSONSchemaProps`. What is no part of it, or of another type, is left out: whether a
-    /// schema is allowed is for `builtin::custom` to say.
+    /// Parses `JSONSchemaProps`, ignoring unknown or mistyped keywords. CRD validation checks the schema separately.
     #[must_use]
     pub fn from_props(props: &Value) -> Self {
         let text = |key: &str| props[key].as_str().unwrap_or_default().to_owned();
@@ -48,7 +47,7 @@ impl Schema {
     }
 }
 
-/// The demands among the properties of a schema; most have none.
+/// Parses the validation keywords, or returns `None` if there are none.
 fn constraints(props: &Value) -> Option<Box<Constraints>> {
     let number = |key: &str| props[key].as_f64();
     let count = |key: &str| props[key].as_u64();

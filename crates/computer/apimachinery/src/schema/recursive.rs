@@ -1,23 +1,23 @@
-//! The type that contains itself. Its schema would have no end, so a node within only has the type's name; what such a
-//! node says is looked up when there is a value.
+//! Resolves references to the recursive type `JSONSchemaProps`. Nested occurrences are placeholders that hold only the
+//! component name and are resolved while traversing a value.
 
 use super::Schema;
 use serde_json::Value;
 
-/// The schema that a CustomResourceDefinition brings.
+/// Component name of the schema type in a CRD.
 const PROPS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
 
 impl Schema {
-    /// The schema of a value of which the node only names the type.
-    pub(super) fn named(&self, value: &Value) -> Option<&'static Schema> {
-        let or = self.component.as_deref()?.strip_prefix(PROPS)?;
-        // `JSONSchemaPropsOrBool` and its like are a schema when they are an object.
-        let is_named = self.properties.is_empty() && (or.is_empty() || value.is_object());
-        crate::builtin::components().get(PROPS).map(AsRef::as_ref).filter(|_| is_named)
+    /// Returns the full `JSONSchemaProps` schema if this node is a placeholder for it.
+    pub(super) fn resolve_recursive(&self, value: &Value) -> Option<&'static Schema> {
+        let suffix = self.component.as_deref()?.strip_prefix(PROPS)?;
+        // Unions such as `JSONSchemaPropsOrBool` hold a schema if the value is an object.
+        let is_placeholder = self.properties.is_empty() && (suffix.is_empty() || value.is_object());
+        super::convert::machinery_components().get(PROPS).map(AsRef::as_ref).filter(|_| is_placeholder)
     }
 
-    /// The same, where unknown fields are told: Go's decoder drops those of `items` and its like without a word.
-    pub(super) fn named_aloud(&self, value: &Value) -> Option<&'static Schema> {
-        self.named(value).filter(|_| self.component.as_deref() == Some(PROPS))
+    /// Like `resolve_recursive`, but skips unions such as `items`, in which Go drops unknown fields without reporting them.
+    pub(super) fn resolve_recursive_strict(&self, value: &Value) -> Option<&'static Schema> {
+        self.resolve_recursive(value).filter(|_| self.component.as_deref() == Some(PROPS))
     }
 }

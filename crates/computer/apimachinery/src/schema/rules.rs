@@ -1,22 +1,21 @@
-//! Rules in the Common Expression Language that a schema's author wrote for a node
-//! (`x-kubernetes-validations`).
+//! CEL validation rules of a schema node (`x-kubernetes-validations`).
 
 use serde_json::Value;
 
-/// One rule, as it is written.
+/// An uncompiled validation rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rule {
-    /// The expression, true for what is allowed. `self` is the node, `oldSelf` what it was.
+    /// Expression that must evaluate to true. `self` is the new value and `oldSelf` the old one.
     pub rule: String,
-    /// What a violation says.
+    /// Error message for a violation.
     pub message: String,
-    /// An expression for what a violation says.
+    /// Expression that computes the error message.
     pub message_expression: String,
     /// Reason of a violation: `FieldValueInvalid` unless given.
     pub reason: String,
-    /// The field that a violation is about, below the node.
+    /// Path of the field to report, relative to the node.
     pub field_path: String,
-    /// Whether a rule with `oldSelf` also holds for what is new.
+    /// Whether a rule that uses `oldSelf` also runs when there is no old value.
     pub optional_old_self: bool,
 }
 
@@ -33,7 +32,7 @@ impl Rule {
         }
     }
 
-    /// The rule as it was written.
+    /// Serializes the rule as JSON.
     #[must_use]
     pub fn to_value(&self) -> Value {
         let mut rule = serde_json::Map::new();

@@ -21,7 +21,7 @@ fn map(values: &Arc<Schema>) -> Schema {
     Schema { type_: "object".into(), additional_properties: Some(values.clone()), ..Schema::default() }
 }
 
-/// A schema in the manner of a Deployment.
+/// A schema that resembles a Deployment.
 fn deployment() -> Schema {
     let int32 = Arc::new(Schema {
         type_: "integer".into(),
@@ -63,7 +63,7 @@ fn deployment() -> Schema {
 }
 
 #[test]
-fn names_and_prunes_unknown_fields() {
+fn reports_and_prunes_unknown_fields() {
     let mut value = json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "extra": 1,
         "metadata": {"name": "a", "labels": {"any": "thing"}, "foo": 1},
@@ -79,7 +79,7 @@ fn names_and_prunes_unknown_fields() {
 }
 
 #[test]
-fn drops_nulls_but_not_the_users_own() {
+fn drops_nulls_except_in_free_form_fields() {
     let mut value = json!({"metadata": null, "spec": {"replicas": null, "containers": [{"name": "a", "tty": null}, null],
         "nodeSelector": {"x": null}, "free": {"any": null}, "limits": {"cpu": null}, "set": [null]}});
     deployment().normalise(&mut value);
@@ -99,13 +99,13 @@ fn writes_times_in_utc() {
     };
     assert_eq!(normal("2026-01-02T03:04:05.678+01:00"), "2026-01-02T02:04:05Z");
     assert_eq!(normal("2026-01-02T03:04:05Z"), "2026-01-02T03:04:05Z");
-    // The last second that there is, which many write for "never".
+    // The maximum RFC 3339 time is commonly used to mean "never".
     for never in ["9999-12-31T23:59:59.5Z", "9999-12-31T23:59:59Z"] {
         assert_eq!(normal(never), "9999-12-30T22:00:00Z", "{never}");
         assert!(normal(never).parse::<jiff::Timestamp>().is_ok());
     }
     assert!(deployment().validate(&json!({"spec": {"when": "9999-12-31T23:59:59Z"}})).is_empty());
-    assert_eq!(normal("noon"), "noon", "it is refused elsewhere");
+    assert_eq!(normal("noon"), "noon", "validation rejects it later");
 }
 
 #[test]
@@ -122,48 +122,48 @@ fn sets_defaults() {
 }
 
 #[test]
-fn validates_in_upstreams_words() {
-    let said = |spec: Value| -> Vec<String> {
+fn validation_errors_match_upstream() {
+    let messages = |spec: Value| -> Vec<String> {
         deployment().validate(&json!({ "spec": spec })).iter().map(ToString::to_string).collect()
     };
     assert_eq!(
-        said(
+        messages(
             json!({"replicas": 1.0, "containers": [{"name": "a"}], "limits": {"cpu": 1, "memory": "1Gi"}, "port": "http", "maybe": null})
         ),
         Vec::<String>::new()
     );
     assert_eq!(
-        said(json!({"replicas": "3"})),
+        messages(json!({"replicas": "3"})),
         [r#"spec.replicas: Invalid value: "string": spec.replicas in body must be of type integer: "string""#]
     );
     assert_eq!(
-        said(json!({"replicas": 3_000_000_000_u64})),
+        messages(json!({"replicas": 3_000_000_000_u64})),
         ["spec.replicas: Invalid value: 3000000000: spec.replicas in body must be of type int32: 3000000000"]
     );
     assert_eq!(
-        said(json!({"set": [null]})),
+        messages(json!({"set": [null]})),
         [r#"spec.set[0]: Invalid value: "null": spec.set[0] in body must be of type string: "null""#],
-        "an item is not dropped, as a field is"
+        "null items are not dropped, unlike null fields"
     );
-    assert_eq!(said(json!({"containers": [{}]})), ["spec.containers[0].name: Required value"]);
+    assert_eq!(messages(json!({"containers": [{}]})), ["spec.containers[0].name: Required value"]);
     assert_eq!(
-        said(json!({"containers": [{"name": "a"}, {"name": "a"}]})),
+        messages(json!({"containers": [{"name": "a"}, {"name": "a"}]})),
         [r#"spec.containers[1]: Duplicate value: {"name":"a"}"#]
     );
-    assert_eq!(said(json!({"set": ["a", "b", "a"]})), [r#"spec.set[2]: Duplicate value: "a""#]);
+    assert_eq!(messages(json!({"set": ["a", "b", "a"]})), [r#"spec.set[2]: Duplicate value: "a""#]);
     assert_eq!(
-        said(json!({"policy": "Often"})),
+        messages(json!({"policy": "Often"})),
         [r#"spec.policy: Unsupported value: "Often": supported values: "Always", "Never""#]
     );
     assert_eq!(
-        said(json!({"when": "noon"})),
+        messages(json!({"when": "noon"})),
         [r#"spec.when: Invalid value: "noon": spec.when in body must be of type date-time: "noon""#]
     );
-    assert_eq!(said(json!({"limits": {"cpu": "x"}})).len(), 1);
-    assert_eq!(said(json!({"port": true})).len(), 1);
+    assert_eq!(messages(json!({"limits": {"cpu": "x"}})).len(), 1);
+    assert_eq!(messages(json!({"port": true})).len(), 1);
 }
 
-/// A schema in the manner of a custom resource, with an object in it.
+/// A custom resource schema with an embedded resource.
 fn custom() -> Schema {
     Schema::from_props(&json!({"type": "object", "properties": {
         "metadata": {"type": "object", "properties": {"name": {"type": "string", "maxLength": 5}}},
@@ -184,7 +184,7 @@ fn custom() -> Schema {
 }
 
 #[test]
-fn a_custom_resource_has_nulls_only_where_it_may() {
+fn custom_resource_keeps_only_allowed_nulls() {
     let mut value = json!({
         "metadata": {"labels": {"a": null}, "annotations": null, "creationTimestamp": null},
         "spec": {
@@ -209,7 +209,7 @@ fn a_custom_resource_has_nulls_only_where_it_may() {
 }
 
 #[test]
-fn metadata_is_what_it_always_is() {
+fn metadata_always_uses_the_object_meta_schema() {
     let mut value = json!({
         "apiVersion": "example.com/v1", "kind": "Shirt", "metadata": {"name": "a", "labels": {"a": "b"}, "foo": 1},
         "template": {"apiVersion": "v1", "kind": "Pod", "metadata": {"bar": 1}, "spec": {"any": "thing"}},
@@ -221,9 +221,9 @@ fn metadata_is_what_it_always_is() {
     assert_eq!(value["template"]["spec"], json!({"any": "thing"}));
     assert_eq!(custom().validate(&value), []);
     value["template"] = json!({"kind": "", "metadata": {"labels": {"a": 1}}});
-    let said: Vec<String> = custom().validate(&value).iter().map(ToString::to_string).collect();
+    let messages: Vec<String> = custom().validate(&value).iter().map(ToString::to_string).collect();
     assert_eq!(
-        said,
+        messages,
         [
             "template.apiVersion: Required value",
             r#"template.kind: Invalid value: "": must not be empty"#,
@@ -233,7 +233,7 @@ fn metadata_is_what_it_always_is() {
     );
     value["template"] =
         json!({"apiVersion": "a/b/c", "kind": "P d", "metadata": {"labels": {"a b": "c"}, "name": "/"}});
-    let said: Vec<String> = custom().validate(&value).iter().map(ToString::to_string).collect();
+    let messages: Vec<String> = custom().validate(&value).iter().map(ToString::to_string).collect();
     let expected = [
         r#"template.apiVersion: Invalid value: "a/b/c": unexpected GroupVersion string: a/b/c"#,
         r#"template.kind: Invalid value: "P d": may have mixed case, but should otherwise match: a DNS-1035 label"#,
@@ -241,14 +241,14 @@ fn metadata_is_what_it_always_is() {
         r#"template.metadata.labels: Invalid value: "a b": name part must consist of"#,
     ];
     assert!(
-        said.len() == 4 && said.iter().zip(expected).all(|(said, expected)| said.starts_with(expected)),
-        "{said:?}"
+        messages.len() == 4 && messages.iter().zip(expected).all(|(messages, expected)| messages.starts_with(expected)),
+        "{messages:?}"
     );
 }
 
-/// What a schema refuses since it was tightened may stay, but not come anew.
+/// After a schema is tightened, existing invalid values are accepted but new ones are not.
 #[test]
-fn what_did_not_change_is_tolerated() {
+fn ratcheting_accepts_unchanged_values() {
     let short = json!({"type": "string", "maxLength": 2});
     let list = |type_: &str| json!({"type": "array", "items": short, "x-kubernetes-list-type": type_});
     let schema = Schema::from_props(&json!({"type": "object", "required": ["new"], "properties": {
@@ -264,7 +264,7 @@ fn what_did_not_change_is_tolerated() {
         "map": {"a": "long"}, "keyed": [{"k": "a", "v": "long"}, {"k": "b", "v": "long"}],
     });
     assert!(!schema.validate(&old).is_empty());
-    for (field, value, refused) in [
+    for (field, value, rejected) in [
         ("other", json!(1), vec![]),
         ("one", json!("longer"), vec!["one"]),
         ("plain", json!(["long", "c"]), vec!["plain[0]"]),
@@ -281,12 +281,12 @@ fn what_did_not_change_is_tolerated() {
         new[field] = value;
         let found: Vec<String> =
             schema.validate_update(&new, Some(&old)).into_iter().map(|error| error.field).collect();
-        assert_eq!(found, refused, "{new}");
+        assert_eq!(found, rejected, "{new}");
     }
 }
 
 #[test]
-fn alternatives_fail_in_upstreams_words() {
+fn combinator_errors_match_upstream() {
     let a = json!({"properties": {"a": {"minimum": 5}}});
     let b = json!({"required": ["b"]});
     for (key, alternatives, value, expected) in [
@@ -307,15 +307,15 @@ fn alternatives_fail_in_upstreams_words() {
     ] {
         let schema = json!({"type": "object", "properties": {"spec": {"type": "object", key: alternatives}}});
         let found = Schema::from_props(&schema).validate(&json!({"spec": value}));
-        let said: Vec<String> = found.iter().map(ToString::to_string).collect();
+        let messages: Vec<String> = found.iter().map(ToString::to_string).collect();
         let last = format!("<nil>: Invalid value: \"\": \"spec\" {}", expected[expected.len() - 1]);
-        assert!(said.len() == expected.len() && said[0].ends_with(expected[0]), "{said:?}");
-        assert_eq!(said[said.len() - 1], last);
+        assert!(messages.len() == expected.len() && messages[0].ends_with(expected[0]), "{messages:?}");
+        assert_eq!(messages[messages.len() - 1], last);
     }
 }
 
 #[test]
-fn patterns_are_those_of_re2() {
+fn patterns_use_re2_syntax() {
     let long = "a".repeat(63);
     for (pattern, fits, fails) in [
         (r"^[\w.-]{1,63}$", long.as_str(), "é"),
@@ -335,48 +335,57 @@ fn patterns_are_those_of_re2() {
 }
 
 #[test]
-fn decoding_fails_in_gos_words() {
-    let said = |spec: Value| deployment().decode_error(&json!({ "spec": spec }), "Deployment", "v1");
-    let because = |why: &str| Some(format!("Deployment in version \"v1\" cannot be handled as a Deployment: {why}"));
+fn decode_errors_match_go() {
+    let messages = |spec: Value| deployment().decode_error(&json!({ "spec": spec }), "Deployment", "v1");
+    let decode_failure =
+        |message: &str| Some(format!("Deployment in version \"v1\" cannot be handled as a Deployment: {message}"));
     assert_eq!(
-        said(
+        messages(
             json!({"replicas": 3, "containers": [{"name": "a"}], "limits": {"cpu": 1}, "port": 1, "data": "YQ==", "maybe": null})
         ),
         None
     );
     assert_eq!(
-        said(json!({"replicas": "3"})),
-        because("json: cannot unmarshal string into Go struct field DeploymentSpec.spec.replicas of type int32")
+        messages(json!({"replicas": "3"})),
+        decode_failure("json: cannot unmarshal string into Go struct field DeploymentSpec.spec.replicas of type int32")
     );
     assert_eq!(
-        said(json!({"replicas": 1.5})),
-        because("json: cannot unmarshal number 1.5 into Go struct field DeploymentSpec.spec.replicas of type int32")
+        messages(json!({"replicas": 1.5})),
+        decode_failure(
+            "json: cannot unmarshal number 1.5 into Go struct field DeploymentSpec.spec.replicas of type int32"
+        )
     );
     assert_eq!(
-        said(json!({"containers": "a"})),
-        because(
+        messages(json!({"containers": "a"})),
+        decode_failure(
             "json: cannot unmarshal string into Go struct field DeploymentSpec.spec.containers of type []v1.Container"
         )
     );
     assert_eq!(
-        said(json!({"containers": [{"tty": "yes"}]})),
-        because("json: cannot unmarshal string into Go struct field Container.spec.containers.tty of type bool")
+        messages(json!({"containers": [{"tty": "yes"}]})),
+        decode_failure("json: cannot unmarshal string into Go struct field Container.spec.containers.tty of type bool")
     );
     assert_eq!(
-        said(json!({"nodeSelector": {"a": true}})),
-        because("json: cannot unmarshal bool into Go struct field DeploymentSpec.spec.nodeSelector of type string")
+        messages(json!({"nodeSelector": {"a": true}})),
+        decode_failure(
+            "json: cannot unmarshal bool into Go struct field DeploymentSpec.spec.nodeSelector of type string"
+        )
     );
     assert_eq!(
-        said(json!([])),
-        because("json: cannot unmarshal array into Go struct field Deployment.spec of type v1.DeploymentSpec")
+        messages(json!([])),
+        decode_failure("json: cannot unmarshal array into Go struct field Deployment.spec of type v1.DeploymentSpec")
     );
     let number = json!({"containers": [{"name": 1}]});
     assert_eq!(
-        said(number),
-        because("json: cannot unmarshal number into Go struct field Container.spec.containers.name of type string")
+        messages(number),
+        decode_failure(
+            "json: cannot unmarshal number into Go struct field Container.spec.containers.name of type string"
+        )
     );
-    assert_eq!(said(json!({"data": "!"})), because("illegal base64 data at input byte 0"));
-    assert!(said(json!({"limits": {"cpu": "x"}})).unwrap().contains("quantities must match the regular expression"));
+    assert_eq!(messages(json!({"data": "!"})), decode_failure("illegal base64 data at input byte 0"));
+    assert!(
+        messages(json!({"limits": {"cpu": "x"}})).unwrap().contains("quantities must match the regular expression")
+    );
 }
 
 #[test]
@@ -391,11 +400,11 @@ fn writes_base64_as_one_line() {
     {
         assert_eq!(normal(given), expected, "{given:?}");
     }
-    assert_eq!(normal("!"), "!", "it is refused elsewhere");
+    assert_eq!(normal("!"), "!", "validation rejects it later");
 }
 
 #[test]
-fn finds_where_base64_ends() {
+fn reports_offset_of_invalid_base64() {
     for good in ["", "YQ==", "YWI=", "YWJj", "YW\nJj", "YWJjYQ=="] {
         assert_eq!(decode::base64_error(good), None, "{good}");
     }
@@ -407,7 +416,7 @@ fn finds_where_base64_ends() {
 }
 
 #[test]
-fn real_kinds_are_checked_by_the_same_rules() {
+fn checks_built_in_kinds() {
     let definitions = crate::builtin::definitions();
     let schema = |kind: &str| definitions.iter().find(|definition| definition.gvk.kind == kind).unwrap().schema.clone();
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a", "managedFields": [{"fieldsV1": {"f:a": {}}}], "foo": 1},
@@ -423,4 +432,18 @@ fn real_kinds_are_checked_by_the_same_rules() {
     let secret = json!({"metadata": {"name": "a", "labels": {"a": 1}}, "data": {"k": "!"}});
     assert!(schema("Secret").decode_error(&secret, "Secret", "v1").is_some());
     assert!(schema("Secret").unknown_fields(&secret).is_empty());
+}
+
+#[test]
+fn machinery_components_equal_the_built_in_ones() {
+    assert!(object_meta().properties.contains_key("labels"));
+    for (name, schema) in convert::machinery_components() {
+        assert!(crate::builtin::components()[name] == *schema, "{name}");
+    }
+}
+
+#[test]
+fn quoted_pattern_text_is_escaped() {
+    let text: String = (' '..='~').collect();
+    assert_eq!(crate::re2::translate(&format!(r"\Q{text}\E")), Some(regex::escape(&text)));
 }

@@ -1,5 +1,4 @@
-//! Schema validation as custom resources have it: types, formats, required fields, enums, and the
-//! uniqueness that list types demand.
+//! Validates objects against a schema: types, formats, required fields, enums and list uniqueness.
 
 use super::{ListType, QUANTITY, Schema, formats};
 use crate::quantity::Quantity;
@@ -8,7 +7,7 @@ use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-/// Violations reported per object; more help nobody.
+/// Maximum errors reported per object.
 pub(super) const MAX_ERRORS: usize = 100;
 
 impl Schema {
@@ -18,7 +17,7 @@ impl Schema {
         self.validate_update(object, None)
     }
 
-    /// The same of an object that was `old` before: what did not change is tolerated.
+    /// Like [`Self::validate`], but skips values that are unchanged from `old` (ratcheting).
     #[must_use]
     pub fn validate_update(&self, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let mut errors = Vec::new();
@@ -27,7 +26,7 @@ impl Schema {
         errors
     }
 
-    /// `path` is where the value is; it is the same afterwards.
+    /// Validates the value at `path`. Restores `path` before returning.
     pub(super) fn validate_node(
         &self,
         value: &Value,
@@ -74,14 +73,14 @@ impl Schema {
                 }
             }
             Value::Array(items) => {
-                // A list that repeated itself may go on.
+                // Ratcheting: allow duplicates if the old list already had some.
                 let mut before = Vec::new();
                 self.check_unique(old.and_then(Value::as_array).map_or(&[], Vec::as_slice), path, &mut before);
                 if before.is_empty() {
                     self.check_unique(items, path, errors);
                 }
                 if let Some(schema) = &self.items {
-                    let before = self.items_before(items, old);
+                    let before = self.old_items(items, old);
                     for (index, item) in items.iter().enumerate() {
                         // Writing to a String cannot fail.
                         let _ = write!(path, "[{index}]");
@@ -96,8 +95,8 @@ impl Schema {
 
     fn check_type(&self, value: &Value, path: &str, errors: &mut Vec<FieldError>) -> bool {
         if self.component.as_deref() == Some(QUANTITY) {
-            if let Err(why) = Quantity::from_value(value) {
-                errors.push(invalid(path, value, why.to_string()));
+            if let Err(message) = Quantity::from_value(value) {
+                errors.push(invalid(path, value, message.to_string()));
             }
             return true;
         }
@@ -161,7 +160,7 @@ impl Schema {
     }
 }
 
-/// A whole number, however it is written, as JSON Schema has it.
+/// JSON Schema treats integral floats such as `1.0` as integers.
 fn is_integer(value: &Value) -> bool {
     value.is_i64() || value.is_u64() || value.as_f64().is_some_and(|number| number.fract() == 0.0)
 }
@@ -178,8 +177,8 @@ pub(super) fn type_name(value: &Value) -> &'static str {
     }
 }
 
-fn type_error(path: &str, wanted: &str, found: Value) -> FieldError {
-    let detail = format!("{path} in body must be of type {wanted}: {found}");
+fn type_error(path: &str, expected: &str, found: Value) -> FieldError {
+    let detail = format!("{path} in body must be of type {expected}: {found}");
     FieldError { kind: FieldErrorKind::TypeInvalid, field: path.to_owned(), value: Some(found), detail }
 }
 
@@ -191,7 +190,7 @@ pub(super) fn required(field: String) -> FieldError {
     FieldError { kind: FieldErrorKind::Required, field, value: None, detail: String::new() }
 }
 
-/// Goes on to a field of what a path leads to.
+/// Appends a field name to `path`.
 pub(super) fn push_field(path: &mut String, name: &str) {
     if !path.is_empty() {
         path.push('.');

@@ -24,7 +24,7 @@ impl FieldSelector {
     ///
     /// # Errors
     ///
-    /// 400 in Kubernetes' words.
+    /// Returns 400 with the upstream message for invalid syntax.
     pub fn parse(text: &str) -> Result<Self, ApiError> {
         let terms = split_terms(text).into_iter().filter(|term| !term.is_empty());
         let requirements = terms.map(requirement).collect::<Result<_, _>>().map_err(ApiError::bad_request)?;
@@ -48,13 +48,13 @@ impl FieldSelector {
         self.requirements.iter().map(|r| r.path.as_str())
     }
 
-    /// The value that the selector demands of `path`, if it demands one: a way to an index.
+    /// Returns the value that `path` must equal, if any, for use in index lookups.
     #[must_use]
     pub fn exact(&self, path: &str) -> Option<&str> {
         self.requirements.iter().find(|r| r.equal && r.path == path).map(|r| r.value.as_str())
     }
 
-    /// Refuses paths other than `metadata.name`, `metadata.namespace` and `selectable`.
+    /// Rejects paths other than `metadata.name`, `metadata.namespace` and `selectable`.
     ///
     /// # Errors
     ///
@@ -135,7 +135,7 @@ fn unescape(value: &str) -> Result<String, String> {
     Ok(out)
 }
 
-/// The query form.
+/// Formats the selector as a query parameter.
 impl std::fmt::Display for FieldSelector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         for (index, FieldRequirement { path, equal, value }) in self.requirements.iter().enumerate() {

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// Something that has labels.
+/// A set of labels that selectors can match.
 pub trait Labels {
     /// The value of label `key`.
     fn label(&self, key: &str) -> Option<&str>;
@@ -91,30 +91,30 @@ impl Requirement {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct LabelSelector {
     requirements: Vec<Requirement>,
-    nothing: bool,
+    matches_nothing: bool,
 }
 
 impl LabelSelector {
     /// Matches everything.
     #[must_use]
     pub fn everything() -> Self {
-        Self { requirements: Vec::new(), nothing: false }
+        Self { requirements: Vec::new(), matches_nothing: false }
     }
 
     /// Matches nothing.
     #[must_use]
     pub fn nothing() -> Self {
-        Self { requirements: Vec::new(), nothing: true }
+        Self { requirements: Vec::new(), matches_nothing: true }
     }
 
     /// Parses the query form: `a=b,c!=d,e in (x,y),f notin (z),g,!h,i gt 1`.
     ///
     /// # Errors
     ///
-    /// 400 in Kubernetes' words: `unable to parse requirement: ...`.
+    /// Returns 400 with the upstream message for invalid syntax.
     pub fn parse(text: &str) -> Result<Self, ApiError> {
         Self::parse_requirements(text)
-            .map(|requirements| Self { requirements, nothing: false })
+            .map(|requirements| Self { requirements, matches_nothing: false })
             .map_err(ApiError::bad_request)
     }
 
@@ -124,8 +124,9 @@ impl LabelSelector {
         loop {
             match lexer.peek() {
                 Token::Identifier(_) | Token::DoesNotExist => {
-                    requirements
-                        .push(requirement(&mut lexer).map_err(|why| format!("unable to parse requirement: {why}"))?);
+                    requirements.push(
+                        requirement(&mut lexer).map_err(|message| format!("unable to parse requirement: {message}"))?,
+                    );
                     match lexer.next() {
                         Token::End => return Ok(sorted(requirements)),
                         Token::Comma => match lexer.peek() {
@@ -145,13 +146,13 @@ impl LabelSelector {
     ///
     /// # Errors
     ///
-    /// 400 in Kubernetes' words.
+    /// Returns 400 with the upstream message for an invalid selector.
     pub fn from_object(selector: &Value) -> Result<Self, ApiError> {
         if selector.is_null() {
             return Ok(Self::nothing());
         }
         Self::requirements_of(selector)
-            .map(|requirements| Self { requirements: sorted(requirements), nothing: false })
+            .map(|requirements| Self { requirements: sorted(requirements), matches_nothing: false })
             .map_err(ApiError::bad_request)
     }
 
@@ -187,13 +188,13 @@ impl LabelSelector {
             values: vec![value.as_str().unwrap_or_default().to_owned()],
         };
         let requirements: Vec<_> = labels.as_object().into_iter().flatten().map(requirement).collect();
-        Self { nothing: requirements.is_empty(), requirements }
+        Self { matches_nothing: requirements.is_empty(), requirements }
     }
 
     /// Whether the selector matches everything.
     #[must_use]
     pub fn is_everything(&self) -> bool {
-        !self.nothing && self.requirements.is_empty()
+        !self.matches_nothing && self.requirements.is_empty()
     }
 
     /// The conditions, sorted by key.
@@ -205,16 +206,16 @@ impl LabelSelector {
     /// Whether `labels` satisfy every requirement.
     #[must_use]
     pub fn matches<L: Labels + ?Sized>(&self, labels: &L) -> bool {
-        !self.nothing && self.requirements.iter().all(|requirement| requirement.matches(labels))
+        !self.matches_nothing && self.requirements.iter().all(|requirement| requirement.matches(labels))
     }
 }
 
 impl Requirement {
-    /// A requirement whose key and values are checked.
+    /// Creates a requirement, validating its key and values.
     ///
     /// # Errors
     ///
-    /// What is wrong, in Kubernetes' words.
+    /// Returns the upstream message for an invalid key or value.
     pub fn new(key: &str, operator: Operator, values: Vec<String>) -> Result<Self, String> {
         check_key("key", key)?;
         let given = format!("[{}]", values.iter().map(|v| format!("{v:?}")).collect::<Vec<_>>().join(","));
@@ -245,9 +246,9 @@ impl Requirement {
             _ => {}
         }
         for (index, value) in values.iter().enumerate() {
-            let wrong = label_value(value);
-            if !wrong.is_empty() {
-                return Err(format!("values[{index}][{key}]: Invalid value: {value:?}: {}", wrong.join("; ")));
+            let errors = label_value(value);
+            if !errors.is_empty() {
+                return Err(format!("values[{index}][{key}]: Invalid value: {value:?}: {}", errors.join("; ")));
             }
         }
         let values = values.into_iter().collect::<BTreeSet<_>>().into_iter().collect();
@@ -256,8 +257,8 @@ impl Requirement {
 }
 
 fn check_key(path: &str, key: &str) -> Result<(), String> {
-    let wrong = qualified_name(key);
-    if wrong.is_empty() { Ok(()) } else { Err(format!("{path}: Invalid value: {key:?}: {}", wrong.join("; "))) }
+    let errors = qualified_name(key);
+    if errors.is_empty() { Ok(()) } else { Err(format!("{path}: Invalid value: {key:?}: {}", errors.join("; "))) }
 }
 
 fn sorted(mut requirements: Vec<Requirement>) -> Vec<Requirement> {
@@ -312,7 +313,7 @@ fn set_values(lexer: &mut Lexer<'_>) -> Result<Vec<String>, String> {
         other => return Err(format!("found '{}' expected: '('", other.text())),
     }
     let mut values = Vec::new();
-    // Between separators there may be nothing, which is the empty string.
+    // An omitted value between separators is the empty string.
     let mut pending: Option<String> = None;
     loop {
         match lexer.next() {
@@ -342,7 +343,7 @@ impl fmt::Display for Requirement {
     }
 }
 
-/// The query form.
+/// Formats the selector as a query parameter.
 impl fmt::Display for LabelSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, requirement) in self.requirements.iter().enumerate() {

@@ -1,6 +1,5 @@
-//! Tokens of the query form of label selectors.
+//! Tokenizes label selector strings.
 
-/// A token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Token<'a> {
     /// A key, a value or a word operator.
@@ -15,13 +14,13 @@ pub(super) enum Token<'a> {
     NotEquals,
     GreaterThan,
     LessThan,
-    /// Special characters that are no operator.
+    /// Special characters that do not form an operator.
     Error(&'a str),
     End,
 }
 
 impl<'a> Token<'a> {
-    /// How errors quote it.
+    /// Returns the token's text for error messages.
     pub(super) fn text(self) -> &'a str {
         match self {
             Self::Identifier(text) | Self::Error(text) => text,

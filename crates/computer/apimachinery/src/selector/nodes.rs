@@ -1,4 +1,4 @@
-//! Which nodes a Pod may be on, by its node selector and the node affinity that it requires.
+//! Matches nodes against a Pod's node selector and required node affinity.
 
 use super::{Operator, Requirement};
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, PodSpec};
@@ -17,10 +17,10 @@ fn selects(selector: &NodeSelector, name: &str, labels: &BTreeMap<String, String
     let fields = BTreeMap::from([("metadata.name".to_owned(), name.to_owned())]);
     selector.node_selector_terms.iter().any(|term| {
         let expressions = term.match_expressions.as_deref().unwrap_or_default();
-        let of_fields = term.match_fields.as_deref().unwrap_or_default();
-        (!expressions.is_empty() || !of_fields.is_empty())
+        let field_requirements = term.match_fields.as_deref().unwrap_or_default();
+        (!expressions.is_empty() || !field_requirements.is_empty())
             && expressions.iter().all(|requirement| meets(requirement, labels))
-            && of_fields.iter().all(|requirement| meets(requirement, &fields))
+            && field_requirements.iter().all(|requirement| meets(requirement, &fields))
     })
 }
 
@@ -34,6 +34,6 @@ fn meets(requirement: &NodeSelectorRequirement, values: &BTreeMap<String, String
         "Lt" => Operator::LessThan,
         _ => return false,
     };
-    let values_wanted = requirement.values.clone().unwrap_or_default();
-    Requirement { key: requirement.key.clone(), operator, values: values_wanted }.matches(values)
+    let required_values = requirement.values.clone().unwrap_or_default();
+    Requirement { key: requirement.key.clone(), operator, values: required_values }.matches(values)
 }

@@ -49,7 +49,7 @@ fn matches_the_whole_grammar() {
 }
 
 #[test]
-fn refuses_in_upstreams_words() {
+fn parse_errors_match_upstream() {
     for (text, want) in [
         ("a b", "unable to parse requirement: found 'b', expected: in, notin, =, ==, !=, gt, lt"),
         ("a,", "found '', expected: identifier after ','"),
@@ -116,7 +116,7 @@ fn selects_by_field() {
 }
 
 #[test]
-fn refuses_bad_field_selectors() {
+fn rejects_invalid_field_selectors() {
     assert_eq!(FieldSelector::parse("foo").unwrap_err().message, "invalid selector: 'foo'; can't understand 'foo'");
     assert!(FieldSelector::parse("a=b=c").unwrap_err().message.contains("unescaped character in value: ="));
     assert!(FieldSelector::parse(r"a=\x").unwrap_err().message.contains(r"invalid escape sequence: \x"));

@@ -10,25 +10,25 @@ pub fn human_duration(duration: Duration) -> String {
     let seconds = duration.as_secs();
     let (minutes, hours) = (seconds / 60, seconds / 3600);
     let (days, years) = (hours / 24, hours / 24 / 365);
-    let two = |major: u64, unit: char, minor: u64, sub: char| {
+    let two_units = |major: u64, unit: char, minor: u64, sub: char| {
         if minor == 0 { format!("{major}{unit}") } else { format!("{major}{unit}{minor}{sub}") }
     };
     if seconds < 120 {
         format!("{seconds}s")
     } else if minutes < 10 {
-        two(minutes, 'm', seconds % 60, 's')
+        two_units(minutes, 'm', seconds % 60, 's')
     } else if minutes < 180 {
         format!("{minutes}m")
     } else if hours < 8 {
-        two(hours, 'h', minutes % 60, 'm')
+        two_units(hours, 'h', minutes % 60, 'm')
     } else if hours < 48 {
         format!("{hours}h")
     } else if days < 8 {
-        two(days, 'd', hours % 24, 'h')
+        two_units(days, 'd', hours % 24, 'h')
     } else if years < 2 {
         format!("{days}d")
     } else if years < 8 {
-        two(years, 'y', days % 365, 'd')
+        two_units(years, 'y', days % 365, 'd')
     } else {
         format!("{years}y")
     }
@@ -43,7 +43,7 @@ pub fn translate_timestamp(timestamp: &Value, now: Timestamp) -> String {
     let age = now.duration_since(then);
     match Duration::try_from(age) {
         Ok(age) => human_duration(age),
-        // Clocks differ by a little.
+        // Tolerate slight clock skew.
         Err(_) if age.as_secs() >= -1 => "0s".into(),
         Err(_) => "<invalid>".into(),
     }

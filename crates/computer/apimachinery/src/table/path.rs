@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
-/// Steps of one path; a longer path is refused.
+/// Maximum number of steps in a path.
 const MAX_STEPS: usize = 64;
-/// Values that one step may yield.
+/// Maximum number of values that one step yields.
 const MAX_FOUND: usize = 10_000;
 
 /// A parsed path: `.spec.replicas`, `.metadata.labels['a.b/c']`, `.metadata.labels.a\.b`,
@@ -38,12 +38,12 @@ impl JsonPath {
     ///
     /// # Errors
     ///
-    /// What cannot be understood.
+    /// Fails on invalid or unsupported syntax.
     pub fn parse(text: &str) -> Result<Self, String> {
         let inner = text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).unwrap_or(text);
         let inner = inner.strip_prefix('$').unwrap_or(inner);
         let mut parser = Parser { rest: inner };
-        let steps = parser.steps(0).map_err(|why| format!("invalid path {text:?}: {why}"))?;
+        let steps = parser.steps(0).map_err(|message| format!("invalid path {text:?}: {message}"))?;
         if parser.rest.is_empty() {
             Ok(Self { steps })
         } else {
@@ -67,8 +67,8 @@ impl JsonPath {
         found
     }
 
-    /// The names of a path that is nothing but fields, for those who write to it: `.spec.replicas`
-    /// is `["spec", "replicas"]`.
+    /// Returns the field names if the path has no index, wildcard or filter: `.spec.replicas` gives `["spec",
+    /// "replicas"]`.
     #[must_use]
     pub fn fields(&self) -> Option<Vec<&str>> {
         let name = |step: &'_ Step| match step {
@@ -100,7 +100,7 @@ impl Step {
                 .iter()
                 .filter(|item| match (path.first(item), test) {
                     (found, None) => found.is_some(),
-                    (Some(found), Some((comparison, wanted))) => comparison.holds(found, wanted),
+                    (Some(found), Some((comparison, operand))) => comparison.holds(found, operand),
                     (None, Some(_)) => false,
                 })
                 .collect(),
@@ -110,8 +110,8 @@ impl Step {
 }
 
 impl Comparison {
-    fn holds(self, found: &Value, wanted: &Value) -> bool {
-        let order = match (found, wanted) {
+    fn holds(self, found: &Value, operand: &Value) -> bool {
+        let order = match (found, operand) {
             (Value::Number(a), Value::Number(b)) => a.as_f64().partial_cmp(&b.as_f64()),
             (Value::String(a), Value::String(b)) => Some(a.cmp(b)),
             (Value::Bool(a), Value::Bool(b)) => Some(a.cmp(b)),
@@ -172,7 +172,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// A field name; a backslash keeps the next character from ending it.
+    /// Parses a field name. A backslash escapes the next character.
     fn name(&mut self) -> Option<String> {
         let mut name = String::new();
         let mut end = self.rest.len();
@@ -214,7 +214,7 @@ impl<'a> Parser<'a> {
 
     fn filter(&mut self) -> Result<Step, String> {
         if !self.take("@") {
-            return Err("a filter compares a path from @".into());
+            return Err("a filter must start with @".into());
         }
         let path = JsonPath { steps: self.steps(1)? };
         self.rest = self.rest.trim_start();
@@ -231,7 +231,7 @@ impl<'a> Parser<'a> {
         };
         self.rest = self.rest.trim_start();
         let quote = ["\"", "'"].into_iter().find(|quote| self.take(quote));
-        let wanted = match quote {
+        let operand = match quote {
             Some(quote) => self.until(quote)?.into(),
             None => {
                 let end = self.rest.find(')').ok_or("missing \")\"")?;
@@ -241,6 +241,6 @@ impl<'a> Parser<'a> {
             }
         };
         self.rest = self.rest.trim_start();
-        Ok(Step::Filter { path, test: Some((comparison, wanted)) })
+        Ok(Step::Filter { path, test: Some((comparison, operand)) })
     }
 }

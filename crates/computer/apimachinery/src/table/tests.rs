@@ -102,7 +102,7 @@ fn finds_by_path() {
         assert_eq!(json!(path.all(&value)), want, "{path:?}");
     }
     for bad in ["a.b", ".a[", ".a[x]", ".a[?(@.k==\"y)]", ".a[?(k)]", "..a", ".a[?(@.l[?(@.k)])]"] {
-        assert!(JsonPath::parse(bad).is_err(), "{bad}");
+        assert!(JsonPath::parse(bad).unwrap_err().starts_with(&format!("invalid path {bad:?}: ")), "{bad}");
     }
     assert_eq!(JsonPath::parse(".spec.replicas").unwrap().fields().unwrap(), ["spec", "replicas"]);
     assert_eq!(JsonPath::parse(".spec[0]").unwrap().fields(), None);

@@ -1,19 +1,19 @@
-//! Rules for `metadata`.
+//! Validates `ObjectMeta`.
 
 use super::{NameRule, dns1123_label, label_value, qualified_name};
 use crate::status::{FieldError, FieldErrorKind};
 use serde_json::Value;
 use std::collections::HashSet;
 
-/// Total size of annotation keys and values.
+/// Maximum total size of annotation keys and values, in bytes.
 const ANNOTATIONS_MAX: usize = 256 * 1024;
-/// Finalizer with which an object leaves behind what it owns.
+/// Finalizer that orphans an object's dependents.
 const ORPHAN: &str = "orphan";
-/// Finalizer with which an object waits for the end of what it owns.
+/// Finalizer that blocks deletion until the dependents are deleted.
 const FOREGROUND: &str = "foregroundDeletion";
 
-/// Checks `metadata` as every kind does. `name_rule` is the kind's own rule for its name. Types
-/// are taken to be right, which the schema has seen to; what is of the wrong type counts as absent.
+/// Validates `metadata`, using `name_rule` for the name. Mistyped fields are treated as absent, because schema
+/// validation reports them.
 #[must_use]
 pub fn validate_object_meta(meta: &Value, namespaced: bool, name_rule: NameRule) -> Vec<FieldError> {
     let mut errors = Vec::new();
@@ -21,26 +21,28 @@ pub fn validate_object_meta(meta: &Value, namespaced: bool, name_rule: NameRule)
 
     let generate_name = text("generateName");
     if !generate_name.is_empty() {
-        // A dash at the end is followed by random letters.
+        // A trailing dash is valid because a random suffix will follow it.
         let probe = match generate_name.strip_suffix('-') {
             Some(stem) if !stem.is_empty() => format!("{stem}a"),
             _ => generate_name.to_owned(),
         };
-        errors.extend(name_rule(&probe).into_iter().map(|why| invalid("metadata.generateName", generate_name, why)));
+        errors.extend(
+            name_rule(&probe).into_iter().map(|message| invalid("metadata.generateName", generate_name, message)),
+        );
     }
     let name = text("name");
     if name.is_empty() {
         errors.push(required("metadata.name", "name or generateName is required"));
     } else {
-        errors.extend(name_rule(name).into_iter().map(|why| invalid("metadata.name", name, why)));
+        errors.extend(name_rule(name).into_iter().map(|message| invalid("metadata.name", name, message)));
     }
 
     let namespace = text("namespace");
     match (namespaced, namespace.is_empty()) {
         (true, true) => errors.push(required("metadata.namespace", "")),
-        (true, false) => {
-            errors.extend(dns1123_label(namespace).into_iter().map(|why| invalid("metadata.namespace", namespace, why)))
-        }
+        (true, false) => errors.extend(
+            dns1123_label(namespace).into_iter().map(|message| invalid("metadata.namespace", namespace, message)),
+        ),
         (false, true) => {}
         (false, false) => errors.push(FieldError {
             kind: FieldErrorKind::Forbidden,
@@ -60,16 +62,16 @@ pub fn validate_object_meta(meta: &Value, namespaced: bool, name_rule: NameRule)
     errors
 }
 
-/// Checks that each finalizer that is new since `old` tells whose it is: nobody takes off the others.
+/// Requires newly added finalizers to be standard or domain-qualified, since no controller would remove any other.
 #[must_use]
 pub fn validate_new_finalizers(meta: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let before: HashSet<&Value> = old.map(finalizers).unwrap_or_default().iter().collect();
     let added = finalizers(meta).iter().enumerate().filter(|(_, finalizer)| !before.contains(*finalizer));
     let named = added.filter_map(|(i, finalizer)| Some((format!("metadata.finalizers[{i}]"), finalizer.as_str()?)));
-    named.flat_map(|(field, name)| known_finalizer(name).map(|why| invalid(&field, name, why))).collect()
+    named.flat_map(|(field, name)| known_finalizer(name).map(|message| invalid(&field, name, message))).collect()
 }
 
-/// What is wrong with a finalizer that is neither of a domain nor Kubernetes' own.
+/// Returns an error message unless the finalizer is standard or domain-qualified.
 #[must_use]
 pub fn known_finalizer(name: &str) -> Option<String> {
     let known = name.contains('/') || matches!(name, "kubernetes" | ORPHAN | FOREGROUND);
@@ -83,7 +85,9 @@ fn finalizers(meta: &Value) -> &[Value] {
 fn check_finalizers(meta: &Value, errors: &mut Vec<FieldError>) {
     let all = finalizers(meta);
     for finalizer in all.iter().filter_map(Value::as_str) {
-        errors.extend(qualified_name(finalizer).into_iter().map(|why| invalid("metadata.finalizers", finalizer, why)));
+        errors.extend(
+            qualified_name(finalizer).into_iter().map(|message| invalid("metadata.finalizers", finalizer, message)),
+        );
     }
     if [ORPHAN, FOREGROUND].iter().all(|one| all.iter().any(|finalizer| finalizer == one)) {
         let detail = format!("finalizer {ORPHAN} and {FOREGROUND} cannot be both set");
@@ -93,9 +97,9 @@ fn check_finalizers(meta: &Value, errors: &mut Vec<FieldError>) {
 
 fn check_labels(meta: &Value, errors: &mut Vec<FieldError>) {
     for (key, value) in meta.get("labels").and_then(Value::as_object).into_iter().flatten() {
-        errors.extend(qualified_name(key).into_iter().map(|why| invalid("metadata.labels", key.as_str(), why)));
+        errors.extend(qualified_name(key).into_iter().map(|message| invalid("metadata.labels", key.as_str(), message)));
         let value = value.as_str().unwrap_or_default();
-        errors.extend(label_value(value).into_iter().map(|why| invalid("metadata.labels", value, why)));
+        errors.extend(label_value(value).into_iter().map(|message| invalid("metadata.labels", value, message)));
     }
 }
 
@@ -103,8 +107,8 @@ fn check_annotations(meta: &Value, errors: &mut Vec<FieldError>) {
     let mut size = 0;
     for (key, value) in meta.get("annotations").and_then(Value::as_object).into_iter().flatten() {
         // Upper case is allowed in the prefix, too.
-        let wrong = qualified_name(&key.to_lowercase());
-        errors.extend(wrong.into_iter().map(|why| invalid("metadata.annotations", key.as_str(), why)));
+        let messages = qualified_name(&key.to_lowercase());
+        errors.extend(messages.into_iter().map(|message| invalid("metadata.annotations", key.as_str(), message)));
         size += key.len() + value.as_str().map_or(0, str::len);
     }
     if size > ANNOTATIONS_MAX {

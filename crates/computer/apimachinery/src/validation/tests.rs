@@ -6,7 +6,7 @@ use crate::status::ApiError;
 use serde_json::{Value, json};
 
 #[test]
-fn names() {
+fn validates_name_formats() {
     for (rule, good, bad) in [
         (
             dns1123_subdomain as NameRule,
@@ -33,7 +33,7 @@ fn names() {
 }
 
 #[test]
-fn tells_a_bad_name_as_upstream_does() {
+fn invalid_name_error_matches_upstream() {
     let errors = validate_object_meta(&json!({"name": "Bad_Name", "namespace": "default"}), true, dns1123_subdomain);
     let error = ApiError::invalid("", "ConfigMap", "Bad_Name", &errors);
     assert_eq!(
@@ -47,64 +47,67 @@ fn tells_a_bad_name_as_upstream_does() {
 
 #[test]
 fn checks_metadata() {
-    let said = |meta: Value, namespaced| -> Vec<String> {
+    let messages = |meta: Value, namespaced| -> Vec<String> {
         validate_object_meta(&meta, namespaced, dns1123_subdomain).iter().map(ToString::to_string).collect()
     };
     assert_eq!(
-        said(
+        messages(
             json!({"name": "a", "generateName": "a-", "labels": {"x": "y"}, "annotations": {"Example.com/X": "any thing"}}),
             false
         ),
         Vec::<String>::new()
     );
     assert_eq!(
-        said(json!({}), true),
+        messages(json!({}), true),
         ["metadata.name: Required value: name or generateName is required", "metadata.namespace: Required value"]
     );
     assert_eq!(
-        said(json!({"name": "a", "namespace": "b"}), false),
+        messages(json!({"name": "a", "namespace": "b"}), false),
         ["metadata.namespace: Forbidden: not allowed on this type"]
     );
     assert!(
-        said(json!({"name": "a", "labels": {"x": "a b"}}), false)[0]
+        messages(json!({"name": "a", "labels": {"x": "a b"}}), false)[0]
             .starts_with("metadata.labels: Invalid value: \"a b\": a valid label must be")
     );
     assert!(
-        said(json!({"name": "a", "generateName": "A-"}), false)[0]
+        messages(json!({"name": "a", "generateName": "A-"}), false)[0]
             .starts_with("metadata.generateName: Invalid value: \"A-\"")
     );
     let big = "x".repeat(256 * 1024);
     assert_eq!(
-        said(json!({"name": "a", "annotations": {"k": big}}), false),
+        messages(json!({"name": "a", "annotations": {"k": big}}), false),
         ["metadata.annotations: Too long: may not be more than 262144 bytes"]
     );
     let owner = |name: &str| json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": name, "uid": "1", "controller": true});
-    assert_eq!(said(json!({"name": "a", "ownerReferences": [owner("x")]}), false), Vec::<String>::new());
-    assert_eq!(said(json!({"name": "a", "ownerReferences": [owner("x"), owner("y")]}), false).len(), 1);
+    assert_eq!(messages(json!({"name": "a", "ownerReferences": [owner("x")]}), false), Vec::<String>::new());
+    assert_eq!(messages(json!({"name": "a", "ownerReferences": [owner("x"), owner("y")]}), false).len(), 1);
     assert_eq!(
-        said(json!({"name": "a", "ownerReferences": [owner("")]}), false),
+        messages(json!({"name": "a", "ownerReferences": [owner("")]}), false),
         ["metadata.ownerReferences[0].name: Invalid value: \"\": must not be empty"]
     );
-    assert_eq!(said(json!({"name": "a", "finalizers": ["a b"]}), false).len(), 1);
+    assert_eq!(messages(json!({"name": "a", "finalizers": ["a b"]}), false).len(), 1);
     assert_eq!(
-        said(json!({"name": "a", "finalizers": ["orphan", "foregroundDeletion"]}), false),
+        messages(json!({"name": "a", "finalizers": ["orphan", "foregroundDeletion"]}), false),
         ["metadata.finalizers: Invalid value: [\"orphan\",\"foregroundDeletion\"]: finalizer orphan and \
              foregroundDeletion cannot be both set"]
     );
 }
 
 #[test]
-fn new_finalizers_tell_whose_they_are() {
-    let said = |finalizers: Value, old: Option<Value>| -> Vec<String> {
+fn new_finalizers_must_be_qualified() {
+    let messages = |finalizers: Value, old: Option<Value>| -> Vec<String> {
         let meta = |finalizers| json!({"finalizers": finalizers});
         let errors = validate_new_finalizers(&meta(finalizers), old.map(meta).as_ref());
         errors.iter().map(ToString::to_string).collect()
     };
-    assert!(said(json!(["example.com/a", "kubernetes", "orphan", "foregroundDeletion"]), None).is_empty());
+    assert!(messages(json!(["example.com/a", "kubernetes", "orphan", "foregroundDeletion"]), None).is_empty());
     assert_eq!(
-        said(json!(["example.com/a", "abc"]), Some(json!(["example.com/a"]))),
+        messages(json!(["example.com/a", "abc"]), Some(json!(["example.com/a"]))),
         ["metadata.finalizers[1]: Invalid value: \"abc\": name is neither a standard finalizer name nor is it fully \
              qualified"]
     );
-    assert!(said(json!(["abc"]), Some(json!(["abc", "example.com/a"]))).is_empty(), "it can still be changed");
+    assert!(
+        messages(json!(["abc"]), Some(json!(["abc", "example.com/a"]))).is_empty(),
+        "existing finalizers are accepted"
+    );
 }

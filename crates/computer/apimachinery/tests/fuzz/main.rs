@@ -1,6 +1,6 @@
-//! What clients send is read without panics and in time, whatever it is.
+//! Fuzzes the request parsers for panics and excessive run time.
 //!
-//! `FUZZ_SECONDS=600 cargo test --release -p apimachinery --test fuzz` looks longer than a test run does.
+//! For a longer run, use `FUZZ_SECONDS=600 cargo test --release -p apimachinery --test fuzz`.
 #![allow(clippy::unwrap_used)]
 
 use apimachinery::managed::Element;
@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 use std::sync::OnceLock;
 use test_support::{fuzz, fuzz_bytes};
 
-/// What is written is read as the same again, so that it can be stored.
-fn survives(value: &Value) {
+/// Asserts that the value round-trips through JSON, as storage requires.
+fn assert_round_trips(value: &Value) {
     assert!(parse::depth_within(value, MAX_DEPTH));
     assert_eq!(parse::value(value.to_string().as_bytes()), Ok((value.clone(), Vec::new())));
 }
 
-/// A Pod, which has every strategy of merging.
+/// A Pod that exercises every merge strategy.
 fn pod() -> &'static Value {
     static POD: OnceLock<Value> = OnceLock::new();
     POD.get_or_init(|| {
@@ -37,7 +37,7 @@ fn pod() -> &'static Value {
 fn json() {
     fuzz(include_str!("corpus/json.txt"), |input| {
         if let Ok((value, _)) = parse::strict(input) {
-            survives(&value);
+            assert_round_trips(&value);
         }
     });
 }
@@ -48,7 +48,7 @@ fn yaml() {
         if let Ok(json) = parse::yaml::to_json(input)
             && let Ok((value, _)) = parse::value(json.as_bytes())
         {
-            survives(&value);
+            assert_round_trips(&value);
         }
     });
 }
@@ -57,15 +57,15 @@ fn yaml() {
 fn patches() {
     fuzz(include_str!("corpus/patches.txt"), |input| {
         if let Ok(patched) = patch::json_patch(pod(), input) {
-            survives(&patched);
+            assert_round_trips(&patched);
         }
         let Ok((patch, _)) = parse::value(input) else { return };
         if let Ok(patched) = patch::merge_patch(pod(), &patch) {
-            survives(&patched);
+            assert_round_trips(&patched);
         }
         let definition = builtin::all().iter().find(|definition| definition.gvk.kind == "Pod").unwrap();
         if let Ok(patched) = patch::strategic_merge(pod(), &patch, &definition.schema) {
-            survives(&patched);
+            assert_round_trips(&patched);
         }
     });
 }
@@ -109,9 +109,9 @@ fn protobuf() {
     }
     fuzz_bytes(corpus.map(<[u8]>::to_vec).to_vec(), |input| {
         if let Ok(object) = protobuf::decode(input) {
-            // As everything else, it is JSON from here on.
+            // The server parses the decoded object as JSON next.
             let _ = parse::value(object.to_string().as_bytes());
-            // And what it is written as again is read as the same.
+            // Re-encoding must round-trip.
             if let Ok(written) = protobuf::encode(&object) {
                 assert_eq!(protobuf::decode(&written), Ok(object));
             }

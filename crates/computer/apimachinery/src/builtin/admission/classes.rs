@@ -1,19 +1,19 @@
-//! The classes that claims and Ingresses get which name none, and whether a class lets claims grow. Source:
-//! upstream's plugins `DefaultStorageClass`, `DefaultIngressClass` and `PersistentVolumeClaimResize`.
+//! Assigns default StorageClasses and IngressClasses, and checks volume expansion. Source: upstream's plugins
+//! `DefaultStorageClass`, `DefaultIngressClass` and `PersistentVolumeClaimResize`.
 
 use crate::builtin::base::{DEFAULT_STORAGE_CLASS, DISK_PROVISIONER};
-use crate::builtin::quantities::amount;
-use crate::builtin::value::{existing, flag, is_set, set, text};
+use crate::builtin::common::quantities::amount;
+use crate::builtin::common::value::{existing, flag, is_set, set, text};
 use crate::definition::GroupResource;
 use serde_json::Value;
 use std::cmp::Reverse;
 
-/// Names the class of a claim; older than the field for it.
-pub(in crate::builtin) const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
-/// Names the class of an Ingress; older than the field for it.
-pub(in crate::builtin) const INGRESS_ANNOTATION: &str = "kubernetes.io/ingress.class";
+/// Legacy annotation for `spec.storageClassName`.
+pub(crate) const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
+/// Legacy annotation for `spec.ingressClassName`.
+pub(crate) const INGRESS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 
-/// A kind whose objects have a class, which one of the cluster's can be by default.
+/// A kind that can be assigned a default class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Classified {
     /// PersistentVolumeClaims.
@@ -23,7 +23,7 @@ pub enum Classified {
 }
 
 impl Classified {
-    /// The one that a kind is.
+    /// Returns the variant for `kind`, if it has classes.
     #[must_use]
     pub fn of(kind: &GroupResource) -> Option<Self> {
         match (kind.group.as_str(), kind.resource.as_str()) {
@@ -33,7 +33,7 @@ impl Classified {
         }
     }
 
-    /// Group and plural of the classes.
+    /// Returns the resource that holds the classes.
     #[must_use]
     pub fn classes(self) -> GroupResource {
         let (group, resource) = match self {
@@ -47,24 +47,24 @@ impl Classified {
         if self == Self::Claims { "storageClassName" } else { "ingressClassName" }
     }
 
-    /// Whether an object says nothing of its class.
+    /// Whether the object specifies no class, by field or by annotation.
     #[must_use]
-    pub fn is_open(self, object: &Value) -> bool {
+    pub fn needs_default(self, object: &Value) -> bool {
         let annotation = if self == Self::Claims { CLASS_ANNOTATION } else { INGRESS_ANNOTATION };
         !is_set(&object["spec"], self.field()) && !is_set(&object["metadata"]["annotations"], annotation)
     }
 
-    /// Gives a new object that [`is_open`](Self::is_open) the class that is the default: of several, the newest.
-    /// The built-in StorageClass ranks last, whatever its timestamp.
-    pub fn complete(self, object: &mut Value, classes: &[Value]) {
-        let marks: &[&str] = match self {
+    /// Assigns the newest default class to a new object that has none. The built-in StorageClass ranks last regardless
+    /// of its timestamp.
+    pub fn apply_default(self, object: &mut Value, classes: &[Value]) {
+        let annotations: &[&str] = match self {
             Self::Claims => {
                 &["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"]
             }
             Self::Ingresses => &["ingressclass.kubernetes.io/is-default-class"],
         };
         let is_default =
-            |class: &&Value| marks.iter().any(|mark| text(&class["metadata"]["annotations"], mark) == "true");
+            |class: &&Value| annotations.iter().any(|key| text(&class["metadata"]["annotations"], key) == "true");
         let rank = |class: &&Value| {
             let metadata = &class["metadata"];
             let name = text(metadata, "name");
@@ -79,24 +79,24 @@ impl Classified {
     }
 }
 
-/// The class that a claim names.
+/// Returns the name of a claim's StorageClass.
 #[must_use]
-pub fn of_claim(claim: &Value) -> Option<&str> {
+pub fn claim_class(claim: &Value) -> Option<&str> {
     let annotation = claim["metadata"]["annotations"].get(CLASS_ANNOTATION).and_then(Value::as_str);
     annotation.or_else(|| claim["spec"].get("storageClassName").and_then(Value::as_str))
 }
 
-/// Whether a claim asks for more than it did.
+/// Whether an update increases a claim's storage request.
 #[must_use]
 pub fn grows(new: &Value, old: &Value) -> bool {
     let size = |claim: &Value| amount(&claim["spec"]["resources"], "requests", "storage");
     size(new) > size(old)
 }
 
-/// Checks whether a claim may ask for more than it did; `class` is its StorageClass.
+/// Checks that a claim with the StorageClass `class` can be expanded.
 ///
 /// # Errors
-/// Why the change is forbidden.
+/// Fails if the claim is unbound or its class does not allow expansion.
 pub fn check_growth(old: &Value, class: Option<&Value>) -> Result<(), String> {
     if text(&old["status"], "phase") != "Bound" {
         return Err("Only bound persistent volume claims can be expanded".into());
@@ -107,4 +107,24 @@ pub fn check_growth(old: &Value, class: Option<&Value>) -> Result<(), String> {
     Err("only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support \
          resize"
         .into())
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `claim_class`")]
+pub fn of_claim(claim: &Value) -> Option<&str> {
+    claim_class(claim)
+}
+
+impl Classified {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `needs_default`")]
+    pub fn is_open(self, object: &Value) -> bool {
+        self.needs_default(object)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `apply_default`")]
+    pub fn complete(self, object: &mut Value, classes: &[Value]) {
+        self.apply_default(object, classes)
+    }
 }

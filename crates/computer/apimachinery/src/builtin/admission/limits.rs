@@ -1,50 +1,50 @@
-//! LimitRanges: what containers get that do not say what they need, and how much one container, Pod or claim
-//! may ask for. Source: upstream's plugin `LimitRanger`.
+//! Applies LimitRange defaults and enforces their bounds on containers, Pods and claims. Source: upstream's plugin
+//! `LimitRanger`.
 
-use super::resources::{Amounts, of_pod, own};
-use crate::builtin::quantities::amounts;
-use crate::builtin::value::{each, existing, list, object, set, text};
+use super::resources::{Amounts, declared, pod_totals};
+use crate::builtin::common::quantities::amounts;
+use crate::builtin::common::value::{each, existing, list, object, set, text};
 use crate::quantity::Quantity;
 use serde_json::{Value, json};
 
-/// Tells what a Pod did not say itself.
+/// Annotation that records which defaults were applied.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
-/// Gives the containers of a new Pod the requests and limits that they do not have.
-pub(super) fn complete(pod: &mut Value, ranges: &[Value]) {
+/// Sets missing container requests and limits on a new Pod.
+pub(super) fn mutate(pod: &mut Value, ranges: &[Value]) {
     for range in ranges {
-        let mut told = Vec::new();
-        for (containers, called) in [("containers", "container"), ("initContainers", "init container")] {
+        let mut changes = Vec::new();
+        for (containers, label) in [("containers", "container"), ("initContainers", "init container")] {
             let Some(spec) = existing(pod, "spec") else { continue };
             for container in each(spec, containers) {
                 let name = text(container, "name").to_owned();
                 for (field, default, word) in
                     [("requests", "defaultRequest", "request"), ("limits", "default", "limit")]
                 {
-                    let added = fill(container, field, of_containers(range), default);
+                    let added = fill(container, field, container_limits(range), default);
                     if !added.is_empty() {
-                        told.push(format!("{} {word} for {called} {name}", added.join(", ")));
+                        changes.push(format!("{} {word} for {label} {name}", added.join(", ")));
                     }
                 }
             }
         }
-        if !told.is_empty()
+        if !changes.is_empty()
             && let Some(annotations) = existing(pod, "metadata").and_then(|metadata| object(metadata, "annotations"))
         {
-            annotations.insert(ANNOTATION.into(), format!("LimitRanger plugin set: {}", told.join("; ")).into());
+            annotations.insert(ANNOTATION.into(), format!("LimitRanger plugin set: {}", changes.join("; ")).into());
         }
     }
 }
 
-fn of_type<'a>(range: &'a Value, type_: &'a str) -> impl Iterator<Item = &'a Value> {
+fn limits_of_type<'a>(range: &'a Value, type_: &'a str) -> impl Iterator<Item = &'a Value> {
     list(&range["spec"], "limits").iter().filter(move |limit| text(limit, "type") == type_)
 }
 
-fn of_containers(range: &Value) -> impl Iterator<Item = &Value> {
-    of_type(range, "Container")
+fn container_limits(range: &Value) -> impl Iterator<Item = &Value> {
+    limits_of_type(range, "Container")
 }
 
-/// Adds to a container's requests or limits what they lack; names what was added, in order.
+/// Adds missing requests or limits and returns the sorted names of the added resources.
 fn fill<'a>(container: &mut Value, field: &str, limits: impl Iterator<Item = &'a Value>, default: &str) -> Vec<String> {
     let mut added = Vec::new();
     for limit in limits {
@@ -55,8 +55,8 @@ fn fill<'a>(container: &mut Value, field: &str, limits: impl Iterator<Item = &'a
             if !container["resources"].is_object() {
                 set(container, "resources", json!({}));
             }
-            if let Some(known) = existing(container, "resources").and_then(|resources| object(resources, field)) {
-                known.insert(name.to_owned(), amount.to_string().into());
+            if let Some(current) = existing(container, "resources").and_then(|resources| object(resources, field)) {
+                current.insert(name.to_owned(), amount.to_string().into());
                 added.push(name.to_owned());
             }
         }
@@ -65,123 +65,126 @@ fn fill<'a>(container: &mut Value, field: &str, limits: impl Iterator<Item = &'a
     added
 }
 
-/// Checks what a Pod asks for; on a resize, `old` is the Pod before, and what stays is not asked again.
+/// Checks a Pod against LimitRanges. On a resize, resources that are unchanged from `old` are skipped.
 ///
 /// # Errors
-/// Why the Pod is forbidden.
+/// Returns the violated constraints.
 pub fn check_pod(pod: &Value, old: Option<&Value>, ranges: &[Value]) -> Result<(), String> {
     for range in ranges {
-        let mut wrong = Vec::new();
+        let mut errors = Vec::new();
         for limit in list(&range["spec"], "limits") {
             match text(limit, "type") {
                 "Container" => {
                     for containers in ["containers", "initContainers"] {
                         for container in list(&pod["spec"], containers) {
                             let name = text(container, "name");
-                            let known = old.and_then(|old| {
-                                list(&old["spec"], containers).iter().find(|known| text(known, "name") == name)
+                            let current = old.and_then(|old| {
+                                list(&old["spec"], containers).iter().find(|current| text(current, "name") == name)
                             });
-                            let asked = |of: &Value| Asked { requests: own(of, "requests"), limits: own(of, "limits") };
-                            bounds(&mut wrong, limit, &asked(container), known.map(asked).as_ref());
+                            let actual = |value: &Value| Resources {
+                                requests: declared(value, "requests"),
+                                limits: declared(value, "limits"),
+                            };
+                            check_bounds(&mut errors, limit, &actual(container), current.map(actual).as_ref());
                         }
                     }
                 }
                 "Pod" => {
-                    let asked = |pod: &Value| Asked {
-                        requests: of_pod(&pod["spec"], "requests"),
-                        limits: of_pod(&pod["spec"], "limits"),
+                    let actual = |pod: &Value| Resources {
+                        requests: pod_totals(&pod["spec"], "requests"),
+                        limits: pod_totals(&pod["spec"], "limits"),
                     };
-                    bounds(&mut wrong, limit, &asked(pod), old.map(asked).as_ref());
+                    check_bounds(&mut errors, limit, &actual(pod), old.map(actual).as_ref());
                 }
                 _ => {}
             }
         }
-        aggregate(wrong)?;
+        aggregate(errors)?;
     }
     Ok(())
 }
 
-/// Checks how much storage a claim asks for; on an update, `old` is the claim before.
+/// Checks a claim's storage request against LimitRanges, unless it is unchanged from `old`.
 ///
 /// # Errors
-/// Why the claim is forbidden.
+/// Returns the violated constraints.
 pub fn check_claim(claim: &Value, old: Option<&Value>, ranges: &[Value]) -> Result<(), String> {
     const TYPE: &str = "PersistentVolumeClaim";
-    let requests = own(&claim["spec"], "requests");
-    let before = old.map(|old| own(&old["spec"], "requests")).unwrap_or_default();
+    let requests = declared(&claim["spec"], "requests");
+    let before = old.map(|old| declared(&old["spec"], "requests")).unwrap_or_default();
     for range in ranges {
-        let mut wrong = Vec::new();
-        for limit in of_type(range, TYPE) {
-            for (bound, field) in [(Bound::Least, "min"), (Bound::Most, "max")] {
+        let mut errors = Vec::new();
+        for limit in limits_of_type(range, TYPE) {
+            for (bound, field) in [(Bound::Min, "min"), (Bound::Max, "max")] {
                 for (name, enforced) in amounts(limit, field) {
-                    let asked = requests.get(name);
-                    if asked.is_some() && asked == before.get(name) {
+                    let actual = requests.get(name);
+                    if actual.is_some() && actual == before.get(name) {
                         continue;
                     }
-                    wrong.extend(bound.refusal(TYPE, name, enforced, "request", asked));
+                    errors.extend(bound.violation(TYPE, name, enforced, "request", actual));
                 }
             }
         }
-        aggregate(wrong)?;
+        aggregate(errors)?;
     }
     Ok(())
 }
 
-/// What a container or a Pod asks for.
-struct Asked {
+/// The resources of a container or Pod.
+struct Resources {
     requests: Amounts,
     limits: Amounts,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Bound {
-    Least,
-    Most,
+    Min,
+    Max,
 }
 
 impl Bound {
-    /// What is wrong with an amount; an absent one is wrong, too.
-    fn refusal(
+    /// Returns an error message if the amount is missing or out of bounds.
+    fn violation(
         self,
         type_: &str,
         name: &str,
         enforced: Quantity,
-        what: &str,
-        asked: Option<&Quantity>,
+        field: &str,
+        actual: Option<&Quantity>,
     ) -> Option<String> {
-        let word = if self == Self::Least { "minimum" } else { "maximum" };
+        let word = if self == Self::Min { "minimum" } else { "maximum" };
         let rule = format!("{word} {name} usage per {type_} is {enforced}");
-        match asked {
-            None => Some(format!("{rule}.  No {what} is specified")),
-            Some(asked) if self == Self::Least && *asked < enforced || self == Self::Most && *asked > enforced => {
-                Some(format!("{rule}, but {what} is {asked}"))
+        match actual {
+            None => Some(format!("{rule}.  No {field} is specified")),
+            Some(actual) if self == Self::Min && *actual < enforced || self == Self::Max && *actual > enforced => {
+                Some(format!("{rule}, but {field} is {actual}"))
             }
             Some(_) => None,
         }
     }
 }
 
-fn bounds(wrong: &mut Vec<String>, limit: &Value, asked: &Asked, old: Option<&Asked>) {
+fn check_bounds(errors: &mut Vec<String>, limit: &Value, actual: &Resources, old: Option<&Resources>) {
     let type_ = text(limit, "type");
-    let stays = |name: &str| {
+    let is_unchanged = |name: &str| {
         old.is_some_and(|old| {
-            old.requests.get(name) == asked.requests.get(name) && old.limits.get(name) == asked.limits.get(name)
+            old.requests.get(name) == actual.requests.get(name) && old.limits.get(name) == actual.limits.get(name)
         })
     };
-    for (name, enforced) in amounts(limit, "min").filter(|(name, _)| !stays(name)) {
-        let (request, limit) = (asked.requests.get(name), asked.limits.get(name));
-        let of_limit = || limit.and_then(|_| Bound::Least.refusal(type_, name, enforced, "limit", limit));
-        wrong.extend(Bound::Least.refusal(type_, name, enforced, "request", request).or_else(of_limit));
+    for (name, enforced) in amounts(limit, "min").filter(|(name, _)| !is_unchanged(name)) {
+        let (request, limit) = (actual.requests.get(name), actual.limits.get(name));
+        let limit_error = || limit.and_then(|_| Bound::Min.violation(type_, name, enforced, "limit", limit));
+        errors.extend(Bound::Min.violation(type_, name, enforced, "request", request).or_else(limit_error));
     }
-    for (name, enforced) in amounts(limit, "max").filter(|(name, _)| !stays(name)) {
-        let (request, limit) = (asked.requests.get(name), asked.limits.get(name));
-        let of_request = || request.and_then(|_| Bound::Most.refusal(type_, name, enforced, "request", request));
-        wrong.extend(Bound::Most.refusal(type_, name, enforced, "limit", limit).or_else(of_request));
+    for (name, enforced) in amounts(limit, "max").filter(|(name, _)| !is_unchanged(name)) {
+        let (request, limit) = (actual.requests.get(name), actual.limits.get(name));
+        let request_error = || request.and_then(|_| Bound::Max.violation(type_, name, enforced, "request", request));
+        errors.extend(Bound::Max.violation(type_, name, enforced, "limit", limit).or_else(request_error));
     }
-    for (name, enforced) in amounts(limit, "maxLimitRequestRatio").filter(|(name, _)| !stays(name)) {
+    for (name, enforced) in amounts(limit, "maxLimitRequestRatio").filter(|(name, _)| !is_unchanged(name)) {
         let rule = format!("{name} max limit to request ratio per {type_} is {enforced}");
-        let some = |of: &Amounts| of.get(name).copied().filter(|amount| !amount.is_zero());
-        wrong.extend(match (some(&asked.requests), some(&asked.limits)) {
+        let nonzero = |value: &Amounts| value.get(name).copied().filter(|amount| !amount.is_zero());
+        errors.extend(match (nonzero(&actual.requests), nonzero(&actual.limits)) {
             (None, _) => Some(format!("{rule}, but no request is specified or request is 0")),
             (_, None) => Some(format!("{rule}, but no limit is specified or limit is 0")),
             (Some(request), Some(limit)) => {
@@ -193,21 +196,21 @@ fn bounds(wrong: &mut Vec<String>, limit: &Value, asked: &Asked, old: Option<&As
 }
 
 #[allow(clippy::cast_precision_loss)]
-fn ratio(of: Quantity, to: Quantity) -> f64 {
-    of.milli_value() as f64 / to.milli_value() as f64
+fn ratio(value: Quantity, divisor: Quantity) -> f64 {
+    value.milli_value() as f64 / divisor.milli_value() as f64
 }
 
 fn ratio_of(amount: Quantity) -> f64 {
     ratio(amount, Quantity::from_units(1, amount.format()))
 }
 
-/// One error of many, as apimachinery's `Aggregate` puts it.
-fn aggregate(mut wrong: Vec<String>) -> Result<(), String> {
+/// Deduplicates and joins errors like apimachinery's `Aggregate`.
+fn aggregate(mut errors: Vec<String>) -> Result<(), String> {
     let mut seen = std::collections::HashSet::new();
-    wrong.retain(|one| seen.insert(one.clone()));
-    match &wrong[..] {
+    errors.retain(|error| seen.insert(error.clone()));
+    match &errors[..] {
         [] => Ok(()),
-        [one] => Err(one.clone()),
+        [error] => Err(error.clone()),
         many => Err(format!("[{}]", many.join(", "))),
     }
 }

@@ -1,66 +1,92 @@
-//! What a new Pod gets from its surroundings, and what they forbid it.
+//! Runs the admission plugins for Pods.
 
 use super::{limits, nodes, priority, runtime_class, service_account};
-use crate::builtin::value::text;
+use crate::builtin::common::value::text;
 use serde_json::Value;
 
-/// Names of the objects that decide about a new Pod.
+/// Names of the objects that Pod admission reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Needs<'a> {
+pub struct PodDependencies<'a> {
     /// ServiceAccount in the Pod's namespace.
     pub service_account: Option<&'a str>,
-    /// PriorityClass of the cluster; without one, every class has a say.
+    /// The PriorityClass. If `None`, all classes are needed to find the default.
     pub priority_class: Option<&'a str>,
-    /// RuntimeClass of the cluster.
+    /// The RuntimeClass.
     pub runtime_class: Option<&'a str>,
 }
 
-/// What there is around a new Pod.
+/// The objects that Pod admission plugins read.
 #[derive(Clone, Debug, Default)]
-pub struct Surroundings {
-    /// The LimitRanges of its namespace.
+pub struct PodAdmissionContext {
+    /// The LimitRanges in the Pod's namespace.
     pub limit_ranges: Vec<Value>,
-    /// The ServiceAccount that it needs, if there is one.
+    /// The Pod's ServiceAccount, if it exists.
     pub service_account: Option<Value>,
-    /// The PriorityClass that it needs, or all when it names none.
+    /// The Pod's PriorityClass, or all classes if it specifies none.
     pub priority_classes: Vec<Value>,
-    /// The RuntimeClass that it needs, if there is one.
+    /// The Pod's RuntimeClass, if it exists.
     pub runtime_class: Option<Value>,
 }
 
-/// What must be read before a new Pod is admitted.
+/// Returns the objects that the caller must read to admit `pod`.
 #[must_use]
-pub fn needs(pod: &Value) -> Needs<'_> {
+pub fn dependencies(pod: &Value) -> PodDependencies<'_> {
     let named = |field| Some(text(&pod["spec"], field)).filter(|name| !name.is_empty());
-    Needs {
+    PodDependencies {
         service_account: (!service_account::is_mirror(pod)).then(|| service_account::name(pod)),
         priority_class: named("priorityClassName"),
         runtime_class: named("runtimeClassName"),
     }
 }
 
-/// Completes a new Pod, which has its final name and uid, with what its surroundings say.
+/// Runs the mutating plugins on a new Pod, which must have its final name and UID.
 ///
 /// # Errors
-/// Why the Pod is forbidden.
-pub fn complete(pod: &mut Value, around: &Surroundings) -> Result<(), String> {
-    limits::complete(pod, &around.limit_ranges);
-    service_account::complete(pod, around.service_account.as_ref())?;
-    priority::complete(pod, &around.priority_classes)?;
-    nodes::tolerate_lost(pod);
-    runtime_class::complete(pod, around.runtime_class.as_ref())
+/// Returns the reason for rejecting the Pod.
+pub fn mutate(pod: &mut Value, context: &PodAdmissionContext) -> Result<(), String> {
+    limits::mutate(pod, &context.limit_ranges);
+    service_account::mutate(pod, context.service_account.as_ref())?;
+    priority::mutate(pod, &context.priority_classes)?;
+    nodes::add_default_tolerations(pod);
+    runtime_class::mutate(pod, context.runtime_class.as_ref())
 }
 
-/// Gives a changed Pod what every Pod has: who writes it anew does not know of it.
+/// Restores the default tolerations on update, since a client that replaces the Pod may omit them.
+pub fn mutate_update(pod: &mut Value) {
+    nodes::add_default_tolerations(pod);
+}
+
+/// Runs the validating plugins on a new Pod, after mutation and validation.
+///
+/// # Errors
+/// Returns the reason for rejecting the Pod.
+pub fn check(pod: &Value, context: &PodAdmissionContext) -> Result<(), String> {
+    limits::check_pod(pod, None, &context.limit_ranges)?;
+    runtime_class::check(pod, context.runtime_class.as_ref())
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `PodAdmissionContext`")]
+pub type Surroundings = PodAdmissionContext;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `PodDependencies`")]
+pub type Needs<'a> = PodDependencies<'a>;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `dependencies`")]
+pub fn needs(pod: &Value) -> PodDependencies<'_> {
+    dependencies(pod)
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `mutate`")]
+pub fn complete(pod: &mut Value, context: &PodAdmissionContext) -> Result<(), String> {
+    mutate(pod, context)
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `mutate_update`")]
 pub fn complete_changed(pod: &mut Value) {
-    nodes::tolerate_lost(pod);
-}
-
-/// Checks a new Pod that is complete, prepared and valid.
-///
-/// # Errors
-/// Why the Pod is forbidden.
-pub fn check(pod: &Value, around: &Surroundings) -> Result<(), String> {
-    limits::check_pod(pod, None, &around.limit_ranges)?;
-    runtime_class::check(pod, around.runtime_class.as_ref())
+    mutate_update(pod)
 }

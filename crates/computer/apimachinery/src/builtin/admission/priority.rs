@@ -1,24 +1,25 @@
-//! The number that a Pod's PriorityClass stands for. Source: upstream's plugin `Priority`.
+//! Resolves a Pod's priority from its PriorityClass. Source: upstream's plugin `Priority`.
 
-use crate::builtin::value::{default_text, existing, flag, int, is_empty, set, text};
+use crate::builtin::common::value::{default_text, existing, flag, int, is_empty, set, text};
 use serde_json::Value;
 
-/// What a class, or no class, says of preemption unless it says something else.
-const PREEMPT: &str = "PreemptLowerPriority";
+/// Used if the Pod has no class, or the class has no `preemptionPolicy`.
+const DEFAULT_PREEMPTION_POLICY: &str = "PreemptLowerPriority";
 
-/// Gives a new Pod the priority of its class: `classes` is the one that it names, or all of them.
-pub(super) fn complete(pod: &mut Value, classes: &[Value]) -> Result<(), String> {
+/// Sets a new Pod's priority and preemption policy. `classes` holds the Pod's class, or all classes if it specifies
+/// none.
+pub(super) fn mutate(pod: &mut Value, classes: &[Value]) -> Result<(), String> {
     let Some(spec) = existing(pod, "spec") else {
         return Ok(());
     };
-    let named = text(spec, "priorityClassName").to_owned();
-    let class = if named.is_empty() {
-        // There should be one; of several, the lowest counts.
+    let class_name = text(spec, "priorityClassName").to_owned();
+    let class = if class_name.is_empty() {
+        // If several classes are marked as default, the lowest priority wins.
         classes.iter().filter(|class| flag(class, "globalDefault")).min_by_key(|class| value(class))
     } else {
-        Some(classes.first().ok_or_else(|| format!("no PriorityClass with name {named} was found"))?)
+        Some(classes.first().ok_or_else(|| format!("no PriorityClass with name {class_name} was found"))?)
     };
-    if let Some(class) = class.filter(|_| named.is_empty()) {
+    if let Some(class) = class.filter(|_| class_name.is_empty()) {
         set(spec, "priorityClassName", text(&class["metadata"], "name"));
     }
     let value = class.map_or(0, value);
@@ -30,7 +31,7 @@ pub(super) fn complete(pod: &mut Value, classes: &[Value]) -> Result<(), String>
     }
     set(spec, "priority", value);
     let policy = class.map(|class| text(class, "preemptionPolicy")).filter(|policy| !policy.is_empty());
-    let policy = policy.unwrap_or(PREEMPT);
+    let policy = policy.unwrap_or(DEFAULT_PREEMPTION_POLICY);
     let given = text(spec, "preemptionPolicy");
     if !is_empty(spec, "preemptionPolicy") && given != policy {
         return Err(format!(
@@ -42,13 +43,13 @@ pub(super) fn complete(pod: &mut Value, classes: &[Value]) -> Result<(), String>
     Ok(())
 }
 
-/// Refuses a PriorityClass that would be a second one for Pods that name none; `classes` are those that there are.
+/// Checks a PriorityClass against the existing `classes`.
 ///
 /// # Errors
-/// Why the class is forbidden.
+/// Fails if it would be a second global default.
 pub fn check_default(class: &Value, classes: &[Value]) -> Result<(), String> {
     let name = |class: &Value| text(&class["metadata"], "name").to_owned();
-    let other = |known: &&Value| flag(known, "globalDefault") && name(known) != name(class);
+    let other = |candidate: &&Value| flag(candidate, "globalDefault") && name(candidate) != name(class);
     match classes.iter().find(other).filter(|_| flag(class, "globalDefault")) {
         Some(other) => {
             Err(format!("PriorityClass {} is already marked as default. Only one default can exist", name(other)))

@@ -1,34 +1,33 @@
-//! Pod Security Admission: which of the Pod Security Standards a namespace demands, and whether Pods keep to them.
-//! Source: the Kubernetes documentation "Pod Security Admission" and "Pod Security Standards", and upstream's
-//! library `pod-security-admission`, whose checks and words these are.
+//! Pod Security Admission: checks Pods against the Pod Security Standards level of their namespace. Source: the
+//! Kubernetes documentation and the `pod-security-admission` library, whose checks and messages this matches.
 
 mod baseline;
 mod policy;
 mod restricted;
 mod spec;
 
-pub use policy::{Demand, Level, Policy, Version};
+pub use policy::{Level, LevelVersion, Policy, Version};
 
-use crate::builtin::value::{is_set, list, text};
+use crate::builtin::common::value::{is_set, list, text};
 use crate::definition::GroupResource;
 use serde_json::Value;
-use spec::{Violation, pods_of};
+use spec::{Violation, pod_parts};
 use std::collections::BTreeMap;
 
-/// One control of the standards, from one version of them to another.
+/// One control of the standards, for a range of versions.
 struct Rule {
-    /// Name; it orders what is told.
+    /// Identifier; violations are reported in this order.
     id: &'static str,
-    /// Minor version that it is first and last part of.
+    /// The Kubernetes minor versions to which the rule applies.
     versions: std::ops::RangeInclusive<u32>,
-    /// The control of a lower level that it takes the place of.
+    /// The baseline rule that this rule replaces.
     overrides: Option<&'static str>,
-    /// What a Pod with this metadata and spec does against it.
+    /// Checks a Pod's metadata and spec.
     check: fn(&Value, &Value) -> Option<Violation>,
 }
 
-/// For a rule that holds to this day.
-const NOW: u32 = u32::MAX;
+/// Upper version bound of a rule that still applies.
+const LATEST: u32 = u32::MAX;
 
 const fn rule(
     id: &'static str,
@@ -38,44 +37,44 @@ const fn rule(
     Rule { id, versions, overrides: None, check }
 }
 
-/// What a Pod does against a level of the standards, in order.
-fn violations(demand: Demand, metadata: &Value, spec: &Value) -> Vec<Violation> {
-    let minor = demand.version.minor();
-    let held = |rules: &'static [Rule]| rules.iter().filter(move |rule| rule.versions.contains(&minor));
-    match demand.level {
+/// Returns the Pod's violations in reporting order.
+fn violations(standard: LevelVersion, metadata: &Value, spec: &Value) -> Vec<Violation> {
+    let minor = standard.version.minor();
+    let applicable = |rules: &'static [Rule]| rules.iter().filter(move |rule| rule.versions.contains(&minor));
+    match standard.level {
         Level::Privileged => Vec::new(),
-        Level::Baseline => held(&baseline::RULES).filter_map(|rule| (rule.check)(metadata, spec)).collect(),
+        Level::Baseline => applicable(&baseline::RULES).filter_map(|rule| (rule.check)(metadata, spec)).collect(),
         Level::Restricted => {
-            let overridden: Vec<_> = held(&restricted::RULES).filter_map(|rule| rule.overrides).collect();
-            let baseline = held(&baseline::RULES).filter(|rule| !overridden.contains(&rule.id));
-            baseline.chain(held(&restricted::RULES)).filter_map(|rule| (rule.check)(metadata, spec)).collect()
+            let overridden: Vec<_> = applicable(&restricted::RULES).filter_map(|rule| rule.overrides).collect();
+            let baseline = applicable(&baseline::RULES).filter(|rule| !overridden.contains(&rule.id));
+            baseline.chain(applicable(&restricted::RULES)).filter_map(|rule| (rule.check)(metadata, spec)).collect()
         }
     }
 }
 
-/// What a Pod does against a demand, in words; `None` when nothing.
-fn complaint(demand: Demand, metadata: &Value, spec: &Value) -> Option<String> {
-    let told: Vec<_> = violations(demand, metadata, spec)
+/// Formats the Pod's violations, or returns `None` if it has none.
+fn violation_message(standard: LevelVersion, metadata: &Value, spec: &Value) -> Option<String> {
+    let details: Vec<_> = violations(standard, metadata, spec)
         .into_iter()
         .map(|Violation { reason, detail }| if detail.is_empty() { reason } else { format!("{reason} ({detail})") })
         .collect();
-    (!told.is_empty()).then(|| told.join(", "))
+    (!details.is_empty()).then(|| details.join(", "))
 }
 
-/// What is made of an object with a Pod in it.
+/// The result of evaluating a Pod or Pod template.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// Why it is forbidden.
+    /// The rejection message, if the `enforce` level is violated.
     pub forbidden: Option<String>,
-    /// What the client is warned of.
+    /// The client warning, if the `warn` level is violated.
     pub warning: Option<String>,
-    /// What is noted about the request.
+    /// The audit annotation, if the `audit` level is violated.
     pub audit: Option<String>,
 }
 
-/// Whether objects of a kind are or have Pods that the standards are for.
+/// Whether the kind is Pod or contains a Pod template.
 #[must_use]
-pub fn concerns(kind: &GroupResource) -> bool {
+pub fn applies_to(kind: &GroupResource) -> bool {
     match kind.group.as_str() {
         "" => matches!(kind.resource.as_str(), "pods" | "podtemplates" | "replicationcontrollers"),
         "apps" => matches!(kind.resource.as_str(), "daemonsets" | "deployments" | "replicasets" | "statefulsets"),
@@ -84,80 +83,81 @@ pub fn concerns(kind: &GroupResource) -> bool {
     }
 }
 
-/// Judges an object in a namespace: Pods are refused, what makes Pods is warned of.
+/// Evaluates an object against its namespace's policy. Only Pods are rejected; workloads get warnings.
 #[must_use]
-pub fn judge(namespace: &Value, kind: &GroupResource, object: &Value) -> Verdict {
+pub fn evaluate(namespace: &Value, kind: &GroupResource, object: &Value) -> Verdict {
     let (policy, _) = Policy::of(namespace);
     let is_pod = kind.resource == "pods";
-    if policy.warn.is_open() && policy.audit.is_open() && (!is_pod || policy.enforce.is_open()) {
+    if policy.warn.is_privileged() && policy.audit.is_privileged() && (!is_pod || policy.enforce.is_privileged()) {
         return Verdict::default();
     }
-    let Some((metadata, spec)) = pods_of(kind, object) else {
+    let Some((metadata, spec)) = pod_parts(kind, object) else {
         return Verdict::default();
     };
-    let complaint = |demand: Demand| complaint(demand, metadata, spec).map(|told| (demand, told));
-    let forbidden = complaint(policy.enforce).filter(|_| is_pod);
-    let forbidden = forbidden.map(|(demand, told)| format!("violates PodSecurity \"{demand}\": {told}"));
-    let would = |told: Option<(Demand, String)>| {
-        told.map(|(demand, told)| format!("would violate PodSecurity \"{demand}\": {told}"))
+    let violation_message =
+        |standard: LevelVersion| violation_message(standard, metadata, spec).map(|details| (standard, details));
+    let forbidden = violation_message(policy.enforce).filter(|_| is_pod);
+    let forbidden = forbidden.map(|(standard, details)| format!("violates PodSecurity \"{standard}\": {details}"));
+    let would_violate = |details: Option<(LevelVersion, String)>| {
+        details.map(|(standard, details)| format!("would violate PodSecurity \"{standard}\": {details}"))
     };
-    let warning = if forbidden.is_none() { would(complaint(policy.warn)) } else { None };
-    Verdict { warning, audit: would(complaint(policy.audit)), forbidden }
+    let warning = if forbidden.is_none() { would_violate(violation_message(policy.warn)) } else { None };
+    Verdict { warning, audit: would_violate(violation_message(policy.audit)), forbidden }
 }
 
-/// Whether an update of a Pod changes what the standards look at: of what can change, images and what is added.
+/// Whether a Pod update needs re-evaluation, because it changes an image or adds a container.
 #[must_use]
-pub fn matters(new: &Value, old: &Value) -> bool {
+pub fn is_significant_update(new: &Value, old: &Value) -> bool {
     ["initContainers", "containers", "ephemeralContainers"].iter().any(|containers| {
         let before = list(&old["spec"], containers);
         list(&new["spec"], containers).iter().any(|container| {
-            let is = |known: &&Value| text(known, "name") == text(container, "name");
-            before.iter().find(is).is_none_or(|known| text(known, "image") != text(container, "image"))
+            let same_name = |previous: &&Value| text(previous, "name") == text(container, "name");
+            before.iter().find(same_name).is_none_or(|previous| text(previous, "image") != text(container, "image"))
         })
     })
 }
 
-/// Most Pods that are looked at when a namespace begins to demand more.
+/// Maximum number of existing Pods checked when a namespace's policy is tightened.
 pub const MAX_PODS: usize = 3000;
 
-/// Whether the Pods of a namespace must be looked at, as it demands more of them than before.
+/// Whether a namespace update may tighten the `enforce` level, so that existing Pods must be checked.
 #[must_use]
 pub fn tightens(new: &Value, old: &Value) -> bool {
     let (new, old) = (Policy::of(new).0.enforce, Policy::of(old).0.enforce);
-    new != old && !new.is_open() && !(new.version == old.version && new.level <= old.level)
+    new != old && !new.is_privileged() && !(new.version == old.version && new.level <= old.level)
 }
 
-/// Warnings about the Pods of a namespace that would not be let in any more, of whom there are `all`.
+/// Returns warnings for existing Pods that violate the new level. `pods` is a subset of the namespace's `total` Pods.
 #[must_use]
-pub fn review(namespace: &Value, pods: &[Value], all: usize) -> Vec<String> {
-    let demand = Policy::of(namespace).0.enforce;
-    // The first Pod and the count, by what they do.
-    let mut alike = BTreeMap::<String, (&str, usize)>::new();
+pub fn check_existing_pods(namespace: &Value, pods: &[Value], total: usize) -> Vec<String> {
+    let standard = Policy::of(namespace).0.enforce;
+    // Maps each set of violations to the first Pod name and the Pod count.
+    let mut by_reasons = BTreeMap::<String, (&str, usize)>::new();
     for pod in pods {
         let reasons: Vec<_> =
-            violations(demand, &pod["metadata"], &pod["spec"]).into_iter().map(|found| found.reason).collect();
+            violations(standard, &pod["metadata"], &pod["spec"]).into_iter().map(|found| found.reason).collect();
         if reasons.is_empty() {
             continue;
         }
         let name = text(&pod["metadata"], "name");
-        let (first, count) = alike.entry(reasons.join(", ")).or_insert((name, 0));
+        let (first, count) = by_reasons.entry(reasons.join(", ")).or_insert((name, 0));
         *first = name.min(first);
         *count += 1;
     }
     let mut warnings = Vec::new();
-    if pods.len() < all {
+    if pods.len() < total {
         let checked = pods.len();
         warnings.push(format!(
-            "new PodSecurity enforce level only checked against the first {checked} of {all} existing pods"
+            "new PodSecurity enforce level only checked against the first {checked} of {total} existing pods"
         ));
     }
-    if !alike.is_empty() {
+    if !by_reasons.is_empty() {
         let name = text(&namespace["metadata"], "name");
         warnings.push(format!(
-            "existing pods in namespace {name:?} violate the new PodSecurity enforce level \"{demand}\""
+            "existing pods in namespace {name:?} violate the new PodSecurity enforce level \"{standard}\""
         ));
     }
-    let mut told: Vec<_> = alike
+    let mut details: Vec<_> = by_reasons
         .into_iter()
         .map(|(reasons, (first, count))| match count {
             1 => format!("{first}: {reasons}"),
@@ -165,15 +165,42 @@ pub fn review(namespace: &Value, pods: &[Value], all: usize) -> Vec<String> {
             _ => format!("{first} (and {} other pods): {reasons}", count - 1),
         })
         .collect();
-    told.sort_unstable();
-    warnings.extend(told);
+    details.sort_unstable();
+    warnings.extend(details);
     warnings
 }
 
-/// Whether a Pod has its own users, who are nobody on its node.
-fn has_own_users(spec: &Value) -> bool {
+/// Whether the Pod runs in its own user namespace.
+fn uses_user_namespace(spec: &Value) -> bool {
     is_set(spec, "hostUsers") && spec["hostUsers"] == false
 }
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `evaluate`")]
+pub fn judge(namespace: &Value, kind: &GroupResource, object: &Value) -> Verdict {
+    evaluate(namespace, kind, object)
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `applies_to`")]
+pub fn concerns(kind: &GroupResource) -> bool {
+    applies_to(kind)
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `is_significant_update`")]
+pub fn matters(new: &Value, old: &Value) -> bool {
+    is_significant_update(new, old)
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `check_existing_pods`")]
+pub fn review(namespace: &Value, pods: &[Value], total: usize) -> Vec<String> {
+    check_existing_pods(namespace, pods, total)
+}
+
+#[allow(deprecated)]
+pub use policy::Demand;
 
 #[cfg(test)]
 mod tests;

@@ -1,21 +1,21 @@
-//! The ServiceAccount that a Pod runs as, and that account's token. Source: upstream's plugin `ServiceAccount`.
+//! Assigns a Pod's ServiceAccount and mounts its token. Source: upstream's plugin `ServiceAccount`.
 
 use super::append;
 use crate::builtin::base::{DEFAULT_SERVICE_ACCOUNT, ROOT_CA_CONFIG_MAP};
-use crate::builtin::value::{each, existing, is_empty, is_set, list, set, text};
+use crate::builtin::common::value::{each, existing, is_empty, is_set, list, set, text};
 use serde_json::{Value, json};
 
 /// Where containers find the token of their ServiceAccount.
 pub const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// Annotation of a Pod that only mirrors what a node runs by itself.
-pub(in crate::builtin) const MIRROR: &str = "kubernetes.io/config.mirror";
-/// Lifetime of a token in seconds: an hour, told apart from an hour that somebody asked for.
+/// Annotation that marks the mirror of a static Pod.
+pub(crate) const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
+/// Token lifetime in seconds. The extra 7 distinguish it from an explicit request for one hour.
 const TOKEN_LIFETIME: i64 = 3607;
 /// Letters and digits that are hard to mistake and spell no words.
 const ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 
 pub(super) fn is_mirror(pod: &Value) -> bool {
-    is_set(&pod["metadata"]["annotations"], MIRROR)
+    is_set(&pod["metadata"]["annotations"], MIRROR_ANNOTATION)
 }
 
 /// The account that a Pod runs as.
@@ -24,11 +24,11 @@ pub(super) fn name(pod: &Value) -> &str {
     if name.is_empty() { DEFAULT_SERVICE_ACCOUNT } else { name }
 }
 
-/// Gives a new Pod its account, the account's pull secrets and its token.
+/// Sets a new Pod's ServiceAccount, image pull secrets and token volume.
 ///
-/// The account `default` may be missing: its controller may not have come to a new namespace yet,
-/// and it says nothing.
-pub(super) fn complete(pod: &mut Value, account: Option<&Value>) -> Result<(), String> {
+/// The `default` account may be missing, because the controller may not have created it in a new namespace yet. It is
+/// then treated as empty.
+pub(super) fn mutate(pod: &mut Value, account: Option<&Value>) -> Result<(), String> {
     if is_mirror(pod) {
         return Ok(());
     }
@@ -55,10 +55,10 @@ pub(super) fn complete(pod: &mut Value, account: Option<&Value>) -> Result<(), S
     Ok(())
 }
 
-/// A Pod's own word counts before its account's; a token is wanted unless one of them says no.
+/// The Pod's setting overrides the ServiceAccount's. The default is true.
 fn wants_token(spec: &Value, service_account: Option<&Value>) -> bool {
-    let says = |of: &Value| of.get("automountServiceAccountToken").and_then(Value::as_bool);
-    says(spec).or_else(|| service_account.and_then(says)).unwrap_or(true)
+    let automount = |object: &Value| object.get("automountServiceAccountToken").and_then(Value::as_bool);
+    automount(spec).or_else(|| service_account.and_then(automount)).unwrap_or(true)
 }
 
 fn mount_token(spec: &mut Value, volume: &str) {
@@ -92,7 +92,7 @@ fn token_volume(name: &str) -> Value {
     })
 }
 
-/// Five characters that follow from a uid.
+/// Derives a five-character name suffix from a UID.
 fn suffix(uid: &str) -> String {
     let digits: Vec<u32> = uid.chars().filter_map(|c| c.to_digit(16)).take(10).collect();
     digits

@@ -1,5 +1,5 @@
 use super::*;
-use crate::builtin::value::{list, text};
+use crate::builtin::common::value::{list, text};
 
 const UID: &str = "00010203-04aa-4bbb-8ccc-dddddddddddd";
 
@@ -12,19 +12,19 @@ fn containers() -> Value {
 }
 
 fn admit(pod: &mut Value, account: Option<&Value>, class: Option<&Value>) -> Result<(), String> {
-    let around = Surroundings {
+    let context = PodAdmissionContext {
         service_account: account.cloned(),
         priority_classes: class.cloned().into_iter().collect(),
-        ..Surroundings::default()
+        ..PodAdmissionContext::default()
     };
-    complete(pod, &around)
+    mutate(pod, &context)
 }
 
 #[test]
 fn every_container_gets_the_token() {
     let mut admitted = pod(containers());
-    let nothing = Needs { service_account: Some("default"), priority_class: None, runtime_class: None };
-    assert_eq!(needs(&admitted), nothing);
+    let expected = PodDependencies { service_account: Some("default"), priority_class: None, runtime_class: None };
+    assert_eq!(dependencies(&admitted), expected);
     admit(&mut admitted, None, None).unwrap();
     let spec = &admitted["spec"];
     assert_eq!(spec["serviceAccountName"], "default");
@@ -37,62 +37,62 @@ fn every_container_gets_the_token() {
     assert_eq!(spec["volumes"][0]["projected"]["sources"].as_array().unwrap().len(), 3);
     let before = admitted.clone();
     admit(&mut admitted, None, None).unwrap();
-    assert_eq!(before, admitted, "a second time changes nothing");
+    assert_eq!(before, admitted, "admission is idempotent");
 }
 
 #[test]
-fn who_says_no_gets_no_token() {
+fn automount_can_be_disabled() {
     let (yes, no) = (json!({"automountServiceAccountToken": true}), json!({"automountServiceAccountToken": false}));
-    // (the Pod, its account, token)
+    // (Pod setting, ServiceAccount, whether a token is mounted)
     let table = [
         (Value::Null, json!({}), true),
         (Value::Null, no.clone(), false),
         (json!(true), no, true),
         (json!(false), yes, false),
     ];
-    for (wish, account, expected) in table {
+    for (automount, account, expected) in table {
         let mut admitted = pod(containers());
-        if wish.is_boolean() {
-            admitted["spec"]["automountServiceAccountToken"] = wish.clone();
+        if automount.is_boolean() {
+            admitted["spec"]["automountServiceAccountToken"] = automount.clone();
         }
         admit(&mut admitted, Some(&account), None).unwrap();
-        assert_eq!(admitted["spec"].get("volumes").is_some(), expected, "{wish} {account}");
+        assert_eq!(admitted["spec"].get("volumes").is_some(), expected, "{automount} {account}");
     }
 }
 
 #[test]
-fn a_mount_of_the_users_own_stays() {
-    let own = json!({"containers": [{"name": "a", "volumeMounts": [{"name": "v", "mountPath": TOKEN_PATH}]}]});
-    let mut admitted = pod(own.clone());
+fn existing_token_mount_is_preserved() {
+    let explicit = json!({"containers": [{"name": "a", "volumeMounts": [{"name": "v", "mountPath": TOKEN_PATH}]}]});
+    let mut admitted = pod(explicit.clone());
     admit(&mut admitted, None, None).unwrap();
-    assert_eq!(admitted["spec"]["containers"], own["containers"]);
+    assert_eq!(admitted["spec"]["containers"], explicit["containers"]);
     assert!(admitted["spec"].get("volumes").is_none());
 }
 
 #[test]
-fn accounts_give_their_pull_secrets() {
+fn pull_secrets_default_from_service_account() {
     let account = json!({"imagePullSecrets": [{"name": "s"}]});
     let mut admitted = pod(containers());
     admit(&mut admitted, Some(&account), None).unwrap();
     assert_eq!(admitted["spec"]["imagePullSecrets"], account["imagePullSecrets"]);
-    let mut own = pod(containers());
-    own["spec"]["imagePullSecrets"] = json!([{"name": "mine"}]);
-    admit(&mut own, Some(&account), None).unwrap();
-    assert_eq!(own["spec"]["imagePullSecrets"][0]["name"], "mine");
+    let mut explicit = pod(containers());
+    explicit["spec"]["imagePullSecrets"] = json!([{"name": "mine"}]);
+    admit(&mut explicit, Some(&account), None).unwrap();
+    assert_eq!(explicit["spec"]["imagePullSecrets"][0]["name"], "mine");
 }
 
 #[test]
-fn unknown_accounts_and_classes_forbid() {
+fn rejects_unknown_service_account_and_priority_class() {
     let mut unknown = pod(json!({"serviceAccountName": "a"}));
-    let why = admit(&mut unknown, None, None).unwrap_err();
-    assert_eq!(why, "error looking up service account n/a: serviceaccount \"a\" not found");
+    let message = admit(&mut unknown, None, None).unwrap_err();
+    assert_eq!(message, "error looking up service account n/a: serviceaccount \"a\" not found");
     let mut unknown = pod(json!({"priorityClassName": "c"}));
-    assert_eq!(needs(&unknown).priority_class, Some("c"));
+    assert_eq!(dependencies(&unknown).priority_class, Some("c"));
     assert_eq!(admit(&mut unknown, None, None).unwrap_err(), "no PriorityClass with name c was found");
 }
 
 #[test]
-fn a_class_gives_its_number() {
+fn sets_priority_from_class() {
     let class = json!({"value": 7, "preemptionPolicy": "Never"});
     let mut admitted = pod(json!({"priorityClassName": "c"}));
     admit(&mut admitted, None, Some(&class)).unwrap();
@@ -103,10 +103,10 @@ fn a_class_gives_its_number() {
 }
 
 #[test]
-fn mirrors_are_left_alone() {
+fn mirror_pods_get_no_service_account() {
     let mut mirror = pod(containers());
     mirror["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "x"});
-    assert_eq!(needs(&mirror).service_account, None);
+    assert_eq!(dependencies(&mirror).service_account, None);
     admit(&mut mirror, None, None).unwrap();
     assert_eq!(mirror["spec"]["containers"], containers()["containers"]);
     assert!(mirror["spec"].get("serviceAccountName").is_none());
@@ -115,7 +115,7 @@ fn mirrors_are_left_alone() {
 #[test]
 fn a_pod_without_class_gets_the_default_one() {
     let class = |name: &str, value: i64, default: bool| json!({"metadata": {"name": name}, "value": value, "globalDefault": default});
-    // (classes, what the Pod says, its class and priority or why not)
+    // (classes, Pod spec, expected class and priority or error)
     let none = json!({});
     let table = [
         (vec![class("a", 5, false)], none.clone(), Ok((None, 0))),
@@ -127,41 +127,41 @@ fn a_pod_without_class_gets_the_default_one() {
     ];
     for (classes, spec, expected) in table {
         let mut admitted = pod(spec.clone());
-        let around = Surroundings { priority_classes: classes, ..Surroundings::default() };
-        let done = complete(&mut admitted, &around);
+        let context = PodAdmissionContext { priority_classes: classes, ..PodAdmissionContext::default() };
+        let result = mutate(&mut admitted, &context);
         match expected {
             Ok((class, priority)) => {
-                done.unwrap();
+                result.unwrap();
                 assert_eq!(admitted["spec"]["priorityClassName"].as_str(), class, "{spec}");
                 assert_eq!(admitted["spec"]["priority"], priority, "{spec}");
             }
-            Err(why) => assert!(done.as_ref().unwrap_err().starts_with(why), "{done:?}"),
+            Err(message) => assert!(result.as_ref().unwrap_err().starts_with(message), "{result:?}"),
         }
     }
 }
 
 #[test]
-fn pods_leave_lost_nodes_after_a_while() {
+fn adds_default_tolerations() {
     let mut plain = pod(json!({}));
     admit(&mut plain, None, None).unwrap();
     let keys: Vec<_> = list(&plain["spec"], "tolerations").iter().map(|t| text(t, "key")).collect();
     assert_eq!(keys, ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"]);
     assert_eq!(plain["spec"]["tolerations"][0]["tolerationSeconds"], 300);
-    for own in [
+    for explicit in [
         json!([{"operator": "Exists"}]),
         json!([
             {"key": "node.kubernetes.io/not-ready", "operator": "Exists"},
             {"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute"},
         ]),
     ] {
-        let mut tolerant = pod(json!({"tolerations": own}));
+        let mut tolerant = pod(json!({"tolerations": explicit}));
         admit(&mut tolerant, None, None).unwrap();
-        assert_eq!(tolerant["spec"]["tolerations"], own);
+        assert_eq!(tolerant["spec"]["tolerations"], explicit);
     }
 }
 
 #[test]
-fn a_new_node_is_not_ready_once() {
+fn new_node_is_tainted_once() {
     let taint = json!([{"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"}]);
     for node in [json!({}), json!({"spec": {}}), json!({"spec": {"taints": taint}})] {
         let mut tainted = node.clone();
@@ -171,7 +171,7 @@ fn a_new_node_is_not_ready_once() {
 }
 
 #[test]
-fn a_node_does_not_say_what_it_is_for() {
+fn node_cannot_change_restricted_labels_or_taints() {
     let node = |labels: Value, taints: Value| json!({"metadata": {"labels": labels}, "spec": {"taints": taints}});
     let old = node(json!({"kubernetes.io/hostname": "n"}), json!([]));
     for (label, allowed) in [
@@ -185,27 +185,30 @@ fn a_node_does_not_say_what_it_is_for() {
         ("x.k8s.io/y", false),
     ] {
         let labelled = node(json!({ label: "other" }), json!([]));
-        let told = check_own("n", &labelled, &Value::Null);
-        assert_eq!(told.is_ok(), allowed, "{label}: {told:?}");
-        assert_eq!(check_own("n", &labelled, &old).is_ok(), allowed, "{label}");
+        let result = check_node_write("n", &labelled, &Value::Null);
+        assert_eq!(result.is_ok(), allowed, "{label}: {result:?}");
+        assert_eq!(check_node_write("n", &labelled, &old).is_ok(), allowed, "{label}");
     }
     let taints = json!([{"key": "a", "effect": "NoSchedule"}]);
     let tainted = node(json!({"kubernetes.io/hostname": "n"}), taints);
-    assert_eq!(check_own("n", &tainted, &old).unwrap_err(), "node \"n\" is not allowed to modify taints");
-    check_own("n", &tainted, &Value::Null).unwrap();
-    assert!(check_pod_status("n", &old, &old).is_ok() && check_pod_status("n", &old, &json!({})).is_err());
+    assert_eq!(check_node_write("n", &tainted, &old).unwrap_err(), "node \"n\" is not allowed to modify taints");
+    check_node_write("n", &tainted, &Value::Null).unwrap();
+    assert!(
+        check_pod_status("n", &old, &old).is_ok()
+            && check_pod_status("n", &old, &json!({})).unwrap_err().contains("cannot update labels")
+    );
 }
 
 #[test]
-fn a_runtime_class_has_its_price_and_its_place() {
+fn applies_runtime_class_overhead_and_scheduling() {
     let class = json!({
         "overhead": {"podFixed": {"cpu": "100m"}},
         "scheduling": {"nodeSelector": {"kind": "vm"}, "tolerations": [{"key": "vm", "operator": "Exists"}]},
     });
     let admit = |spec: Value, class: Option<&Value>| {
         let mut admitted = pod(spec);
-        let around = Surroundings { runtime_class: class.cloned(), ..Surroundings::default() };
-        complete(&mut admitted, &around).and_then(|()| check(&admitted, &around)).map(|()| admitted)
+        let context = PodAdmissionContext { runtime_class: class.cloned(), ..PodAdmissionContext::default() };
+        mutate(&mut admitted, &context).and_then(|()| check(&admitted, &context)).map(|()| admitted)
     };
     let named = |mut spec: Value| {
         spec["runtimeClassName"] = "vm".into();
@@ -217,23 +220,23 @@ fn a_runtime_class_has_its_price_and_its_place() {
     assert_eq!(list(spec, "tolerations").last().unwrap()["key"], "vm");
     assert!(admit(named(json!({"overhead": {"cpu": "0.1"}})), Some(&class)).is_ok(), "the same amount");
     let mismatch = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
-    let unfounded = "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead";
+    let no_class_overhead = "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead";
     let conflict = "conflict: runtimeClass.scheduling.nodeSelector[kind] = vm; pod.spec.nodeSelector[kind] = metal";
     let plain = json!({"handler": "x"});
     let table = [
         (named(json!({})), None, "pod rejected: RuntimeClass \"vm\" not found"),
         (named(json!({"overhead": {"cpu": "1"}})), Some(&class), mismatch),
-        (named(json!({"overhead": {"cpu": "1"}})), Some(&plain), unfounded),
-        (json!({"overhead": {"cpu": "1"}}), None, unfounded),
+        (named(json!({"overhead": {"cpu": "1"}})), Some(&plain), no_class_overhead),
+        (json!({"overhead": {"cpu": "1"}}), None, no_class_overhead),
         (named(json!({"nodeSelector": {"kind": "metal"}})), Some(&class), conflict),
     ];
-    for (spec, class, why) in table {
-        assert_eq!(admit(spec, class).unwrap_err(), why);
+    for (spec, class, message) in table {
+        assert_eq!(admit(spec, class).unwrap_err(), message);
     }
 }
 
 #[test]
-fn the_newest_default_class_is_given_to_who_names_none() {
+fn assigns_newest_default_class() {
     use classes::Classified::{Claims, Ingresses};
     let class = |name: &str, created: &str, mark: &str, default: &str| {
         let metadata = json!({"name": name, "creationTimestamp": created, "annotations": {mark: default}});
@@ -253,29 +256,29 @@ fn the_newest_default_class_is_given_to_who_names_none() {
     ];
     for (kind, classes, expected) in table {
         let mut object = json!({"metadata": {}, "spec": {}});
-        assert!(kind.is_open(&object));
-        kind.complete(&mut object, &classes);
+        assert!(kind.needs_default(&object));
+        kind.apply_default(&mut object, &classes);
         let field = if kind == Claims { "storageClassName" } else { "ingressClassName" };
         assert_eq!(object["spec"][field].as_str(), expected, "{kind:?} {classes:?}");
     }
-    // An empty name is one.
-    assert!(!Claims.is_open(&json!({"spec": {"storageClassName": ""}})));
+    // An explicit empty name disables defaulting.
+    assert!(!Claims.needs_default(&json!({"spec": {"storageClassName": ""}})));
     let annotated = |key: &str| json!({"metadata": {"annotations": {key: "x"}}, "spec": {}});
-    assert!(!Claims.is_open(&annotated("volume.beta.kubernetes.io/storage-class")));
-    assert!(!Ingresses.is_open(&annotated("kubernetes.io/ingress.class")));
+    assert!(!Claims.needs_default(&annotated("volume.beta.kubernetes.io/storage-class")));
+    assert!(!Ingresses.needs_default(&annotated("kubernetes.io/ingress.class")));
 }
 
 #[test]
-fn claims_grow_where_their_class_lets_them() {
+fn expansion_requires_bound_claim_and_class_support() {
     let claim = |size: &str, phase: &str| json!({"spec": {"resources": {"requests": {"storage": size}}}, "status": {"phase": phase}});
     assert!(classes::grows(&claim("2Gi", "Bound"), &claim("1Gi", "Bound")));
     assert!(!classes::grows(&claim("1024Mi", "Bound"), &claim("1Gi", "Bound")));
     let growing = json!({"allowVolumeExpansion": true});
     assert_eq!(classes::check_growth(&claim("1Gi", "Bound"), Some(&growing)), Ok(()));
-    let why = classes::check_growth(&claim("1Gi", "Pending"), Some(&growing)).unwrap_err();
-    assert_eq!(why, "Only bound persistent volume claims can be expanded");
+    let message = classes::check_growth(&claim("1Gi", "Pending"), Some(&growing)).unwrap_err();
+    assert_eq!(message, "Only bound persistent volume claims can be expanded");
     for class in [None, Some(&json!({}))] {
-        let why = classes::check_growth(&claim("1Gi", "Bound"), class).unwrap_err();
-        assert!(why.starts_with("only dynamically provisioned pvc can be resized"), "{why}");
+        let message = classes::check_growth(&claim("1Gi", "Bound"), class).unwrap_err();
+        assert!(message.starts_with("only dynamically provisioned pvc can be resized"), "{message}");
     }
 }

@@ -1,8 +1,7 @@
-//! Roles for the parts of a cluster, as programs expect to find them by name.
+//! The well-known `system:*` RBAC roles, which third-party software refers to by name.
 //!
-//! The controllers and the scheduler of this product are in the server's process and need no role;
-//! nodes are limited by the server's node authorizer, so that the role `system:node` is bound to
-//! nobody.
+//! The built-in controllers and scheduler run in the server process and need no role. Nodes use the node authorizer, so
+//! the `system:node` binding has no subjects.
 
 use super::role::Grant::{Named, Paths};
 use super::role::{Grant, Subject, cluster_binding, cluster_role, on, role, role_binding};
@@ -142,12 +141,12 @@ const NODE: &[Grant] = &[
     on(READ, "node.k8s.io", "runtimeclasses"),
 ];
 
-/// Approving certificates of one signer.
+/// Grants approval of one signer's certificate requests.
 const fn approve(signer: &'static str) -> Grant {
     Named { verbs: "approve", groups: "certificates.k8s.io", resources: "signers", names: signer }
 }
 
-/// Every binding of them, with whom it is for.
+/// ClusterRoleBindings and their subjects.
 const CLUSTER_BINDINGS: &[(&str, &[Subject])] = &[
     (CONTROLLER_MANAGER, &[Subject::User(CONTROLLER_MANAGER)]),
     ("system:kube-dns", &[Subject::Account("kube-dns")]),
@@ -159,7 +158,7 @@ const CLUSTER_BINDINGS: &[(&str, &[Subject])] = &[
     ("system:volume-scheduler", &[Subject::User(SCHEDULER)]),
 ];
 
-/// The roles in `kube-system` with which candidates agree on a leader.
+/// Leader election Roles in `kube-system`, and their users.
 const LEADER_LOCKS: [(&str, &str); 2] = [
     ("system::leader-locking-kube-controller-manager", CONTROLLER_MANAGER),
     ("system::leader-locking-kube-scheduler", SCHEDULER),

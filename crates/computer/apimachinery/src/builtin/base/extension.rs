@@ -1,15 +1,15 @@
-//! What API servers that extend a cluster's API look for: whom to believe, and who serves which group.
+//! Bootstrap objects for API aggregation: the authentication ConfigMap and the local APIServices.
 
 use super::role::{Grant, role};
 use serde_json::{Value, json};
 
 const NAMESPACE: &str = "kube-system";
-/// Where an extension API server reads how requests are passed on to it.
+/// The ConfigMap from which extension API servers learn how to authenticate proxied requests.
 const AUTHENTICATION: &str = "extension-apiserver-authentication";
-/// The name in the certificate with which the API server passes requests on.
+/// Common name of the API server's client certificate for proxied requests.
 pub const FRONT_PROXY: &str = "front-proxy-client";
 
-/// Groups and versions with their priorities: what Kubernetes lists its own by.
+/// Upstream's discovery priorities: `(group, group priority, version, version priority)`.
 const PRIORITIES: [(&str, i64, &str, i64); 21] = [
     ("", 18_000, "v1", 1),
     ("apps", 17_800, "v1", 15),
@@ -34,8 +34,8 @@ const PRIORITIES: [(&str, i64, &str, i64); 21] = [
     ("flowcontrol.apiserver.k8s.io", 16_100, "v1", 21),
 ];
 
-/// The objects; `authority` signs the certificate with which requests are passed on.
-pub(super) fn objects(authority: &str) -> Vec<Value> {
+/// `ca_pem` is the CA that signs the front proxy client certificate.
+pub(super) fn objects(ca_pem: &str) -> Vec<Value> {
     let reads =
         Grant::Named { verbs: "get list watch", groups: "core", resources: "configmaps", names: AUTHENTICATION };
     let mut objects = vec![
@@ -45,10 +45,10 @@ pub(super) fn objects(authority: &str) -> Vec<Value> {
             "kind": "ConfigMap",
             "metadata": {"name": AUTHENTICATION, "namespace": NAMESPACE},
             "data": {
-                // Every cluster has its own.
+                // Filled in per cluster.
                 "client-ca-file": "",
                 "requestheader-allowed-names": json!([FRONT_PROXY]).to_string(),
-                "requestheader-client-ca-file": authority,
+                "requestheader-client-ca-file": ca_pem,
                 "requestheader-extra-headers-prefix": r#"["X-Remote-Extra-"]"#,
                 "requestheader-group-headers": r#"["X-Remote-Group"]"#,
                 "requestheader-uid-headers": r#"["X-Remote-Uid"]"#,
@@ -56,11 +56,13 @@ pub(super) fn objects(authority: &str) -> Vec<Value> {
             },
         }),
     ];
-    objects.extend(PRIORITIES.map(|(group, minimum, version, priority)| local(group, minimum, version, priority)));
+    objects.extend(
+        PRIORITIES.map(|(group, minimum, version, priority)| local_api_service(group, minimum, version, priority)),
+    );
     objects
 }
 
-fn local(group: &str, minimum: i64, version: &str, priority: i64) -> Value {
+fn local_api_service(group: &str, minimum: i64, version: &str, priority: i64) -> Value {
     let mut service = json!({
         "apiVersion": "apiregistration.k8s.io/v1",
         "kind": "APIService",

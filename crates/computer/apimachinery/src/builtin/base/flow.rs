@@ -1,5 +1,5 @@
-//! The FlowSchemas and PriorityLevelConfigurations that Kubernetes has from the start, for programs and people who expect
-//! them by name. This server shares itself in its own way, so they change nothing.
+//! Upstream's default FlowSchemas and PriorityLevelConfigurations. They exist for compatibility only; this server has
+//! its own flow control.
 //!
 //! Source: the Kubernetes documentation of API Priority and Fairness, "Defaults".
 
@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 const API_VERSION: &str = "flowcontrol.apiserver.k8s.io/v1";
 const CONTROLLER_MANAGER: Subject = User("system:kube-controller-manager");
 const SCHEDULER: Subject = User("system:kube-scheduler");
-const EVERYBODY: &[Subject] = &[Group(GROUP_UNAUTHENTICATED), Group(GROUP_AUTHENTICATED)];
+const ALL_USERS: &[Subject] = &[Group(GROUP_UNAUTHENTICATED), Group(GROUP_AUTHENTICATED)];
 
-/// Whose requests a schema is for.
+/// A subject that a FlowSchema matches.
 #[derive(Clone, Copy)]
 enum Subject {
     User(&'static str),
@@ -33,7 +33,7 @@ impl Subject {
     }
 }
 
-/// Requests for some resources.
+/// A resource rule.
 struct Resources {
     verbs: &'static [&'static str],
     group: &'static str,
@@ -41,9 +41,9 @@ struct Resources {
     cluster_scope: bool,
 }
 
-/// Which requests of its subjects a schema is for.
+/// The requests that a FlowSchema matches.
 enum Requests {
-    Every,
+    All,
     Health,
     Of(&'static [Resources]),
 }
@@ -61,7 +61,7 @@ impl Requests {
             value
         };
         match self {
-            Self::Every => json!({
+            Self::All => json!({
                 "subjects": subjects,
                 "resourceRules": [resources(&Resources {
                     verbs: &["*"], group: "*", resources: &["*"], cluster_scope: true,
@@ -110,12 +110,12 @@ const NODE_STATUS: Requests = Requests::Of(&[
     Resources { verbs: &["*"], group: "coordination.k8s.io", resources: &["leases"], cluster_scope: false },
 ]);
 
-/// Name, priority level, precedence, what tells flows apart, subjects and their requests.
+/// `(name, priority level, precedence, distinguisher method, subjects, requests)`.
 type Schema = (&'static str, &'static str, i64, &'static str, &'static [Subject], Requests);
 
 const SCHEMAS: [Schema; 13] = [
-    ("exempt", "exempt", 1, "", &[Group(GROUP_MASTERS)], Requests::Every),
-    ("probes", "exempt", 2, "", EVERYBODY, Requests::Health),
+    ("exempt", "exempt", 1, "", &[Group(GROUP_MASTERS)], Requests::All),
+    ("probes", "exempt", 2, "", ALL_USERS, Requests::Health),
     (
         "system-leader-election",
         "leader-election",
@@ -134,16 +134,16 @@ const SCHEMAS: [Schema; 13] = [
     ),
     ("workload-leader-election", "leader-election", 200, "ByUser", &[Account("*")], LOCKS),
     ("system-node-high", "node-high", 400, "ByUser", &[Group("system:nodes")], NODE_STATUS),
-    ("system-nodes", "system", 500, "ByUser", &[Group("system:nodes")], Requests::Every),
-    ("kube-controller-manager", "workload-high", 800, "ByNamespace", &[CONTROLLER_MANAGER], Requests::Every),
-    ("kube-scheduler", "workload-high", 800, "ByNamespace", &[SCHEDULER], Requests::Every),
-    ("kube-system-service-accounts", "workload-high", 900, "ByNamespace", &[Account("*")], Requests::Every),
-    ("service-accounts", "workload-low", 9000, "ByUser", &[Group("system:serviceaccounts")], Requests::Every),
-    ("global-default", "global-default", 9900, "ByUser", EVERYBODY, Requests::Every),
-    ("catch-all", "catch-all", 10_000, "ByUser", EVERYBODY, Requests::Every),
+    ("system-nodes", "system", 500, "ByUser", &[Group("system:nodes")], Requests::All),
+    ("kube-controller-manager", "workload-high", 800, "ByNamespace", &[CONTROLLER_MANAGER], Requests::All),
+    ("kube-scheduler", "workload-high", 800, "ByNamespace", &[SCHEDULER], Requests::All),
+    ("kube-system-service-accounts", "workload-high", 900, "ByNamespace", &[Account("*")], Requests::All),
+    ("service-accounts", "workload-low", 9000, "ByUser", &[Group("system:serviceaccounts")], Requests::All),
+    ("global-default", "global-default", 9900, "ByUser", ALL_USERS, Requests::All),
+    ("catch-all", "catch-all", 10_000, "ByUser", ALL_USERS, Requests::All),
 ];
 
-/// Name, shares, how many percent of them it lends, and how many queues there are, of which a flow may be in six or four.
+/// `(name, concurrency shares, lendable percent, queues, hand_size size)`.
 const LEVELS: [(&str, i64, i64, i64, i64); 6] = [
     ("global-default", 20, 50, 128, 6),
     ("leader-election", 10, 0, 16, 4),
@@ -158,17 +158,17 @@ pub(super) fn objects() -> Vec<Value> {
         level("exempt", &json!({"type": "Exempt", "exempt": {"nominalConcurrencyShares": 0, "lendablePercent": 0}})),
         level("catch-all", &limited(5, 0, &json!({"type": "Reject"}))),
     ];
-    objects.extend(LEVELS.map(|(name, shares, lends, queues, hand)| {
-        let queuing = json!({"queues": queues, "handSize": hand, "queueLengthLimit": 50});
-        level(name, &limited(shares, lends, &json!({"type": "Queue", "queuing": queuing})))
+    objects.extend(LEVELS.map(|(name, shares, lendable_percent, queues, hand_size)| {
+        let queuing = json!({"queues": queues, "handSize": hand_size, "queueLengthLimit": 50});
+        level(name, &limited(shares, lendable_percent, &json!({"type": "Queue", "queuing": queuing})))
     }));
     objects.extend(SCHEMAS.iter().map(schema));
     objects
 }
 
-fn limited(shares: i64, lends: i64, response: &Value) -> Value {
+fn limited(shares: i64, lendable_percent: i64, response: &Value) -> Value {
     json!({"type": "Limited", "limited": {
-        "nominalConcurrencyShares": shares, "lendablePercent": lends, "limitResponse": response,
+        "nominalConcurrencyShares": shares, "lendablePercent": lendable_percent, "limitResponse": response,
     }})
 }
 

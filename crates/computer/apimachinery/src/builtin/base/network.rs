@@ -8,10 +8,16 @@ use std::net::Ipv4Addr;
 const KUBERNETES: &str = "kubernetes";
 
 pub(super) fn objects(params: &BaseParams) -> [Value; 5] {
-    [kubernetes(params), endpoints(params), endpoint_slice(params), kube_dns(params), range(params.service_network)]
+    [
+        kubernetes(params),
+        endpoints(params),
+        endpoint_slice(params),
+        kube_dns(params),
+        service_cidr(params.service_network),
+    ]
 }
 
-/// Where the Service `kubernetes` leads.
+/// The Endpoints of the `kubernetes` Service.
 fn endpoints(params: &BaseParams) -> Value {
     json!({
         "apiVersion": "v1",
@@ -43,7 +49,7 @@ fn endpoint_slice(params: &BaseParams) -> Value {
     })
 }
 
-fn range((base, length): (Ipv4Addr, u8)) -> Value {
+fn service_cidr((base, length): (Ipv4Addr, u8)) -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "ServiceCIDR",

@@ -1,8 +1,8 @@
-//! A notation for roles and bindings, and what becomes of it.
+//! Builders for the bootstrap RBAC roles and bindings.
 //!
-//! Lists are words separated by spaces; `core` is the group without a name.
+//! Lists are space-separated strings, and `core` stands for the empty API group.
 
-use super::super::rbac::GROUP;
+use crate::builtin::groups::rbac::GROUP;
 use serde_json::{Map, Value, json};
 
 /// One rule of a role.
@@ -10,11 +10,11 @@ use serde_json::{Map, Value, json};
 pub(super) enum Grant {
     /// Verbs on resources of API groups.
     On { verbs: &'static str, groups: &'static str, resources: &'static str },
-    /// Verbs on the named ones among the resources of API groups.
+    /// Like `On`, restricted to `resourceNames`.
     Named { verbs: &'static str, groups: &'static str, resources: &'static str, names: &'static str },
-    /// `get` on paths.
+    /// `get` on non-resource URLs.
     Paths(&'static str),
-    /// Everything on every path.
+    /// All verbs on all non-resource URLs.
     EveryPath,
 }
 
@@ -63,7 +63,7 @@ pub(super) fn role(namespace: &str, name: &str, grants: impl IntoIterator<Item =
     role
 }
 
-/// Whom a binding is for.
+/// The subject of a binding.
 #[derive(Clone, Copy)]
 pub(super) enum Subject {
     /// A user by name.
@@ -124,19 +124,18 @@ fn metadata(name: &str) -> Value {
     })
 }
 
-/// The label with which a ClusterRole becomes part of the ClusterRole `role`.
+/// Returns the label that aggregates a ClusterRole into `role`.
 fn aggregation_label(role: &str) -> String {
     format!("{GROUP}/aggregate-to-{role}")
 }
 
-/// Makes a ClusterRole part of the ClusterRole `role`.
+/// Labels the ClusterRole `part` for aggregation into `role`.
 pub(super) fn part_of(mut part: Value, role: &str) -> Value {
     part["metadata"]["labels"][aggregation_label(role)] = "true".into();
     part
 }
 
-/// A ClusterRole that is the sum of those that are labelled as part of it; of those that exist from
-/// the start, `grants` is the sum.
+/// Builds an aggregated ClusterRole. `grants` must be the combined rules of its bootstrap parts.
 pub(super) fn aggregate(name: &str, grants: impl IntoIterator<Item = Grant>) -> Value {
     let mut role = cluster_role(name, grants);
     let labels = Map::from_iter([(aggregation_label(name), "true".into())]);

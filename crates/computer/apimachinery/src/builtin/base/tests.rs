@@ -13,7 +13,7 @@ fn params() -> BaseParams {
 }
 
 fn definition(object: &Value) -> &'static ResourceDefinition {
-    super::super::all()
+    crate::builtin::all()
         .iter()
         .find(|definition| {
             object["apiVersion"] == definition.gvk.api_version().as_str() && object["kind"] == definition.gvk.kind
@@ -26,10 +26,10 @@ fn find<'a>(objects: &'a [Value], kind: &str, name: &str) -> &'a Value {
 }
 
 #[test]
-fn every_object_is_as_if_it_had_been_created() {
+fn objects_are_defaulted_and_valid() {
     for mut object in objects(&params()) {
         let definition = definition(&object);
-        // Since when, differs from cluster to cluster.
+        // The registry sets this time per cluster.
         if let Some(condition) = object.pointer_mut("/status/conditions/0") {
             condition["lastTransitionTime"] = "2026-01-01T00:00:00Z".into();
         }
@@ -43,7 +43,7 @@ fn every_object_is_as_if_it_had_been_created() {
         if let Some(prepare) = definition.rules.prepare {
             prepare(&mut created, None);
         }
-        // What a controller would have said of it by now.
+        // Base objects include the status that a controller would set.
         if object["status"]["conditions"].is_array() {
             created["status"] = object["status"].clone();
         }
@@ -57,7 +57,7 @@ fn every_object_is_as_if_it_had_been_created() {
 }
 
 #[test]
-fn every_object_is_there_once() {
+fn objects_are_unique() {
     let objects = objects(&params());
     let keys: HashSet<_> = objects
         .iter()
@@ -82,7 +82,7 @@ fn every_binding_has_its_role() {
 }
 
 #[test]
-fn whoever_serves_names_may_read_services() {
+fn kube_dns_role_is_bound_to_its_service_account() {
     let objects = objects(&params());
     let account = json!([{"kind": "ServiceAccount", "name": "kube-dns", "namespace": "kube-system"}]);
     assert_eq!(find(&objects, "ClusterRoleBinding", "system:kube-dns")["subjects"], account);
@@ -90,9 +90,9 @@ fn whoever_serves_names_may_read_services() {
 
 /// Whether a ClusterRole allows `verb` on a resource.
 fn allows(objects: &[Value], role: &str, verb: &str, group: &str, resource: &str) -> bool {
-    let has = |rule: &Value, key: &str, wanted: &str| {
+    let has = |rule: &Value, key: &str, target: &str| {
         let items = rule[key].as_array().map(Vec::as_slice).unwrap_or_default();
-        items.iter().any(|item| item == wanted || item == "*")
+        items.iter().any(|item| item == target || item == "*")
     };
     let rules = find(objects, "ClusterRole", role)["rules"].as_array().unwrap();
     rules.iter().any(|rule| {
@@ -104,7 +104,7 @@ fn allows(objects: &[Value], role: &str, verb: &str, group: &str, resource: &str
 }
 
 #[test]
-fn roles_allow_what_their_names_say() {
+fn user_facing_roles_grant_expected_access() {
     const RBAC: &str = "rbac.authorization.k8s.io";
     let objects = objects(&params());
     // (verb, group, resource, view, edit, admin, cluster-admin)
@@ -147,18 +147,18 @@ fn aggregates_are_the_sum_of_their_parts() {
 }
 
 #[test]
-fn strangers_see_health_and_version_only() {
+fn anonymous_users_get_only_public_info() {
     let objects = objects(&params());
-    let for_strangers: Vec<_> = objects
+    let anonymous_bindings: Vec<_> = objects
         .iter()
         .filter(|o| o["subjects"].as_array().is_some_and(|s| s.iter().any(|s| s["name"] == "system:unauthenticated")))
         .map(|o| o["metadata"]["name"].as_str().unwrap())
         .collect();
-    assert_eq!(for_strangers, ["system:public-info-viewer"]);
+    assert_eq!(anonymous_bindings, ["system:public-info-viewer"]);
 }
 
 #[test]
-fn services_are_where_the_server_says() {
+fn objects_reflect_base_params() {
     let objects = objects(&params());
     let kubernetes = find(&objects, "Service", "kubernetes");
     assert_eq!(kubernetes["spec"]["clusterIP"], "10.96.0.1");
@@ -177,9 +177,9 @@ fn services_are_where_the_server_says() {
 #[test]
 fn every_group_has_its_api_service() {
     let objects = objects(&params());
-    for definition in super::super::all() {
+    for definition in crate::builtin::all() {
         let (group, version) = (&definition.gvk.group, &definition.gvk.version);
-        // The group of the APIServices themselves has none.
+        // `apiregistration.k8s.io` has no APIService of its own.
         if group != "apiregistration.k8s.io" {
             find(&objects, "APIService", &format!("{version}.{group}"));
         }

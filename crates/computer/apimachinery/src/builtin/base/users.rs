@@ -1,5 +1,4 @@
-//! Roles for people and their programs: `cluster-admin`, `admin`, `edit`, `view`, and what
-//! everybody may.
+//! User-facing RBAC roles: `cluster-admin`, `admin`, `edit`, `view`, and the roles bound to all users.
 
 use super::role::Grant::{EveryPath, Paths};
 use super::role::{Grant, Subject, aggregate, cluster_binding, cluster_role, on, part_of};
@@ -12,7 +11,7 @@ const READ_WRITE: &str = "create delete deletecollection get list patch update w
 
 const EVERYTHING: &[Grant] = &[on("*", "*", "*"), EveryPath];
 
-/// Reading what is in a namespace, except what would make the reader somebody else: Secrets.
+/// Read access to a namespace. Excludes Secrets, which would allow privilege escalation.
 const VIEW: &[Grant] = &[
     on(
         READ,
@@ -40,7 +39,7 @@ const VIEW: &[Grant] = &[
     on(READ, "networking.k8s.io", "ingresses ingresses/status networkpolicies"),
 ];
 
-/// Writing what is in a namespace, except who may do what there.
+/// Write access to a namespace, excluding RBAC.
 const EDIT: &[Grant] = &[
     on(READ, "core", "pods/attach pods/exec pods/portforward pods/proxy secrets services/proxy"),
     on("impersonate", "core", "serviceaccounts"),
@@ -66,23 +65,23 @@ const EDIT: &[Grant] = &[
     on(READ_WRITE, "coordination.k8s.io", "leases"),
 ];
 
-/// Saying who may do what in a namespace.
+/// RBAC management within a namespace.
 const ADMIN: &[Grant] = &[
     on("create", "authorization.k8s.io", "localsubjectaccessreviews"),
     on(READ_WRITE, "rbac.authorization.k8s.io", "rolebindings roles"),
 ];
 
-/// Asking who one is and what one may do.
+/// Lets users review their own identity and permissions.
 const BASIC_USER: &[Grant] = &[
     on("create", "authorization.k8s.io", "selfsubjectaccessreviews selfsubjectrulesreviews"),
     on("create", "authentication.k8s.io", "selfsubjectreviews"),
 ];
 
-/// Seeing what the server serves.
+/// Access to API discovery.
 const DISCOVERY: &[Grant] =
     &[Paths("/api /api/* /apis /apis/* /healthz /livez /openapi /openapi/* /readyz /version /version/")];
 
-/// Seeing that the server serves.
+/// Access to the health and version endpoints.
 const PUBLIC_INFO: &[Grant] = &[Paths("/healthz /livez /readyz /version /version/")];
 
 fn all(parts: &[&[Grant]]) -> Vec<Grant> {
@@ -92,7 +91,7 @@ fn all(parts: &[&[Grant]]) -> Vec<Grant> {
 /// The roles and bindings.
 pub(super) fn objects() -> Vec<Value> {
     let authenticated = Subject::Group(GROUP_AUTHENTICATED);
-    let anybody = [authenticated, Subject::Group(GROUP_UNAUTHENTICATED)];
+    let all_users = [authenticated, Subject::Group(GROUP_UNAUTHENTICATED)];
     vec![
         cluster_role("cluster-admin", all(&[EVERYTHING])),
         cluster_binding("cluster-admin", &[Subject::Group(GROUP_MASTERS)]),
@@ -107,6 +106,6 @@ pub(super) fn objects() -> Vec<Value> {
         cluster_role("system:discovery", all(&[DISCOVERY])),
         cluster_binding("system:discovery", &[authenticated]),
         cluster_role("system:public-info-viewer", all(&[PUBLIC_INFO])),
-        cluster_binding("system:public-info-viewer", &anybody),
+        cluster_binding("system:public-info-viewer", &all_users),
     ]
 }

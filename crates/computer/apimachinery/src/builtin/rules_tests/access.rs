@@ -1,4 +1,4 @@
-//! Requests for certificates, and shares of the server.
+//! Tests of CertificateSigningRequest and the flow control kinds.
 
 use super::*;
 use crate::auth::UserInfo;
@@ -17,19 +17,20 @@ fn request() -> Value {
 }
 
 #[test]
-fn who_asks_for_a_certificate_is_the_servers_to_say() {
-    let forged = with(with(request(), "username", json!("admin")), "groups", json!(["system:masters"]));
-    let mut stored = good("CertificateSigningRequest", forged, None);
+fn server_sets_csr_requester() {
+    let forged = with_spec(with_spec(request(), "username", json!("admin")), "groups", json!(["system:masters"]));
+    let mut stored = assert_valid("CertificateSigningRequest", forged, None);
     assert!(stored["spec"].get("username").is_none() && stored["spec"].get("groups").is_none());
     let user = UserInfo { name: "me".into(), groups: vec!["us".into()], ..UserInfo::default() };
     certificates::requested_by(&mut stored, &user);
     assert_eq!((&stored["spec"]["username"], &stored["spec"]["groups"]), (&json!("me"), &json!(["us"])));
-    let other = good("CertificateSigningRequest", with(request(), "username", json!("admin")), Some(&stored));
-    assert_eq!(other["spec"], stored["spec"], "what is asked for stays");
+    let other =
+        assert_valid("CertificateSigningRequest", with_spec(request(), "username", json!("admin")), Some(&stored));
+    assert_eq!(other["spec"], stored["spec"], "the spec is immutable");
 }
 
 #[test]
-fn wrong_requests_are_refused_in_upstreams_words() {
+fn csr_errors_match_upstream() {
     for (field, value, expected) in [
         ("usages", json!([]), "spec.usages: Required value: usages must be provided"),
         (
@@ -49,21 +50,24 @@ fn wrong_requests_are_refused_in_upstreams_words() {
             "spec.expirationSeconds: Invalid value: 60: may not specify a duration less than 600 seconds (10 minutes)",
         ),
     ] {
-        assert_eq!(wrong("CertificateSigningRequest", with(request(), field, value), None), [expected]);
+        assert_eq!(errors_for("CertificateSigningRequest", with_spec(request(), field, value), None), [expected]);
     }
     for wrong_request in
         ["", "bm90IGEgcmVxdWVzdA==", &pem("CERTIFICATE", &[0x30, 0]), &pem("CERTIFICATE REQUEST", &[1])]
     {
-        let errors = wrong("CertificateSigningRequest", with(request(), "request", json!(wrong_request)), None);
+        let errors =
+            errors_for("CertificateSigningRequest", with_spec(request(), "request", json!(wrong_request)), None);
         assert!(errors[0].ends_with("PEM block type must be CERTIFICATE REQUEST"), "{errors:?}");
     }
-    let mut decided = good("CertificateSigningRequest", request(), None);
+    let mut decided = assert_valid("CertificateSigningRequest", request(), None);
     decided["status"]["conditions"] =
         json!([{"type": "Approved", "status": "True"}, {"type": "Denied", "status": "True"}]);
-    assert!(wrong("CertificateSigningRequest", decided.clone(), Some(&decided))[0].ends_with("mutually exclusive"));
+    assert!(
+        errors_for("CertificateSigningRequest", decided.clone(), Some(&decided))[0].ends_with("mutually exclusive")
+    );
     decided["status"]["conditions"] = json!([{"type": "Checked", "status": "Maybe"}]);
     assert_eq!(
-        wrong("CertificateSigningRequest", decided.clone(), Some(&decided)),
+        errors_for("CertificateSigningRequest", decided.clone(), Some(&decided)),
         ["status.conditions[0].status: Unsupported value: \"Maybe\": supported values: \"False\", \"True\", \
              \"Unknown\""]
     );
@@ -76,11 +80,11 @@ fn wrong_requests_are_refused_in_upstreams_words() {
 }
 
 #[test]
-fn shares_of_the_server() {
+fn flow_control_defaults_and_validation() {
     let level = json!({"metadata": {"name": "l"}, "spec": {
         "type": "Limited", "limited": {"limitResponse": {"type": "Queue", "queuing": {}}},
     }});
-    let stored = good("PriorityLevelConfiguration", level, None);
+    let stored = assert_valid("PriorityLevelConfiguration", level, None);
     let shown = ["Type", "NominalConcurrencyShares", "Queues", "HandSize", "QueueLengthLimit"];
     assert_eq!(cells(&row("PriorityLevelConfiguration", stored), &shown), ["Limited", "30", "64", "8", "50"]);
     let schema = json!({"metadata": {"name": "s"}, "spec": {
@@ -90,7 +94,7 @@ fn shares_of_the_server() {
             "nonResourceRules": [{"verbs": ["*"], "nonResourceURLs": ["*"]}],
         }],
     }});
-    let stored = good("FlowSchema", schema, None);
+    let stored = assert_valid("FlowSchema", schema, None);
     assert_eq!(stored["spec"]["matchingPrecedence"], 1000);
     for (field, value, expected) in [
         (
@@ -109,6 +113,6 @@ fn shares_of_the_server() {
             "spec.rules[0].subjects[0].user: Required value: user is required when subject kind is 'User'",
         ),
     ] {
-        assert_eq!(wrong("FlowSchema", with(stored.clone(), field, value), None), [expected]);
+        assert_eq!(errors_for("FlowSchema", with_spec(stored.clone(), field, value), None), [expected]);
     }
 }

@@ -1,4 +1,4 @@
-//! Storage classes and drivers, address ranges, runtimes.
+//! Tests of the storage kinds, ServiceCIDR, IPAddress and RuntimeClass.
 
 use super::*;
 
@@ -9,20 +9,20 @@ fn named(object: Value) -> Value {
 }
 
 #[test]
-fn storage_classes_and_drivers_get_defaults_and_stay() {
-    let class = good("StorageClass", named(json!({"provisioner": "example.com/Disks"})), None);
+fn storage_defaults_and_immutable_fields() {
+    let class = assert_valid("StorageClass", named(json!({"provisioner": "example.com/Disks"})), None);
     assert_eq!((&class["reclaimPolicy"], &class["volumeBindingMode"]), (&json!("Delete"), &json!("Immediate")));
     let mut other = class.clone();
     other["provisioner"] = "example.com/tapes".into();
     other["volumeBindingMode"] = "WaitForFirstConsumer".into();
     assert_eq!(
-        wrong("StorageClass", other, Some(&class)),
+        errors_for("StorageClass", other, Some(&class)),
         [
             "provisioner: Forbidden: updates to provisioner are forbidden.",
             "volumeBindingMode: Invalid value: \"WaitForFirstConsumer\": field is immutable",
         ]
     );
-    let driver = good("CSIDriver", named(json!({"spec": {}})), None);
+    let driver = assert_valid("CSIDriver", named(json!({"spec": {}})), None);
     let expected = json!({
         "attachRequired": true, "podInfoOnMount": false, "storageCapacity": false, "requiresRepublish": false,
         "seLinuxMount": false, "fsGroupPolicy": "ReadWriteOnceWithFSType", "volumeLifecycleModes": ["Persistent"],
@@ -31,16 +31,16 @@ fn storage_classes_and_drivers_get_defaults_and_stay() {
     let attachment = named(json!({"spec": {
         "attacher": "example.com", "nodeName": "n", "source": {"persistentVolumeName": "v"},
     }}));
-    let stored = good("VolumeAttachment", attachment, None);
+    let stored = assert_valid("VolumeAttachment", attachment, None);
     assert_eq!(stored["status"], json!({"attached": false}));
     assert!(
-        wrong("VolumeAttachment", with(stored.clone(), "nodeName", json!("m")), Some(&stored))[0]
+        errors_for("VolumeAttachment", with_spec(stored.clone(), "nodeName", json!("m")), Some(&stored))[0]
             .ends_with("immutable")
     );
 }
 
 #[test]
-fn what_a_cluster_is_made_of_is_refused_in_upstreams_words() {
+fn validation_errors_match_upstream() {
     for (kind, object, expected) in [
         ("StorageClass", json!({}), "provisioner: Required value"),
         (
@@ -79,11 +79,11 @@ fn what_a_cluster_is_made_of_is_refused_in_upstreams_words() {
         ("IPAddress", json!({"spec": {}}), "spec.parentRef: Required value"),
         ("RuntimeClass", json!({"handler": "Fast"}), "handler: Invalid value: \"Fast\""),
     ] {
-        let errors = wrong(kind, named(object), None);
+        let errors = errors_for(kind, named(object), None);
         assert!(errors[0].starts_with(expected), "{kind}: {errors:?}");
     }
     for range in ["0.0.0.0/0", "10.0.0.0/24", "::/0", "2001:db8::/64"] {
-        good("ServiceCIDR", named(json!({"spec": {"cidrs": [range]}})), None);
+        assert_valid("ServiceCIDR", named(json!({"spec": {"cidrs": [range]}})), None);
     }
     let address = GroupResource { group: "networking.k8s.io".into(), resource: "ipaddresses".into() };
     assert!(name_rule(&address)("10.96.0.1").is_empty());
@@ -91,7 +91,7 @@ fn what_a_cluster_is_made_of_is_refused_in_upstreams_words() {
 }
 
 #[test]
-fn what_people_see_of_storage_and_addresses() {
+fn storage_and_address_columns() {
     let class = json!({"metadata": {"annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}});
     assert_eq!(
         cells(&row("StorageClass", class), &["Name", "ReclaimPolicy", "AllowVolumeExpansion"]),

@@ -18,30 +18,30 @@ fn volume(spec: Value) -> Value {
 }
 
 #[test]
-fn claims_get_defaults_and_wait() {
-    let stored = good("PersistentVolumeClaim", claim(), None);
+fn new_claims_are_defaulted_and_pending() {
+    let stored = assert_valid("PersistentVolumeClaim", claim(), None);
     assert_eq!(stored["status"], json!({"phase": "Pending"}));
     assert_eq!(stored["spec"]["volumeMode"], "Filesystem");
     assert_eq!(stored["spec"]["resources"]["requests"]["storage"], "1Gi");
-    assert_eq!(good("PersistentVolumeClaim", stored.clone(), Some(&stored)), stored);
+    assert_eq!(assert_valid("PersistentVolumeClaim", stored.clone(), Some(&stored)), stored);
     let snapshot = json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "s"});
     for (given, other) in [("dataSource", "dataSourceRef"), ("dataSourceRef", "dataSource")] {
-        let stored = good("PersistentVolumeClaim", with(claim(), given, snapshot.clone()), None);
+        let stored = assert_valid("PersistentVolumeClaim", with_spec(claim(), given, snapshot.clone()), None);
         assert_eq!(stored["spec"][other], snapshot, "{given}");
     }
     for ignored in [json!({"kind": "Pod", "name": "p"}), json!({"apiGroup": "a.b", "kind": "Backup", "name": "b"})] {
-        let stored = good("PersistentVolumeClaim", with(claim(), "dataSource", ignored), None);
+        let stored = assert_valid("PersistentVolumeClaim", with_spec(claim(), "dataSource", ignored), None);
         assert!(stored["spec"].get("dataSource").is_none() && stored["spec"].get("dataSourceRef").is_none());
     }
 }
 
-/// What the controller makes the claims of is complete.
+/// Claim templates get the same defaults as claims.
 #[test]
-fn stateful_sets_describe_claims() {
-    let mut set = with(workload(), "volumeClaimTemplates", json!([claim()]));
+fn stateful_set_claim_templates_are_defaulted() {
+    let mut set = with_spec(workload(), "volumeClaimTemplates", json!([claim()]));
     let container = &mut set["spec"]["template"]["spec"]["containers"][0];
     container["volumeMounts"] = json!([{"name": "c", "mountPath": "/data"}]);
-    let stored = good("StatefulSet", set, None);
+    let stored = assert_valid("StatefulSet", set, None);
     let template = &stored["spec"]["volumeClaimTemplates"][0];
     assert_eq!(
         (&template["kind"], &template["spec"]["volumeMode"]),
@@ -50,63 +50,67 @@ fn stateful_sets_describe_claims() {
 }
 
 #[test]
-fn claims_change_little() {
-    let mut stored = good("PersistentVolumeClaim", claim(), None);
+fn most_claim_fields_are_immutable() {
+    let mut stored = assert_valid("PersistentVolumeClaim", claim(), None);
     let resized = |size: &str| json!({"requests": {"storage": size}});
     let immutable = "spec: Forbidden: spec is immutable after creation except resources.requests and volumeAttributesClassName for \
          bound claims";
-    let grown = with(stored.clone(), "resources", resized("2Gi"));
-    assert_eq!(wrong("PersistentVolumeClaim", grown, Some(&stored)), [immutable], "before it is bound");
-    good("PersistentVolumeClaim", with(stored.clone(), "storageClassName", json!("fast")), Some(&stored));
+    let grown = with_spec(stored.clone(), "resources", resized("2Gi"));
+    assert_eq!(errors_for("PersistentVolumeClaim", grown, Some(&stored)), [immutable], "before it is bound");
+    assert_valid("PersistentVolumeClaim", with_spec(stored.clone(), "storageClassName", json!("fast")), Some(&stored));
     stored["spec"]["volumeName"] = "v".into();
     stored["status"] = json!({"phase": "Bound", "capacity": {"storage": "1Gi"}});
-    good("PersistentVolumeClaim", with(stored.clone(), "resources", resized("2Gi")), Some(&stored));
-    let shrunk = with(stored.clone(), "resources", resized("1Mi"));
+    assert_valid("PersistentVolumeClaim", with_spec(stored.clone(), "resources", resized("2Gi")), Some(&stored));
+    let shrunk = with_spec(stored.clone(), "resources", resized("1Mi"));
     assert_eq!(
-        wrong("PersistentVolumeClaim", shrunk, Some(&stored)),
+        errors_for("PersistentVolumeClaim", shrunk, Some(&stored)),
         ["spec.resources.requests.storage: Forbidden: field can not be less than status.capacity"]
     );
-    let moved = with(stored.clone(), "volumeName", json!("w"));
-    assert_eq!(wrong("PersistentVolumeClaim", moved, Some(&stored)), [immutable]);
+    let moved = with_spec(stored.clone(), "volumeName", json!("w"));
+    assert_eq!(errors_for("PersistentVolumeClaim", moved, Some(&stored)), [immutable]);
 }
 
 #[test]
-fn wrong_claims_and_volumes_are_refused_in_upstreams_words() {
+fn claim_and_volume_errors_match_upstream() {
     let host = || json!({"hostPath": {"path": "/data"}});
-    let and = |mut spec: Value, field: &str, value: Value| {
+    let volume_with = |mut spec: Value, field: &str, value: Value| {
         spec[field] = value;
         volume(spec)
     };
     for (kind, object, expected) in [
         (
             "PersistentVolumeClaim",
-            with(claim(), "accessModes", json!([])),
+            with_spec(claim(), "accessModes", json!([])),
             "spec.accessModes: Required value: at least 1 access mode is required",
         ),
         (
             "PersistentVolumeClaim",
-            with(claim(), "accessModes", json!(["ReadWriteOnce", "ReadWriteOncePod"])),
+            with_spec(claim(), "accessModes", json!(["ReadWriteOnce", "ReadWriteOncePod"])),
             "spec.accessModes: Forbidden: may not use ReadWriteOncePod with other access modes",
         ),
-        ("PersistentVolumeClaim", with(claim(), "resources", json!({})), "spec.resources[storage]: Required value"),
         (
             "PersistentVolumeClaim",
-            with(claim(), "resources", json!({"requests": {"storage": "0"}})),
+            with_spec(claim(), "resources", json!({})),
+            "spec.resources[storage]: Required value",
+        ),
+        (
+            "PersistentVolumeClaim",
+            with_spec(claim(), "resources", json!({"requests": {"storage": "0"}})),
             "spec.resources[storage]: Invalid value: \"0\": must be greater than zero",
         ),
         (
             "PersistentVolumeClaim",
-            with(claim(), "dataSourceRef", json!({"kind": "Pod", "name": "p"})),
+            with_spec(claim(), "dataSourceRef", json!({"kind": "Pod", "name": "p"})),
             "spec.dataSource: Invalid value: \"Pod\": must be 'PersistentVolumeClaim' when referencing the default \
              apiGroup",
         ),
         ("PersistentVolume", volume(json!({})), "spec: Required value: must specify a volume type"),
         (
             "PersistentVolume",
-            and(host(), "nfs", json!({"server": "s", "path": "/"})),
+            volume_with(host(), "nfs", json!({"server": "s", "path": "/"})),
             "spec.nfs: Forbidden: may not specify more than 1 volume type",
         ),
-        ("PersistentVolume", and(host(), "capacity", json!({})), "spec.capacity: Required value"),
+        ("PersistentVolume", volume_with(host(), "capacity", json!({})), "spec.capacity: Required value"),
         (
             "PersistentVolume",
             volume(json!({"local": {"path": "/data"}})),
@@ -114,26 +118,26 @@ fn wrong_claims_and_volumes_are_refused_in_upstreams_words() {
         ),
         (
             "PersistentVolume",
-            and(host(), "persistentVolumeReclaimPolicy", json!("Keep")),
+            volume_with(host(), "persistentVolumeReclaimPolicy", json!("Keep")),
             "spec.persistentVolumeReclaimPolicy: Unsupported value: \"Keep\": supported values: \"Delete\", \"Recycle\", \
              \"Retain\"",
         ),
     ] {
-        assert_eq!(wrong(kind, object, None).first().map(String::as_str), Some(expected), "{kind}");
+        assert_eq!(errors_for(kind, object, None).first().map(String::as_str), Some(expected), "{kind}");
     }
-    let stored = good("PersistentVolume", volume(host()), None);
+    let stored = assert_valid("PersistentVolume", volume(host()), None);
     assert_eq!(stored["spec"]["hostPath"]["type"], "");
-    let elsewhere = with(stored.clone(), "hostPath", json!({"path": "/other"}));
+    let elsewhere = with_spec(stored.clone(), "hostPath", json!({"path": "/other"}));
     assert_eq!(
-        wrong("PersistentVolume", elsewhere, Some(&stored)),
+        errors_for("PersistentVolume", elsewhere, Some(&stored)),
         ["spec.persistentvolumesource: Forbidden: spec.persistentvolumesource is immutable after creation"]
     );
 }
 
 #[test]
-fn quotas_know_what_they_count() {
+fn validates_quota_resources_and_scopes() {
     let quota = |spec: Value| json!({"metadata": {"name": "q"}, "spec": spec});
-    let stored = good("ResourceQuota", quota(json!({"hard": {"cpu": "0.5", "example.com/gpu": "1"}})), None);
+    let stored = assert_valid("ResourceQuota", quota(json!({"hard": {"cpu": "0.5", "example.com/gpu": "1"}})), None);
     assert_eq!(stored["spec"]["hard"]["cpu"], "500m");
     for (spec, expected) in [
         (
@@ -156,17 +160,17 @@ fn quotas_know_what_they_count() {
              'In' or 'NotIn' for scope selector",
         ),
     ] {
-        assert_eq!(wrong("ResourceQuota", quota(spec), None), [expected]);
+        assert_eq!(errors_for("ResourceQuota", quota(spec), None), [expected]);
     }
-    let scoped = with(stored.clone(), "scopes", json!(["Terminating"]));
-    assert!(wrong("ResourceQuota", scoped, Some(&stored))[0].ends_with("field is immutable"));
+    let scoped = with_spec(stored.clone(), "scopes", json!(["Terminating"]));
+    assert!(errors_for("ResourceQuota", scoped, Some(&stored))[0].ends_with("field is immutable"));
 }
 
 #[test]
-fn limits_fill_in_what_containers_leave_out() {
+fn limit_range_defaults_and_validation() {
     let range = |limit: Value| json!({"metadata": {"name": "l"}, "spec": {"limits": [limit]}});
     let limit = json!({"type": "Container", "max": {"cpu": "2"}, "min": {"memory": "1Mi"}});
-    let stored = good("LimitRange", range(limit), None);
+    let stored = assert_valid("LimitRange", range(limit), None);
     let filled = &stored["spec"]["limits"][0];
     assert_eq!(filled["default"], json!({"cpu": "2"}));
     assert_eq!(filled["defaultRequest"], json!({"cpu": "2", "memory": "1Mi"}));
@@ -193,20 +197,20 @@ fn limits_fill_in_what_containers_leave_out() {
             "spec.limits[0].maxLimitRequestRatio[cpu]: Invalid value: \"500m\": ratio 500m is less than 1",
         ),
     ] {
-        assert_eq!(wrong("LimitRange", range(limit), None), [expected]);
+        assert_eq!(errors_for("LimitRange", range(limit), None), [expected]);
     }
 }
 
 #[test]
 fn replication_controllers_select_by_their_templates_labels() {
     let bare = json!({"metadata": {"name": "r"}, "spec": {"template": template(None)}});
-    let stored = good("ReplicationController", bare, None);
+    let stored = assert_valid("ReplicationController", bare, None);
     let labels = json!({"app": "a"});
     assert_eq!((&stored["spec"]["selector"], &stored["metadata"]["labels"]), (&labels, &labels));
     assert_eq!((&stored["spec"]["replicas"], &stored["status"]), (&json!(1), &json!({"replicas": 0})));
-    let other = with(stored, "selector", json!({"app": "b"}));
+    let other = with_spec(stored, "selector", json!({"app": "b"}));
     assert_eq!(
-        wrong("ReplicationController", other, None),
+        errors_for("ReplicationController", other, None),
         ["spec.template.metadata.labels: Invalid value: {\"app\":\"a\"}: `selector` does not match template `labels`"]
     );
     let shown = row("PodTemplate", json!({"metadata": {}, "template": template(None)}));
@@ -214,7 +218,7 @@ fn replication_controllers_select_by_their_templates_labels() {
 }
 
 #[test]
-fn what_people_see_of_volumes_and_quotas() {
+fn volume_and_quota_columns() {
     let mut bound = claim();
     let shown = ["Status", "Volume", "Capacity", "Access Modes", "StorageClass", "VolumeMode"];
     assert_eq!(cells(&row("PersistentVolumeClaim", bound.clone()), &shown), ["", "", "", "", "", "<unset>"]);
@@ -227,10 +231,10 @@ fn what_people_see_of_volumes_and_quotas() {
         cells(&row("PersistentVolumeClaim", bound), &shown),
         ["Bound", "v", "1Gi", "RWO,ROX", "fast", "<unset>"]
     );
-    let mut taken = volume(json!({"claimRef": {"namespace": "n", "name": "c"}}));
-    taken["metadata"]["deletionTimestamp"] = "2026-01-01T00:04:00Z".into();
+    let mut claimed = volume(json!({"claimRef": {"namespace": "n", "name": "c"}}));
+    claimed["metadata"]["deletionTimestamp"] = "2026-01-01T00:04:00Z".into();
     assert_eq!(
-        cells(&row("PersistentVolume", taken), &["Capacity", "Access Modes", "Status", "Claim"]),
+        cells(&row("PersistentVolume", claimed), &["Capacity", "Access Modes", "Status", "Claim"]),
         ["1Gi", "RWO", "Terminating", "n/c"]
     );
     let quota = json!({"metadata": {}, "status": {

@@ -18,18 +18,18 @@ fn webhooks_get_defaults() {
     for (kind, reinvocation) in
         [("MutatingWebhookConfiguration", json!("Never")), ("ValidatingWebhookConfiguration", Value::Null)]
     {
-        let stored = good(kind, json!({"metadata": {"name": "w"}, "webhooks": [webhook()]}), None);
+        let stored = assert_valid(kind, json!({"metadata": {"name": "w"}, "webhooks": [webhook()]}), None);
         let webhook = &stored["webhooks"][0];
         assert_eq!(webhook["reinvocationPolicy"], reinvocation);
         assert_eq!((&webhook["failurePolicy"], &webhook["timeoutSeconds"]), (&json!("Fail"), &json!(10)));
         assert_eq!((&webhook["rules"][0]["scope"], &webhook["namespaceSelector"]), (&json!("*"), &json!({})));
         assert_eq!(webhook["clientConfig"]["service"]["port"], 443);
-        assert_eq!(good(kind, stored.clone(), Some(&stored)), stored);
+        assert_eq!(assert_valid(kind, stored.clone(), Some(&stored)), stored);
     }
 }
 
 #[test]
-fn wrong_webhooks_are_refused_in_upstreams_words() {
+fn webhook_errors_match_upstream() {
     let rule = |field: &str, value: Value| {
         let mut rules = rules();
         rules[0][field] = value;
@@ -76,7 +76,7 @@ fn wrong_webhooks_are_refused_in_upstreams_words() {
         let mut webhook = webhook();
         webhook[field] = value;
         let configuration = json!({"metadata": {"name": "w"}, "webhooks": [webhook]});
-        assert_eq!(wrong("ValidatingWebhookConfiguration", configuration, None), [expected]);
+        assert_eq!(errors_for("ValidatingWebhookConfiguration", configuration, None), [expected]);
     }
 }
 
@@ -87,11 +87,12 @@ fn admission_policies() {
         spec.as_object_mut().unwrap().extend(rest.as_object().unwrap().clone());
         json!({"metadata": {"name": "p"}, "spec": spec})
     };
-    let stored = good("ValidatingAdmissionPolicy", policy(json!({"validations": [{"expression": "true"}]})), None);
+    let stored =
+        assert_valid("ValidatingAdmissionPolicy", policy(json!({"validations": [{"expression": "true"}]})), None);
     assert_eq!(stored["spec"]["failurePolicy"], "Fail");
     assert_eq!(stored["spec"]["matchConstraints"]["matchPolicy"], "Equivalent");
     let patch = json!({"patchType": "JSONPatch", "jsonPatch": {"expression": "[]"}});
-    good("MutatingAdmissionPolicy", policy(json!({"reinvocationPolicy": "Never", "mutations": [patch]})), None);
+    assert_valid("MutatingAdmissionPolicy", policy(json!({"reinvocationPolicy": "Never", "mutations": [patch]})), None);
     for (kind, object, expected) in [
         (
             "ValidatingAdmissionPolicy",
@@ -121,24 +122,24 @@ fn admission_policies() {
             "spec.paramRef: Required value: one of name or selector must be specified",
         ),
     ] {
-        assert_eq!(wrong(kind, object, None).first().map(String::as_str), Some(expected), "{kind}");
+        assert_eq!(errors_for(kind, object, None).first().map(String::as_str), Some(expected), "{kind}");
     }
     let binding = json!({"metadata": {}, "spec": {"policyName": "p", "paramRef": {"name": "x"}}});
     assert_eq!(cells(&row("ValidatingAdmissionPolicyBinding", binding), &["PolicyName", "ParamRef"]), ["p", "*/x"]);
 }
 
 #[test]
-fn api_services_are_named_by_what_they_serve() {
+fn api_service_defaults_and_validation() {
     let service = |name: &str, rest: Value| {
         let mut spec =
             json!({"group": "example.com", "version": "v1", "groupPriorityMinimum": 1000, "versionPriority": 15});
         spec.as_object_mut().unwrap().extend(rest.as_object().unwrap().clone());
         json!({"metadata": {"name": name, "creationTimestamp": "2026-01-01T00:00:00Z"}, "spec": spec})
     };
-    let local = good("APIService", service("v1.example.com", json!({})), None);
+    let local = assert_valid("APIService", service("v1.example.com", json!({})), None);
     assert_eq!(cells(&row("APIService", local), &["Service", "Available"]), ["Local", "True"]);
     let reference = json!({"service": {"namespace": "n", "name": "s"}});
-    let remote = good("APIService", service("v1.example.com", reference), None);
+    let remote = assert_valid("APIService", service("v1.example.com", reference), None);
     assert_eq!(remote["spec"]["service"]["port"], 443);
     assert_eq!(cells(&row("APIService", remote), &["Service", "Available"]), ["n/s", "Unknown"]);
     for (object, expected) in [
@@ -155,25 +156,26 @@ fn api_services_are_named_by_what_they_serve() {
             "spec.insecureSkipTLSVerify: Invalid value: true: local APIServices may not have insecureSkipTLSVerify",
         ),
     ] {
-        assert_eq!(wrong("APIService", object, None), [expected]);
+        assert_eq!(errors_for("APIService", object, None), [expected]);
     }
 }
 
 #[test]
-fn devices_are_claimed_one_at_a_time_unless_told_otherwise() {
+fn resource_claim_and_slice_defaults_and_validation() {
     let claim = |request: Value| json!({"metadata": {"name": "c"}, "spec": {"devices": {"requests": [request]}}});
     let exactly = json!({"name": "r", "exactly": {"deviceClassName": "gpu"}});
-    let stored = good("ResourceClaim", claim(exactly.clone()), None);
+    let stored = assert_valid("ResourceClaim", claim(exactly.clone()), None);
     let request = json!({"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 1});
     assert_eq!(stored["spec"]["devices"]["requests"][0]["exactly"], request);
     let template = json!({"metadata": {"name": "t"}, "spec": claim(exactly)});
-    assert_eq!(good("ResourceClaimTemplate", template, None)["spec"]["spec"], stored["spec"]);
+    assert_eq!(assert_valid("ResourceClaimTemplate", template, None)["spec"]["spec"], stored["spec"]);
     assert_eq!(cells(&row("ResourceClaim", stored.clone()), &["State"]), ["pending"]);
     let mut used = stored.clone();
     used["status"] = json!({"allocation": {}, "reservedFor": [{"resource": "pods", "name": "p", "uid": "u"}]});
     assert_eq!(cells(&row("ResourceClaim", used), &["State"]), ["allocated,reserved"]);
     assert!(
-        wrong("ResourceClaim", with(stored.clone(), "devices", json!({})), Some(&stored))[0].ends_with("immutable")
+        errors_for("ResourceClaim", with_spec(stored.clone(), "devices", json!({})), Some(&stored))[0]
+            .ends_with("immutable")
     );
     for (request, expected) in [
         (
@@ -185,14 +187,15 @@ fn devices_are_claimed_one_at_a_time_unless_told_otherwise() {
             "spec.devices.requests[0].exactly.count: Invalid value: 2: must not be specified when allocationMode is 'All'",
         ),
     ] {
-        assert_eq!(wrong("ResourceClaim", claim(request), None), [expected]);
+        assert_eq!(errors_for("ResourceClaim", claim(request), None), [expected]);
     }
     let pool = json!({"name": "p", "resourceSliceCount": 1});
     let slice = json!({"metadata": {"name": "s"}, "spec": {"driver": "example.com", "pool": pool, "nodeName": "n"}});
-    let stored = good("ResourceSlice", slice, None);
-    assert_eq!(stored["spec"]["pool"]["generation"], 0, "Go leaves out what is zero");
+    let stored = assert_valid("ResourceSlice", slice, None);
+    assert_eq!(stored["spec"]["pool"]["generation"], 0, "Go clients omit zero values");
     assert_eq!(cells(&row("ResourceSlice", stored.clone()), &["Node", "Driver", "Pool"]), ["n", "example.com", "p"]);
     assert!(
-        wrong("ResourceSlice", with(stored, "allNodes", json!(true)), None)[0].ends_with("multiple fields are set")
+        errors_for("ResourceSlice", with_spec(stored, "allNodes", json!(true)), None)[0]
+            .ends_with("multiple fields are set")
     );
 }

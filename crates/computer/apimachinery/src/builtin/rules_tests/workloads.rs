@@ -1,23 +1,23 @@
-//! What upstream refuses and completes of the workloads, in its words.
+//! Checks that workload defaults and validation errors match upstream.
 
-use super::{good, template, with, workload, wrong};
+use super::{assert_valid, errors_for, template, with_spec, workload};
 use serde_json::{Value, json};
 
-fn job(more: Value) -> Value {
+fn job(extra: Value) -> Value {
     let mut spec = json!({"template": template(Some("Never"))});
-    spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    spec.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
     json!({"metadata": {"name": "j"}, "spec": spec})
 }
 
-fn indexed(more: Value) -> Value {
-    let mut job = job(more);
+fn indexed(extra: Value) -> Value {
+    let mut job = job(extra);
     job["spec"]["completionMode"] = "Indexed".into();
     job["spec"]["completions"] = 3.into();
     job
 }
 
 #[test]
-fn indexes_that_may_fail_are_counted() {
+fn validates_max_failed_indexes() {
     for (job, expected) in [
         (indexed(json!({"maxFailedIndexes": 3, "backoffLimitPerIndex": 1})), vec![]),
         (
@@ -36,19 +36,19 @@ fn indexes_that_may_fail_are_counted() {
             ],
         ),
     ] {
-        assert_eq!(wrong("Job", job, None), expected);
+        assert_eq!(errors_for("Job", job, None), expected);
     }
 }
 
 #[test]
-fn jobs_say_when_they_have_succeeded() {
+fn validates_success_policy() {
     let rules = |rules: Value| json!({"successPolicy": {"rules": rules}});
-    good("Job", indexed(rules(json!([{"succeededIndexes": "0,1-2", "succeededCount": 3}]))), None);
-    let errors = wrong("Job", job(rules(json!([{"succeededCount": 1}]))), None);
+    assert_valid("Job", indexed(rules(json!([{"succeededIndexes": "0,1-2", "succeededCount": 3}]))), None);
+    let errors = errors_for("Job", job(rules(json!([{"succeededCount": 1}]))), None);
     let expected =
         "spec.successPolicy: Invalid value: {\"rules\":[{\"succeededCount\":1}]}: requires indexed completion mode";
     assert_eq!(errors, [expected]);
-    for (indexes, why) in [
+    for (indexes, message) in [
         ("2-1", "non-increasing order, previous: 2, current: 1"),
         ("0-1,1", "non-increasing order, previous: 1, current: 1"),
         ("0,", "cannot convert string to integer for index: \"\""),
@@ -59,12 +59,12 @@ fn jobs_say_when_they_have_succeeded() {
             "the fragment \"0-1-2\" violates the requirement that an index interval can have at most two parts separated by '-'",
         ),
     ] {
-        let errors = wrong("Job", indexed(rules(json!([{"succeededIndexes": indexes}]))), None);
+        let errors = errors_for("Job", indexed(rules(json!([{"succeededIndexes": indexes}]))), None);
         let path = "spec.successPolicy.rules[0].succeededIndexes";
-        assert_eq!(errors, [format!("{path}: Invalid value: {indexes:?}: error parsing succeededIndexes: {why}")]);
+        assert_eq!(errors, [format!("{path}: Invalid value: {indexes:?}: error parsing succeededIndexes: {message}")]);
     }
     let rule = "spec.successPolicy.rules[0]";
-    for (said, expected) in [
+    for (input, expected) in [
         (
             json!({}),
             format!("{rule}: Required value: at least one of succeededCount or succeededIndexes must be specified"),
@@ -82,19 +82,19 @@ fn jobs_say_when_they_have_succeeded() {
             ),
         ),
     ] {
-        assert_eq!(wrong("Job", indexed(rules(json!([said]))), None), [expected]);
+        assert_eq!(errors_for("Job", indexed(rules(json!([input]))), None), [expected]);
     }
 }
 
 #[test]
-fn jobs_say_what_failed_pods_mean() {
+fn validates_pod_failure_policy() {
     let rule = |rule: Value| json!({"podFailurePolicy": {"rules": [rule]}});
     let codes = |operator: &str, values: &[i64]| json!({"operator": operator, "values": values});
     let ignore = json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget"}]});
-    good("Job", job(rule(ignore.clone())), None);
-    good("Job", job(rule(json!({"action": "FailJob", "onExitCodes": codes("NotIn", &[0, 3])}))), None);
+    assert_valid("Job", job(rule(ignore.clone())), None);
+    assert_valid("Job", job(rule(json!({"action": "FailJob", "onExitCodes": codes("NotIn", &[0, 3])}))), None);
     let path = "spec.podFailurePolicy.rules[0]";
-    for (said, expected) in [
+    for (input, expected) in [
         (
             json!({"action": "FailIndex", "onExitCodes": codes("In", &[1])}),
             ".action: Invalid value: \"FailIndex\": requires the backoffLimitPerIndex to be set",
@@ -117,33 +117,34 @@ fn jobs_say_what_failed_pods_mean() {
             ": Invalid value: specifying both OnExitCodes and OnPodConditions is not supported",
         ),
     ] {
-        assert_eq!(wrong("Job", job(rule(said)), None), [format!("{path}{expected}")]);
+        assert_eq!(errors_for("Job", job(rule(input)), None), [format!("{path}{expected}")]);
     }
-    let errors = wrong("Job", with(job(rule(ignore)), "podReplacementPolicy", json!("TerminatingOrFailed")), None);
+    let errors =
+        errors_for("Job", with_spec(job(rule(ignore)), "podReplacementPolicy", json!("TerminatingOrFailed")), None);
     let expected =
         "spec.podReplacementPolicy: Unsupported value: \"TerminatingOrFailed\": supported values: \"Failed\"";
     assert_eq!(errors, [expected]);
 }
 
 #[test]
-fn others_look_after_jobs_by_their_full_names() {
-    good("Job", job(json!({"managedBy": "a.b/c"})), None);
+fn managed_by_must_be_domain_prefixed() {
+    assert_valid("Job", job(json!({"managedBy": "a.b/c"})), None);
     for name in ["a b", "a.b/", "/c"] {
-        let errors = wrong("Job", job(json!({"managedBy": name})), None);
-        let why = "must be a domain-prefixed path (such as \"acme.io/foo\")";
-        assert_eq!(errors, [format!("spec.managedBy: Invalid value: {name:?}: {why}")]);
+        let errors = errors_for("Job", job(json!({"managedBy": name})), None);
+        let message = "must be a domain-prefixed path (such as \"acme.io/foo\")";
+        assert_eq!(errors, [format!("spec.managedBy: Invalid value: {name:?}: {message}")]);
     }
 }
 
 #[test]
-fn jobs_of_cron_jobs_are_checked_and_complete() {
-    let cron = |more: Value| json!({"metadata": {"name": "c"}, "spec": {"schedule": "@daily", "jobTemplate": {"spec": job(more)["spec"]}}});
+fn cron_job_template_is_defaulted_and_validated() {
+    let cron = |extra: Value| json!({"metadata": {"name": "c"}, "spec": {"schedule": "@daily", "jobTemplate": {"spec": job(extra)["spec"]}}});
     let mut bare = cron(json!({}));
     bare["spec"]["jobTemplate"]["spec"]["template"].as_object_mut().unwrap().remove("metadata");
-    let stored = good("CronJob", bare, None);
+    let stored = assert_valid("CronJob", bare, None);
     let job = &stored["spec"]["jobTemplate"];
     assert_eq!((&job["metadata"], &job["spec"]["template"]["metadata"]), (&json!({}), &json!({})));
-    for (more, expected) in [
+    for (extra, expected) in [
         (
             json!({"selector": {"matchLabels": {"a": "b"}}}),
             "selector: Invalid value: {\"matchLabels\":{\"a\":\"b\"}}: `selector` will be auto-generated",
@@ -154,17 +155,17 @@ fn jobs_of_cron_jobs_are_checked_and_complete() {
         ),
         (json!({"parallelism": -1}), "parallelism: Invalid value: -1: must be greater than or equal to 0"),
     ] {
-        assert_eq!(wrong("CronJob", cron(more), None), [format!("spec.jobTemplate.spec.{expected}")]);
+        assert_eq!(errors_for("CronJob", cron(extra), None), [format!("spec.jobTemplate.spec.{expected}")]);
     }
 }
 
 #[test]
-fn stateful_sets_name_what_can_be_named() {
-    let stored = good("StatefulSet", workload(), None);
+fn validates_stateful_set_names_and_claims() {
+    let stored = assert_valid("StatefulSet", workload(), None);
     assert_eq!(stored["spec"]["serviceName"], "");
     let mut before = stored.clone();
     before["spec"].as_object_mut().unwrap().remove("serviceName");
-    good("StatefulSet", stored.clone(), Some(&before));
+    assert_valid("StatefulSet", stored.clone(), Some(&before));
     let claims = json!([{"metadata": {"name": "data"}, "spec": {}}]);
     let path = "spec.volumeClaimTemplates[0].spec";
     for (field, value, expected) in [
@@ -186,29 +187,32 @@ fn stateful_sets_name_what_can_be_named() {
             ],
         ),
     ] {
-        assert_eq!(wrong("StatefulSet", with(workload(), field, value), None), expected);
+        assert_eq!(errors_for("StatefulSet", with_spec(workload(), field, value), None), expected);
     }
     let mut dotted = stored;
     dotted["metadata"]["name"] = "a.b".into();
     let expected = "metadata.name: Invalid value: \"a.b\": must not contain dots";
-    assert_eq!(wrong("StatefulSet", dotted.clone(), None), [expected]);
-    good("StatefulSet", dotted.clone(), Some(&dotted));
+    assert_eq!(errors_for("StatefulSet", dotted.clone(), None), [expected]);
+    assert_valid("StatefulSet", dotted.clone(), Some(&dotted));
 }
 
 #[test]
-fn autoscalers_name_the_group_of_what_they_scale() {
+fn scale_target_requires_api_group() {
     let scaler = |target: Value, behavior: Value| json!({"metadata": {"name": "h"}, "spec": {"maxReplicas": 3, "scaleTargetRef": target, "behavior": behavior}});
     const KIND: &str = "autoscaling/v2 HorizontalPodAutoscaler";
     let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"});
-    good(KIND, scaler(deployment.clone(), json!({})), None);
-    good(KIND, scaler(json!({"kind": "ReplicationController", "name": "d"}), json!({})), None);
+    assert_valid(KIND, scaler(deployment.clone(), json!({})), None);
+    assert_valid(KIND, scaler(json!({"kind": "ReplicationController", "name": "d"}), json!({})), None);
     for version in ["", "v1"] {
-        let errors =
-            wrong(KIND, scaler(json!({"apiVersion": version, "kind": "Deployment", "name": "d"}), json!({})), None);
+        let errors = errors_for(
+            KIND,
+            scaler(json!({"apiVersion": version, "kind": "Deployment", "name": "d"}), json!({})),
+            None,
+        );
         let field = "spec.scaleTargetRef.apiVersion";
         assert_eq!(errors, [format!("{field}: Invalid value: {version:?}: apiVersion must specify API group")]);
     }
-    let errors = wrong(KIND, scaler(deployment, json!({"scaleDown": {"selectPolicy": "x"}})), None);
+    let errors = errors_for(KIND, scaler(deployment, json!({"scaleDown": {"selectPolicy": "x"}})), None);
     let expected = "spec.behavior.scaleDown.selectPolicy: Unsupported value: \"x\": supported values: \"Disabled\", \"Max\", \"Min\"";
     assert_eq!(errors, [expected]);
 }

@@ -8,7 +8,7 @@ fn value(yaml: &str) -> Value {
 }
 
 #[test]
-fn scalars_are_those_of_yaml_1_1() {
+fn scalars_follow_yaml_1_1() {
     for (yaml, expected) in [
         ("1", json!(1)),
         ("-1", json!(-1)),
@@ -48,7 +48,7 @@ fn scalars_are_those_of_yaml_1_1() {
 }
 
 #[test]
-fn mappings_merge_and_aliases_repeat() {
+fn expands_merge_keys_and_aliases() {
     let yaml =
         "base: &b {x: 1, w: 2}\nover:\n  <<: *b\n  w: 3\nboth:\n  <<: [*b, {z: 4, x: 0}]\nlist: [*b, 1]\n1: one\n";
     let expected = json!({
@@ -61,7 +61,7 @@ fn mappings_merge_and_aliases_repeat() {
 }
 
 #[test]
-fn keys_that_are_there_twice_are_named() {
+fn reports_duplicate_keys() {
     let json = to_json(b"spec:\n  replicas: 1\n  replicas: 2\n").unwrap();
     let (value, duplicates) = parse::strict(json.as_bytes()).unwrap();
     assert_eq!(value, json!({"spec": {"replicas": 2}}));
@@ -69,23 +69,23 @@ fn keys_that_are_there_twice_are_named() {
 }
 
 #[test]
-fn errors_name_the_line() {
-    let why = to_json(b"a: 1\nb: [\n").unwrap_err();
-    assert!(why.starts_with("line "), "{why}");
-    assert!(to_json(b"a: *x").is_err());
-    assert!(to_json(b"a: &x [*x]").is_err());
+fn rejects_invalid_documents() {
+    let message = to_json(b"a: 1\nb: [\n").unwrap_err();
+    assert!(message.starts_with("line "), "{message}");
+    assert!(to_json(b"a: *x").unwrap_err().contains("unknown anchor"));
+    assert!(to_json(b"a: &x [*x]").unwrap_err().contains("enclosing anchor"));
     assert!(to_json(b"[a]: 1").unwrap_err().contains("scalar"));
     assert!(to_json(b"\xff").unwrap_err().contains("UTF-8"));
 }
 
-/// Nothing is read of what nests too deep: a quadratic scan of it once held up every cluster.
+/// Parsing must stop at the depth limit; scanning further takes quadratic time and blocks other clusters.
 #[test]
-fn nesting_and_repetition_are_bounded() {
+fn limits_nesting_and_alias_expansion() {
     let deep = "[".repeat(127) + &"]".repeat(127);
     assert!(to_json(format!("a: {deep}").as_bytes()).is_ok());
     for opening in ["[", "{a: ", "- ", "? "] {
-        let why = to_json(format!("a:\n {}", opening.repeat(1_000_000)).as_bytes()).unwrap_err();
-        assert!(why.contains("depth") || why.contains("recursion limit"), "{why}");
+        let message = to_json(format!("a:\n {}", opening.repeat(1_000_000)).as_bytes()).unwrap_err();
+        assert!(message.contains("depth") || message.contains("recursion limit"), "{message}");
     }
     let mut bomb = "a0: &a0 [x, x, x, x, x, x, x, x, x]\n".to_owned();
     for level in 1..20 {
@@ -93,13 +93,13 @@ fn nesting_and_repetition_are_bounded() {
         bomb += &format!("a{level}: &a{level} [{list}]\n");
     }
     assert_eq!(to_json(bomb.as_bytes()).unwrap_err(), "document contains excessive aliasing");
-    // Anchors inside anchors: as long as they are few.
+    // A moderate number of nested anchors is allowed.
     let nested = "&a [".repeat(100) + &"]".repeat(100);
     assert!(to_json(nested.as_bytes()).is_ok());
 }
 
 #[test]
-fn what_is_written_is_readable() {
+fn writes_block_style() {
     let value = json!({"a": {"b": [1, {"c": "d", "e": []}], "f": {}}, "g": "yes", "h": "one\ntwo\n", "i": "1:30"});
     let yaml = "a:\n  b:\n  - 1\n  - c: d\n    e: []\n  f: {}\ng: \"yes\"\nh: |\n  one\n  two\ni: \"1:30\"\n";
     assert_eq!(from_json(&value), yaml);
@@ -107,7 +107,7 @@ fn what_is_written_is_readable() {
 
 proptest! {
     #[test]
-    fn what_is_written_is_read_as_it_was(texts in proptest::collection::vec(
+    fn output_round_trips(texts in proptest::collection::vec(
         prop_oneof![".{0,12}", "[a-z0-9 :#\n_.+-]{0,12}", Just("No".to_owned()), Just("2020-01-01".to_owned())], 0..8)
     ) {
         let fields: serde_json::Map<_, _> = texts.iter().map(|text| (text.clone(), json!([text, {"a": text}]))).collect();

@@ -1,67 +1,67 @@
-//! JSON as YAML, for people and for readers of YAML 1.1 and 1.2: what one of them takes for something else is quoted.
+//! Serializes JSON as YAML. Strings are quoted if YAML 1.1 or 1.2 would parse them as another type.
 
 use super::plain;
 use serde_json::Value;
 
-/// The document, as `kubectl` writes it.
+/// Serializes `value` in the block style that `kubectl` uses.
 #[must_use]
 pub fn from_json(value: &Value) -> String {
     let mut yaml = String::new();
-    block(value, 0, &mut yaml);
+    write_block(value, 0, &mut yaml);
     yaml.push('\n');
     yaml
 }
 
-/// Writes a value that begins where the text ends; further lines are indented.
-fn block(value: &Value, indent: usize, yaml: &mut String) {
+/// Appends `value` at the current position, indenting subsequent lines by `indent`.
+fn write_block(value: &Value, indent: usize, yaml: &mut String) {
     match value {
         Value::Object(fields) if !fields.is_empty() => {
-            for (place, (name, value)) in fields.iter().enumerate() {
-                if place > 0 {
-                    line(indent, yaml);
+            for (index, (name, value)) in fields.iter().enumerate() {
+                if index > 0 {
+                    newline(indent, yaml);
                 }
-                yaml.push_str(&word(name));
+                yaml.push_str(&inline_scalar(name));
                 yaml.push(':');
                 match value {
-                    Value::Object(fields) if !fields.is_empty() => line(indent + 2, yaml),
+                    Value::Object(fields) if !fields.is_empty() => newline(indent + 2, yaml),
                     Value::Array(items) if !items.is_empty() => {
-                        line(indent, yaml);
-                        block(value, indent, yaml);
+                        newline(indent, yaml);
+                        write_block(value, indent, yaml);
                         continue;
                     }
                     _ => yaml.push(' '),
                 }
-                block(value, indent + 2, yaml);
+                write_block(value, indent + 2, yaml);
             }
         }
         Value::Array(items) if !items.is_empty() => {
-            for (place, item) in items.iter().enumerate() {
-                if place > 0 {
-                    line(indent, yaml);
+            for (index, item) in items.iter().enumerate() {
+                if index > 0 {
+                    newline(indent, yaml);
                 }
                 yaml.push_str("- ");
-                block(item, indent + 2, yaml);
+                write_block(item, indent + 2, yaml);
             }
         }
         Value::String(text) if is_literal(text) => {
             yaml.push_str(if text.ends_with('\n') { "|" } else { "|-" });
             for text in text.lines() {
                 // An empty line needs no indentation.
-                line(if text.is_empty() { 0 } else { indent }, yaml);
+                newline(if text.is_empty() { 0 } else { indent }, yaml);
                 yaml.push_str(text);
             }
         }
-        Value::String(text) => yaml.push_str(&word(text)),
+        Value::String(text) => yaml.push_str(&inline_scalar(text)),
         other => yaml.push_str(&other.to_string()),
     }
 }
 
-fn line(indent: usize, yaml: &mut String) {
+fn newline(indent: usize, yaml: &mut String) {
     yaml.push('\n');
     yaml.extend(std::iter::repeat_n(' ', indent));
 }
 
-/// Whether a text of several lines is one that a literal block holds unchanged.
+/// Whether `text` is multi-line and round-trips through a literal block scalar.
 fn is_literal(text: &str) -> bool {
     text.contains('\n')
         && !text.starts_with([' ', '\n'])
@@ -69,11 +69,12 @@ fn is_literal(text: &str) -> bool {
         && text.chars().all(|c| c == '\n' || (' '..='~').contains(&c) || c.is_alphanumeric())
 }
 
-/// A text in one line: as it is if everybody takes it for one, otherwise in quotes, in which YAML is as JSON.
-fn word(text: &str) -> String {
-    let begins = text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '/');
-    let usual = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '/' | '@' | '+' | '=' | '(' | ')');
-    if begins && text.chars().all(usual) && matches!(plain(text), Ok(None)) {
+/// Formats a single-line scalar: plain if unambiguous, otherwise JSON-quoted.
+fn inline_scalar(text: &str) -> String {
+    let has_safe_start = text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '/');
+    let is_safe =
+        |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '/' | '@' | '+' | '=' | '(' | ')');
+    if has_safe_start && text.chars().all(is_safe) && matches!(plain(text), Ok(None)) {
         return text.to_owned();
     }
     Value::from(text).to_string()

@@ -10,7 +10,7 @@ fn pod(containers: Value) -> Value {
 }
 
 #[test]
-fn containers_get_what_they_do_not_say() {
+fn applies_default_requests_and_limits() {
     let limits = json!([
         {"type": "Container", "default": {"cpu": "500m", "memory": "1Gi"}, "defaultRequest": {"cpu": "100m"}},
         {"type": "Pod", "max": {"cpu": "4"}},
@@ -19,7 +19,7 @@ fn containers_get_what_they_do_not_say() {
         "containers": [{"name": "a"}, {"name": "b", "resources": {"limits": {"cpu": "1"}, "requests": {"cpu": "1"}}}],
         "initContainers": [{"name": "i", "resources": {"requests": {"cpu": "1"}}}],
     }});
-    complete(&mut given, &[range(limits)]);
+    mutate(&mut given, &[range(limits)]);
     let spec = &given["spec"];
     assert_eq!(
         spec["containers"][0]["resources"],
@@ -36,7 +36,7 @@ fn containers_get_what_they_do_not_say() {
     );
     let mut untouched = pod(json!([{"name": "a"}]));
     let before = untouched.clone();
-    complete(&mut untouched, &[range(json!([{"type": "Pod", "max": {"cpu": "4"}}]))]);
+    mutate(&mut untouched, &[range(json!([{"type": "Pod", "max": {"cpu": "4"}}]))]);
     assert_eq!(untouched, before);
 }
 
@@ -52,22 +52,22 @@ fn container(name: &str, request: Option<&str>, limit: Option<&str>) -> Value {
 }
 
 #[test]
-fn bounds_of_containers_and_pods_in_upstreams_words() {
+fn bound_errors_match_upstream() {
     let one = |request, limit| json!([container("a", request, limit)]);
     let two = json!([container("a", Some("1"), Some("2")), container("b", Some("1"), Some("2"))]);
-    let ratio = |wanted: &str| json!({"type": "Container", "maxLimitRequestRatio": {"cpu": wanted}});
-    let (least, most) =
+    let ratio = |target: &str| json!({"type": "Container", "maxLimitRequestRatio": {"cpu": target}});
+    let (min, max) =
         (json!({"type": "Container", "min": {"cpu": "1"}}), json!({"type": "Container", "max": {"cpu": "1"}}));
-    // (limit, containers, what is wrong)
+    // (limit, containers, expected error)
     let table = [
-        (least.clone(), one(Some("1"), Some("1")), ""),
-        (least.clone(), one(None, None), "minimum cpu usage per Container is 1.  No request is specified"),
-        (least.clone(), one(Some("500m"), None), "minimum cpu usage per Container is 1, but request is 500m"),
-        (least, one(Some("1"), Some("999m")), "minimum cpu usage per Container is 1, but limit is 999m"),
-        (most.clone(), one(Some("1"), Some("1")), ""),
-        (most.clone(), one(Some("1"), None), "maximum cpu usage per Container is 1.  No limit is specified"),
-        (most.clone(), one(None, Some("1001m")), "maximum cpu usage per Container is 1, but limit is 1001m"),
-        (most, one(Some("2"), Some("1")), "maximum cpu usage per Container is 1, but request is 2"),
+        (min.clone(), one(Some("1"), Some("1")), ""),
+        (min.clone(), one(None, None), "minimum cpu usage per Container is 1.  No request is specified"),
+        (min.clone(), one(Some("500m"), None), "minimum cpu usage per Container is 1, but request is 500m"),
+        (min, one(Some("1"), Some("999m")), "minimum cpu usage per Container is 1, but limit is 999m"),
+        (max.clone(), one(Some("1"), Some("1")), ""),
+        (max.clone(), one(Some("1"), None), "maximum cpu usage per Container is 1.  No limit is specified"),
+        (max.clone(), one(None, Some("1001m")), "maximum cpu usage per Container is 1, but limit is 1001m"),
+        (max, one(Some("2"), Some("1")), "maximum cpu usage per Container is 1, but request is 2"),
         (ratio("2"), one(Some("1"), Some("2")), ""),
         (
             ratio("2"),
@@ -95,30 +95,34 @@ fn bounds_of_containers_and_pods_in_upstreams_words() {
 }
 
 #[test]
-fn several_wrongs_are_one_error() {
+fn aggregates_multiple_errors() {
     let limits = range(json!([{"type": "Container", "min": {"cpu": "1", "memory": "1Gi"}}]));
     let containers = json!([{"name": "a"}, {"name": "b"}]);
-    let why = check_pod(&pod(containers), None, &[limits]).unwrap_err();
-    let of = |resource, amount| format!("minimum {resource} usage per Container is {amount}.  No request is specified");
-    assert_eq!(why, format!("[{}, {}]", of("cpu", "1"), of("memory", "1Gi")));
+    let message = check_pod(&pod(containers), None, &[limits]).unwrap_err();
+    let build =
+        |resource, amount| format!("minimum {resource} usage per Container is {amount}.  No request is specified");
+    assert_eq!(message, format!("[{}, {}]", build("cpu", "1"), build("memory", "1Gi")));
 }
 
 #[test]
-fn what_stays_is_not_asked_again() {
+fn skips_unchanged_resources_on_resize() {
     let limits = range(json!([{"type": "Container", "max": {"cpu": "1"}}, {"type": "Pod", "max": {"cpu": "3"}}]));
-    let of = |a: &str, b: &str| pod(json!([container("a", Some(a), Some(a)), container("b", Some(b), Some(b))]));
-    let old = of("2", "1");
-    assert!(check_pod(&old, None, from_ref(&limits)).is_err());
-    assert_eq!(check_pod(&of("2", "500m"), Some(&old), from_ref(&limits)), Ok(()));
-    let why = check_pod(&of("3", "1"), Some(&old), from_ref(&limits)).unwrap_err();
+    let build = |a: &str, b: &str| pod(json!([container("a", Some(a), Some(a)), container("b", Some(b), Some(b))]));
+    let old = build("2", "1");
     assert_eq!(
-        why,
+        check_pod(&old, None, from_ref(&limits)).unwrap_err(),
+        "maximum cpu usage per Container is 1, but limit is 2"
+    );
+    assert_eq!(check_pod(&build("2", "500m"), Some(&old), from_ref(&limits)), Ok(()));
+    let message = check_pod(&build("3", "1"), Some(&old), from_ref(&limits)).unwrap_err();
+    assert_eq!(
+        message,
         "[maximum cpu usage per Container is 1, but limit is 3, maximum cpu usage per Pod is 3, but limit is 4]"
     );
 }
 
 #[test]
-fn claims_have_bounds_too() {
+fn enforces_claim_bounds() {
     let limits =
         range(json!([{"type": "PersistentVolumeClaim", "min": {"storage": "1Gi"}, "max": {"storage": "2Gi"}}]));
     let claim = |size: &str| json!({"spec": {"resources": {"requests": {"storage": size}}}});
@@ -134,7 +138,7 @@ fn claims_have_bounds_too() {
 }
 
 #[test]
-fn init_containers_run_before_the_others() {
+fn pod_total_accounts_for_init_containers() {
     let spec = json!({
         "containers": [container("a", Some("1"), None), container("b", Some("1"), None)],
         "initContainers": [
@@ -143,11 +147,11 @@ fn init_containers_run_before_the_others() {
             container("last", Some("2"), None),
         ],
     });
-    // First alone: 3. Last beside the sidecar: 2.5. All that stay: 2.5.
-    assert_eq!(of_pod(&spec, "requests")["cpu"], Quantity::parse("3").unwrap());
-    let mut whole = spec;
-    whole["resources"] = json!({"requests": {"cpu": "4", "example.com/gpu": "1"}});
-    let total = of_pod(&whole, "requests");
+    // `first` needs 3, `last` plus the sidecar 2.5, and the app containers plus the sidecar 2.5.
+    assert_eq!(pod_totals(&spec, "requests")["cpu"], Quantity::parse("3").unwrap());
+    let mut pod_level = spec;
+    pod_level["resources"] = json!({"requests": {"cpu": "4", "example.com/gpu": "1"}});
+    let total = pod_totals(&pod_level, "requests");
     assert_eq!(total["cpu"], Quantity::parse("4").unwrap());
     assert!(!total.contains_key("example.com/gpu"));
 }

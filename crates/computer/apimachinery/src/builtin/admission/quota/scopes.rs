@@ -1,28 +1,28 @@
-//! Which objects a quota is about: all, or those in its scopes.
+//! Matches objects against ResourceQuota scopes.
 
-use crate::builtin::pod::qos_class;
-use crate::builtin::value::{int, is_empty, is_set, list, text};
+use crate::builtin::common::value::{int, is_empty, is_set, list, text};
+use crate::builtin::groups::core::pod::qos_class;
 use crate::definition::GroupResource;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// Whether a quota is about an object: it must be in every scope. Only Pods and volume claims can be in one.
+/// Whether the object matches every scope of the quota. Only Pods and PersistentVolumeClaims can match a scope.
 pub(super) fn covers(quota: &Value, kind: &GroupResource, object: &Value) -> bool {
     let scopes = list(quota, "scopes").iter().filter_map(Value::as_str).map(|scope| (scope, "Exists", &[][..]));
     let selected = list(&quota["scopeSelector"], "matchExpressions")
         .iter()
         .map(|selector| (text(selector, "scopeName"), text(selector, "operator"), list(selector, "values")));
-    scopes.chain(selected).all(|(scope, operator, values)| is_in(scope, operator, values, kind, object))
+    scopes.chain(selected).all(|(scope, operator, values)| matches_scope(scope, operator, values, kind, object))
 }
 
-fn is_in(scope: &str, operator: &str, values: &[Value], kind: &GroupResource, object: &Value) -> bool {
+fn matches_scope(scope: &str, operator: &str, values: &[Value], kind: &GroupResource, object: &Value) -> bool {
     let spec = &object["spec"];
     match (kind.group.as_str(), kind.resource.as_str(), scope) {
         ("", "pods", "Terminating") => is_terminating(spec),
         ("", "pods", "NotTerminating") => !is_terminating(spec),
         ("", "pods", "BestEffort") => qos_class(spec) == "BestEffort",
         ("", "pods", "NotBestEffort") => qos_class(spec) != "BestEffort",
-        ("", "pods", "CrossNamespacePodAffinity") => looks_elsewhere(&spec["affinity"]),
+        ("", "pods", "CrossNamespacePodAffinity") => has_cross_namespace_affinity(&spec["affinity"]),
         ("", "pods", "PriorityClass") => {
             let class = text(spec, "priorityClassName");
             selects(operator, values, &Some(class).filter(|class| !class.is_empty()).into_iter().collect())
@@ -38,7 +38,7 @@ fn selects(operator: &str, values: &[Value], names: &BTreeSet<&str>) -> bool {
         "Exists" => !names.is_empty(),
         "DoesNotExist" => names.is_empty(),
         "In" => named(),
-        // One of several others is enough.
+        // One name outside `values` is enough to match.
         "NotIn" => names.is_empty() || names.iter().any(|name| !values.iter().any(|value| value == name)),
         _ => false,
     }
@@ -48,8 +48,8 @@ fn is_terminating(spec: &Value) -> bool {
     int(spec, "activeDeadlineSeconds").is_some_and(|seconds| seconds >= 0)
 }
 
-/// Whether a Pod's place depends on Pods of other namespaces.
-fn looks_elsewhere(affinity: &Value) -> bool {
+/// Whether any Pod affinity term refers to other namespaces.
+fn has_cross_namespace_affinity(affinity: &Value) -> bool {
     ["podAffinity", "podAntiAffinity"].iter().any(|kind| {
         let required = list(&affinity[*kind], "requiredDuringSchedulingIgnoredDuringExecution").iter();
         let preferred = list(&affinity[*kind], "preferredDuringSchedulingIgnoredDuringExecution").iter();
@@ -59,7 +59,7 @@ fn looks_elsewhere(affinity: &Value) -> bool {
     })
 }
 
-/// The classes of its volume's attributes that a claim has, had or is to have.
+/// Returns a claim's requested, current and target VolumeAttributesClasses.
 fn attributes(claim: &Value) -> BTreeSet<&str> {
     let status = &claim["status"];
     let names = [
@@ -70,8 +70,8 @@ fn attributes(claim: &Value) -> BTreeSet<&str> {
     names.into_iter().filter(|name| !name.is_empty()).collect()
 }
 
-/// What decides in which scopes an object is, and can change.
-pub(super) fn facts(kind: &GroupResource, object: &Value) -> Vec<String> {
+/// Returns the mutable properties that determine an object's scopes.
+pub(super) fn mutable_inputs(kind: &GroupResource, object: &Value) -> Vec<String> {
     match (kind.group.as_str(), kind.resource.as_str()) {
         ("", "pods") => vec![is_terminating(&object["spec"]).to_string()],
         ("", "persistentvolumeclaims") => attributes(object).into_iter().map(str::to_owned).collect(),

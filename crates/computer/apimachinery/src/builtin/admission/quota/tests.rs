@@ -13,13 +13,13 @@ fn pod(requests: Value, limits: Value) -> Value {
     json!({"spec": {"containers": [{"name": "c", "resources": {"requests": requests, "limits": limits}}]}})
 }
 
-/// What an object takes of a quota that bounds everything.
-fn taken(of: &str, object: &Value) -> Value {
-    written(usage::of(&kind(of), object))
+/// Returns the object's usage of all resources.
+fn usage_of(resource: &str, object: &Value) -> Value {
+    to_json(usage::compute(&kind(resource), object))
 }
 
 #[test]
-fn what_objects_take() {
+fn computes_usage_by_kind() {
     let mut sandboxed = pod(json!({"cpu": "1", "memory": "1Gi", "example.com/gpu": "2"}), json!({"cpu": "2"}));
     sandboxed["spec"]["overhead"] = json!({"cpu": "100m", "memory": "1Gi"});
     let ports = json!([{"port": 1}, {"port": 2, "nodePort": 30000}]);
@@ -79,14 +79,14 @@ fn what_objects_take() {
             }),
         ),
     ];
-    for (of, object, expected) in table {
-        assert_eq!(taken(of, &object), expected, "{of} {object}");
+    for (resource, object, expected) in table {
+        assert_eq!(usage_of(resource, &object), expected, "{resource} {object}");
     }
     assert!(!counts(&kind("events")) && !counts(&kind("events.events.k8s.io")) && counts(&kind("pods")));
 }
 
 #[test]
-fn more_than_there_is_is_refused_in_upstreams_words() {
+fn exceeded_quota_error_matches_upstream() {
     let pods = kind("pods");
     let bounded =
         quota(json!({"pods": "2", "requests.cpu": "1", "secrets": "9"}), json!({"pods": "1", "requests.cpu": "500m"}));
@@ -108,9 +108,9 @@ fn more_than_there_is_is_refused_in_upstreams_words() {
 }
 
 #[test]
-fn what_goes_or_shrinks_gives_back() {
+fn deletion_and_shrinking_release_usage() {
     let pods = kind("pods");
-    // More is taken than there is, since the quota was made smaller.
+    // Usage exceeds the quota because the quota was lowered.
     let full = quota(json!({"pods": "1", "requests.cpu": "1"}), json!({"pods": "3", "requests.cpu": "3"}));
     let running = pod(json!({"cpu": "1"}), json!({}));
     let mut ended = running.clone();
@@ -124,34 +124,38 @@ fn what_goes_or_shrinks_gives_back() {
     let shrunk = pod(json!({"cpu": "500m"}), json!({}));
     let expected = Ok(Some(json!({"pods": "3", "requests.cpu": "2500m"})));
     assert_eq!(charge(&full, &pods, Some(&running), Some(&shrunk)), expected);
-    assert!(charge(&full, &pods, Some(&shrunk), Some(&running)).is_err(), "to grow again is to ask for more");
+    assert!(
+        charge(&full, &pods, Some(&shrunk), Some(&running))
+            .unwrap_err()
+            .starts_with("exceeded quota: q, requested: requests.cpu=500m")
+    );
 }
 
 #[test]
-fn containers_must_say_what_is_bounded() {
+fn containers_must_specify_limited_resources() {
     let bounded = quota(json!({"requests.cpu": "1", "limits.memory": "1Gi"}), json!({}));
-    let silent = json!({"spec": {
+    let unspecified = json!({"spec": {
         "containers": [{"name": "b"}, {"name": "a", "resources": {"requests": {"cpu": "1"}}}],
         "initContainers": [{"name": "i", "resources": {"limits": {"memory": "1Gi"}}}],
     }});
     assert_eq!(
-        charge(&bounded, &kind("pods"), None, Some(&silent)).unwrap_err(),
+        charge(&bounded, &kind("pods"), None, Some(&unspecified)).unwrap_err(),
         "failed quota: q: must specify limits.memory for: a,b; requests.cpu for: b,i"
     );
-    let mut whole = silent;
-    whole["spec"]["resources"] = json!({"requests": {"cpu": "1"}, "limits": {"memory": "1Gi"}});
-    assert!(charge(&bounded, &kind("pods"), None, Some(&whole)).is_ok());
+    let mut pod_level = unspecified;
+    pod_level["spec"]["resources"] = json!({"requests": {"cpu": "1"}, "limits": {"memory": "1Gi"}});
+    assert!(charge(&bounded, &kind("pods"), None, Some(&pod_level)).is_ok());
     let storage = quota(json!({"requests.ephemeral-storage": "1Gi"}), json!({}));
     let pod = json!({"spec": {"containers": [{"name": "a"}]}});
     assert!(charge(&storage, &kind("pods"), None, Some(&pod)).is_ok());
 }
 
 #[test]
-fn scopes() {
+fn matches_scopes() {
     let requests = json!({"cpu": "1"});
     let deadline = json!({"activeDeadlineSeconds": 1, "containers": []});
     let burstable = pod(requests, json!({}))["spec"].clone();
-    let elsewhere = json!({"affinity": {"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [
+    let cross_namespace = json!({"affinity": {"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [
         {"weight": 1, "podAffinityTerm": {"namespaceSelector": {}}},
     ]}}});
     let high = json!({"priorityClassName": "high"});
@@ -161,13 +165,13 @@ fn scopes() {
         let selector = json!({"scopeName": name, "operator": operator, "values": values});
         json!({"scopeSelector": {"matchExpressions": [selector]}})
     };
-    // (quota, Pod that it is about, Pod that it is not about)
+    // (quota, matching Pod, non-matching Pod)
     let table = [
         (scope("Terminating"), &deadline, &plain),
         (scope("NotTerminating"), &plain, &deadline),
         (scope("BestEffort"), &plain, &burstable),
         (scope("NotBestEffort"), &burstable, &plain),
-        (scope("CrossNamespacePodAffinity"), &elsewhere, &plain),
+        (scope("CrossNamespacePodAffinity"), &cross_namespace, &plain),
         (scope("PriorityClass"), &high, &plain),
         (select("PriorityClass", "In", &["high", "low"]), &high, &plain),
         (select("PriorityClass", "NotIn", &["high"]), &plain, &high),
@@ -179,15 +183,15 @@ fn scopes() {
         assert!(!scopes::covers(&spec, &kind("secrets"), &json!({})), "only Pods are in {spec}");
     }
     let fast = json!({"spec": {"volumeAttributesClassName": "fast"}});
-    let becoming = json!({"status": {"modifyVolumeStatus": {"targetVolumeAttributesClassName": "fast"}}});
+    let modifying = json!({"status": {"modifyVolumeStatus": {"targetVolumeAttributesClassName": "fast"}}});
     let attributes = select("VolumeAttributesClass", "In", &["fast"]);
-    for (claim, covered) in [(fast, true), (becoming, true), (json!({}), false)] {
+    for (claim, covered) in [(fast, true), (modifying, true), (json!({}), false)] {
         assert_eq!(scopes::covers(&attributes, &kind("persistentvolumeclaims"), &claim), covered, "{claim}");
     }
     let both = json!({"scopes": ["Terminating", "BestEffort"]});
     assert!(scopes::covers(&both, &kind("pods"), &json!({ "spec": deadline })));
     assert!(!scopes::covers(&both, &kind("pods"), &json!({"spec": {}})));
-    // A Pod that comes into a scope is charged, one that leaves it is not any more.
+    // A Pod is charged when it enters a scope and released when it leaves.
     let mut scoped = quota(json!({"pods": "1"}), json!({"pods": "0"}));
     scoped["spec"]["scopes"] = json!(["Terminating"]);
     let (plain, deadline) = (json!({"spec": {}}), json!({ "spec": deadline }));
@@ -199,7 +203,7 @@ fn scopes() {
 }
 
 #[test]
-fn a_count_finds_what_there_is() {
+fn recount_replaces_stale_usage() {
     let hard = json!({
         "pods": "9", "requests.example.com/gpu": "1", "count/widgets.example.com": "5", "services.nodeports": "1",
         "fast.storageclass.storage.k8s.io/requests.storage": "1", "gpu.deviceclass.resource.k8s.io/devices": "1",
@@ -224,5 +228,9 @@ fn a_count_finds_what_there_is() {
     let status = count.status();
     assert_eq!(status["hard"], hard);
     assert_eq!((&status["used"]["pods"], &status["used"]["secrets"]), (&json!("1"), &json!("1")));
-    assert_eq!(status["used"].as_object().unwrap().len(), hard.as_object().unwrap().len(), "nothing is told as 0");
+    assert_eq!(
+        status["used"].as_object().unwrap().len(),
+        hard.as_object().unwrap().len(),
+        "unused resources are reported as 0"
+    );
 }

@@ -1,30 +1,37 @@
-//! The controls of the level `baseline`.
+//! The checks of the `baseline` Pod Security Standard.
 
-use super::spec::{Violation, containers, context, named, plural, quoted, says, setters, those, wrong_words};
-use super::{NOW, Rule, has_own_users, rule};
-use crate::builtin::value::{entries, int, is_set, list, text};
+use super::spec::{
+    Violation, containers, containers_where, context, describe_containers, describe_contexts, forbidden_values,
+    is_true, plural, quoted,
+};
+use super::{LATEST, Rule, rule, uses_user_namespace};
+use crate::builtin::common::value::{entries, int, is_set, list, text};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// In the order in which they are told of.
+/// In reporting order.
 pub(super) static RULES: [Rule; 17] = [
-    rule("appArmorProfile", 0..=NOW, app_armor),
-    rule("capabilities_baseline", 0..=NOW, capabilities),
-    rule("hostNamespaces", 0..=NOW, host_namespaces),
-    rule("hostPathVolumes", 0..=NOW, host_paths),
-    rule("hostPorts", 0..=NOW, host_ports),
-    rule("hostProbesAndHostLifecycle", 34..=NOW, foreign_probes),
-    rule("privileged", 0..=NOW, privileged),
+    rule("appArmorProfile", 0..=LATEST, app_armor),
+    rule("capabilities_baseline", 0..=LATEST, capabilities),
+    rule("hostNamespaces", 0..=LATEST, host_namespaces),
+    rule("hostPathVolumes", 0..=LATEST, host_paths),
+    rule("hostPorts", 0..=LATEST, host_ports),
+    rule("hostProbesAndHostLifecycle", 34..=LATEST, probe_hosts),
+    rule("privileged", 0..=LATEST, privileged),
     rule("procMount", 0..=34, proc_mount),
-    rule("procMount", 35..=NOW, |metadata, spec| if has_own_users(spec) { None } else { proc_mount(metadata, spec) }),
+    rule(
+        "procMount",
+        35..=LATEST,
+        |metadata, spec| if uses_user_namespace(spec) { None } else { proc_mount(metadata, spec) },
+    ),
     rule("seLinuxOptions", 0..=30, |_, spec| selinux(spec, &SELINUX_TYPES[..4])),
-    rule("seLinuxOptions", 31..=NOW, |_, spec| selinux(spec, &SELINUX_TYPES)),
+    rule("seLinuxOptions", 31..=LATEST, |_, spec| selinux(spec, &SELINUX_TYPES)),
     rule("seccompProfile_baseline", 0..=18, seccomp_annotations),
-    rule("seccompProfile_baseline", 19..=NOW, seccomp),
+    rule("seccompProfile_baseline", 19..=LATEST, seccomp),
     rule("sysctls", 0..=26, |_, spec| sysctls(spec, &SYSCTLS[..5])),
     rule("sysctls", 27..=28, |_, spec| sysctls(spec, &SYSCTLS[..6])),
-    rule("sysctls", 29..=NOW, |_, spec| sysctls(spec, &SYSCTLS)),
-    rule("windowsHostProcess", 0..=NOW, host_process),
+    rule("sysctls", 29..=LATEST, |_, spec| sysctls(spec, &SYSCTLS)),
+    rule("windowsHostProcess", 0..=LATEST, host_process),
 ];
 
 const CAPABILITIES: [&str; 13] = [
@@ -42,9 +49,9 @@ const CAPABILITIES: [&str; 13] = [
     "SETUID",
     "SYS_CHROOT",
 ];
-/// In the order in which they came to be allowed.
+/// Ordered by the version that first allowed them.
 const SELINUX_TYPES: [&str; 5] = ["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"];
-/// In the order in which they came to be allowed.
+/// Ordered by the version that first allowed them.
 const SYSCTLS: [&str; 10] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
@@ -80,39 +87,46 @@ fn app_armor(metadata: &Value, spec: &Value) -> Option<Violation> {
         })
         .map(|(key, value)| format!("{key}={value:?}"))
         .collect();
-    let mut who: Vec<String> =
-        setters(spec, |context| profile(context, FIELD).is_some_and(|type_| !is_known_profile(type_)))
+    let mut offenders: Vec<String> =
+        describe_contexts(spec, |context| profile(context, FIELD).is_some_and(|type_| !is_known_profile(type_)))
             .into_iter()
             .collect();
     if !annotations.is_empty() {
-        who.push(plural("annotation", annotations.len()));
+        offenders.push(plural("annotation", annotations.len()));
     }
-    let types = wrong_words(spec, |context| profile(context, FIELD), is_known_profile);
-    let told: Vec<&str> = types.into_iter().chain(annotations.iter().map(String::as_str)).collect();
-    (!who.is_empty()).then(|| {
-        let reason = plural("forbidden AppArmor profile", told.len());
-        Violation::new(reason, format!("{} must not set AppArmor profile type to {}", who.join(" and "), quoted(told)))
+    let types = forbidden_values(spec, |context| profile(context, FIELD), is_known_profile);
+    let details: Vec<&str> = types.into_iter().chain(annotations.iter().map(String::as_str)).collect();
+    (!offenders.is_empty()).then(|| {
+        let reason = plural("forbidden AppArmor profile", details.len());
+        Violation::new(
+            reason,
+            format!("{} must not set AppArmor profile type to {}", offenders.join(" and "), quoted(details)),
+        )
     })
 }
 
-/// The capabilities that containers add beyond those allowed, and which containers.
+/// Returns the containers that add capabilities outside `allowed`, and those capabilities.
 pub(super) fn added<'a>(spec: &'a Value, allowed: &[&str]) -> Option<(Vec<&'a str>, BTreeSet<&'a str>)> {
-    let of = |container: &'a Value| {
+    let values_of = |container: &'a Value| {
         let added = list(&context(container)["capabilities"], "add").iter().filter_map(Value::as_str);
         added.filter(|added| !allowed.contains(added)).collect::<Vec<_>>()
     };
-    let who = those(spec, |container| !of(container).is_empty());
-    (!who.is_empty()).then(|| (who, containers(spec).flat_map(of).collect()))
+    let offenders = containers_where(spec, |container| !values_of(container).is_empty());
+    (!offenders.is_empty()).then(|| (offenders, containers(spec).flat_map(values_of).collect()))
 }
 
 fn capabilities(_: &Value, spec: &Value) -> Option<Violation> {
-    let (who, added) = added(spec, &CAPABILITIES)?;
-    let detail = format!("{} must not include {} in securityContext.capabilities.add", named(&who), quoted(added));
+    let (offenders, added) = added(spec, &CAPABILITIES)?;
+    let detail = format!(
+        "{} must not include {} in securityContext.capabilities.add",
+        describe_containers(&offenders),
+        quoted(added)
+    );
     Some(Violation::new("non-default capabilities", detail))
 }
 
 fn host_namespaces(_: &Value, spec: &Value) -> Option<Violation> {
-    let shared = ["hostNetwork", "hostPID", "hostIPC"].iter().filter(|field| says(spec, field));
+    let shared = ["hostNetwork", "hostPID", "hostIPC"].iter().filter(|field| is_true(spec, field));
     let shared: Vec<_> = shared.map(|field| format!("{field}=true")).collect();
     (!shared.is_empty()).then(|| Violation::new("host namespaces", shared.join(", ")))
 }
@@ -120,25 +134,25 @@ fn host_namespaces(_: &Value, spec: &Value) -> Option<Violation> {
 fn host_paths(_: &Value, spec: &Value) -> Option<Violation> {
     let volumes = list(spec, "volumes").iter().filter(|volume| is_set(volume, "hostPath"));
     let volumes: Vec<_> = volumes.map(|volume| text(volume, "name")).collect();
-    let told = || format!("{} {}", plural("volume", volumes.len()), quoted(&volumes));
-    (!volumes.is_empty()).then(|| Violation::new("hostPath volumes", told()))
+    let details = || format!("{} {}", plural("volume", volumes.len()), quoted(&volumes));
+    (!volumes.is_empty()).then(|| Violation::new("hostPath volumes", details()))
 }
 
 fn host_ports(_: &Value, spec: &Value) -> Option<Violation> {
-    let of =
+    let values_of =
         |container| list(container, "ports").iter().filter_map(|port| int(port, "hostPort")).filter(|port| *port != 0);
-    let who = those(spec, |container| of(container).next().is_some());
-    let ports: BTreeSet<String> = containers(spec).flat_map(of).map(|port| port.to_string()).collect();
-    (!who.is_empty()).then(|| {
-        let (uses, word) = (if who.len() == 1 { "uses" } else { "use" }, plural("hostPort", ports.len()));
+    let offenders = containers_where(spec, |container| values_of(container).next().is_some());
+    let ports: BTreeSet<String> = containers(spec).flat_map(values_of).map(|port| port.to_string()).collect();
+    (!offenders.is_empty()).then(|| {
+        let (uses, word) = (if offenders.len() == 1 { "uses" } else { "use" }, plural("hostPort", ports.len()));
         let ports = ports.into_iter().collect::<Vec<_>>().join(", ");
-        Violation::new("hostPort", format!("{} {uses} {word} {ports}", named(&who)))
+        Violation::new("hostPort", format!("{} {uses} {word} {ports}", describe_containers(&offenders)))
     })
 }
 
-/// Probes and hooks of a node reach what Pods do not.
-fn foreign_probes(_: &Value, spec: &Value) -> Option<Violation> {
-    let of = |container: &'_ Value| -> Vec<String> {
+/// The kubelet runs probes and hooks, so `host` could reach addresses that the Pod cannot.
+fn probe_hosts(_: &Value, spec: &Value) -> Option<Violation> {
+    let values_of = |container: &'_ Value| -> Vec<String> {
         let hooks = &container["lifecycle"];
         ["livenessProbe", "readinessProbe", "startupProbe"]
             .iter()
@@ -149,81 +163,91 @@ fn foreign_probes(_: &Value, spec: &Value) -> Option<Violation> {
             .map(str::to_owned)
             .collect()
     };
-    let who = those(spec, |container| !of(container).is_empty());
-    let hosts: BTreeSet<String> = containers(spec).flat_map(of).collect();
-    (!who.is_empty()).then(|| {
-        let uses = if who.len() == 1 { "uses" } else { "use" };
+    let offenders = containers_where(spec, |container| !values_of(container).is_empty());
+    let hosts: BTreeSet<String> = containers(spec).flat_map(values_of).collect();
+    (!offenders.is_empty()).then(|| {
+        let uses = if offenders.len() == 1 { "uses" } else { "use" };
         let word = if hosts.len() == 1 { "hostProbeOrHostLifecycle" } else { "hostProbesOrHostLifecycles" };
-        Violation::new("hostProbesOrHostLifecycle", format!("{} {uses} {word} {}", named(&who), quoted(hosts)))
+        Violation::new(
+            "hostProbesOrHostLifecycle",
+            format!("{} {uses} {word} {}", describe_containers(&offenders), quoted(hosts)),
+        )
     })
 }
 
 fn privileged(_: &Value, spec: &Value) -> Option<Violation> {
-    let who = those(spec, |container| says(context(container), "privileged"));
-    let told = || format!("{} must not set securityContext.privileged=true", named(&who));
-    (!who.is_empty()).then(|| Violation::new("privileged", told()))
+    let offenders = containers_where(spec, |container| is_true(context(container), "privileged"));
+    let details = || format!("{} must not set securityContext.privileged=true", describe_containers(&offenders));
+    (!offenders.is_empty()).then(|| Violation::new("privileged", details()))
 }
 
 pub(super) fn proc_mount(_: &Value, spec: &Value) -> Option<Violation> {
-    let of = |container| Some(text(context(container), "procMount")).filter(|type_| !matches!(*type_, "" | "Default"));
-    let who = those(spec, |container| of(container).is_some());
-    let types: BTreeSet<&str> = containers(spec).filter_map(of).collect();
-    let told = || format!("{} must not set securityContext.procMount to {}", named(&who), quoted(types));
-    (!who.is_empty()).then(|| Violation::new("procMount", told()))
+    let values_of =
+        |container| Some(text(context(container), "procMount")).filter(|type_| !matches!(*type_, "" | "Default"));
+    let offenders = containers_where(spec, |container| values_of(container).is_some());
+    let types: BTreeSet<&str> = containers(spec).filter_map(values_of).collect();
+    let details =
+        || format!("{} must not set securityContext.procMount to {}", describe_containers(&offenders), quoted(types));
+    (!offenders.is_empty()).then(|| Violation::new("procMount", details()))
 }
 
 fn selinux(spec: &Value, types: &[&str]) -> Option<Violation> {
     let options = |context: &Value, field: &str| !text(&context["seLinuxOptions"], field).is_empty();
     let type_ = |context: &Value| !types.contains(&text(&context["seLinuxOptions"], "type"));
-    let who = setters(spec, |context| type_(context) || options(context, "user") || options(context, "role"))?;
-    let wrong =
-        wrong_words(spec, |context| Some(text(&context["seLinuxOptions"], "type")), |type_| types.contains(&type_));
-    let mut told = Vec::new();
-    if !wrong.is_empty() {
-        told.push(format!("{} {}", plural("type", wrong.len()), quoted(wrong)));
+    let offenders =
+        describe_contexts(spec, |context| type_(context) || options(context, "user") || options(context, "role"))?;
+    let forbidden = forbidden_values(
+        spec,
+        |context| Some(text(&context["seLinuxOptions"], "type")),
+        |type_| types.contains(&type_),
+    );
+    let mut details = Vec::new();
+    if !forbidden.is_empty() {
+        details.push(format!("{} {}", plural("type", forbidden.len()), quoted(forbidden)));
     }
     for field in ["user", "role"] {
-        if setters(spec, |context| options(context, field)).is_some() {
-            told.push(format!("{field} may not be set"));
+        if describe_contexts(spec, |context| options(context, field)).is_some() {
+            details.push(format!("{field} may not be set"));
         }
     }
-    let detail = format!("{who} set forbidden securityContext.seLinuxOptions: {}", told.join("; "));
+    let detail = format!("{offenders} set forbidden securityContext.seLinuxOptions: {}", details.join("; "));
     Some(Violation::new("seLinuxOptions", detail))
 }
 
 fn seccomp_annotations(metadata: &Value, spec: &Value) -> Option<Violation> {
     let of_containers = containers(spec).map(|container| format!("{SECCOMP_CONTAINER}{}", text(container, "name")));
     let keys = std::iter::once(SECCOMP_POD.to_owned()).chain(of_containers);
-    let wrong: BTreeSet<String> = keys
+    let forbidden: BTreeSet<String> = keys
         .filter_map(|key| {
             let value = metadata["annotations"].get(&key)?.as_str()?;
             let allowed = matches!(value, "runtime/default" | "docker/default") || value.starts_with("localhost/");
             (!allowed).then(|| format!("{key}={value:?}"))
         })
         .collect();
-    let told = || {
-        let word = plural("annotation", wrong.len());
-        format!("forbidden {word} {}", wrong.iter().map(String::as_str).collect::<Vec<_>>().join(", "))
+    let details = || {
+        let word = plural("annotation", forbidden.len());
+        format!("forbidden {word} {}", forbidden.iter().map(String::as_str).collect::<Vec<_>>().join(", "))
     };
-    (!wrong.is_empty()).then(|| Violation::new("seccompProfile", told()))
+    (!forbidden.is_empty()).then(|| Violation::new("seccompProfile", details()))
 }
 
 pub(super) fn seccomp(_: &Value, spec: &Value) -> Option<Violation> {
     const FIELD: &str = "seccompProfile";
-    let who = setters(spec, |context| profile(context, FIELD).is_some_and(|type_| !is_known_profile(type_)))?;
-    let types = wrong_words(spec, |context| profile(context, FIELD), is_known_profile);
-    let detail = format!("{who} must not set securityContext.seccompProfile.type to {}", quoted(types));
+    let offenders =
+        describe_contexts(spec, |context| profile(context, FIELD).is_some_and(|type_| !is_known_profile(type_)))?;
+    let types = forbidden_values(spec, |context| profile(context, FIELD), is_known_profile);
+    let detail = format!("{offenders} must not set securityContext.seccompProfile.type to {}", quoted(types));
     Some(Violation::new(FIELD, detail))
 }
 
 fn sysctls(spec: &Value, allowed: &[&str]) -> Option<Violation> {
     let names = list(context(spec), "sysctls").iter().map(|sysctl| text(sysctl, "name"));
-    let wrong: Vec<_> = names.filter(|name| !allowed.contains(name)).collect();
-    (!wrong.is_empty()).then(|| Violation::new("forbidden sysctls", wrong.join(", ")))
+    let forbidden: Vec<_> = names.filter(|name| !allowed.contains(name)).collect();
+    (!forbidden.is_empty()).then(|| Violation::new("forbidden sysctls", forbidden.join(", ")))
 }
 
 fn host_process(_: &Value, spec: &Value) -> Option<Violation> {
-    let who = setters(spec, |context| says(&context["windowsOptions"], "hostProcess"))?;
-    let detail = format!("{who} must not set securityContext.windowsOptions.hostProcess=true");
+    let offenders = describe_contexts(spec, |context| is_true(&context["windowsOptions"], "hostProcess"))?;
+    let detail = format!("{offenders} must not set securityContext.windowsOptions.hostProcess=true");
     Some(Violation::new("hostProcess", detail))
 }

@@ -1,20 +1,20 @@
-//! What the labels of a namespace demand.
+//! Parses the Pod security policy from a namespace's labels.
 
-use crate::builtin::value::is_set;
+use crate::builtin::common::value::is_set;
 use crate::status::{FieldError, FieldErrorKind};
 use serde_json::Value;
 use std::fmt;
 
-const LABELS: &str = "pod-security.kubernetes.io/";
+const LABEL_PREFIX: &str = "pod-security.kubernetes.io/";
 
-/// A level of the Pod Security Standards; a later one demands more.
+/// A Pod Security Standards level, ordered from least to most restrictive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Everything goes.
+    /// Unrestricted.
     Privileged,
-    /// Known ways to more rights are closed.
+    /// Prevents known privilege escalations.
     Baseline,
-    /// Good practice is demanded.
+    /// Enforces Pod hardening best practices.
     Restricted,
 }
 
@@ -23,12 +23,12 @@ pub enum Level {
 pub enum Version {
     /// The newest.
     Latest,
-    /// That of Kubernetes 1.x.
+    /// The standards as of Kubernetes 1.x.
     Minor(u32),
 }
 
 impl Version {
-    /// Its number; the newest is above all.
+    /// Returns the minor version, or `u32::MAX` for `Latest`.
     #[must_use]
     pub fn minor(self) -> u32 {
         match self {
@@ -47,24 +47,24 @@ impl Version {
     }
 }
 
-/// What is demanded: a level as it was in a version.
+/// A level at a specific version of the standards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Demand {
+pub struct LevelVersion {
     /// Level.
     pub level: Level,
     /// Version.
     pub version: Version,
 }
 
-impl Demand {
-    /// Whether nothing is demanded.
+impl LevelVersion {
+    /// Whether the level allows every Pod.
     #[must_use]
-    pub fn is_open(self) -> bool {
+    pub fn is_privileged(self) -> bool {
         self.level == Level::Privileged
     }
 }
 
-impl fmt::Display for Demand {
+impl fmt::Display for LevelVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let level = match self.level {
             Level::Privileged => "privileged",
@@ -78,33 +78,33 @@ impl fmt::Display for Demand {
     }
 }
 
-/// What a namespace demands.
+/// The Pod security levels of a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Of Pods that are to be let in.
-    pub enforce: Demand,
-    /// So that it is not noted.
-    pub audit: Demand,
-    /// So that the client is not warned.
-    pub warn: Demand,
+    /// Violations reject the Pod.
+    pub enforce: LevelVersion,
+    /// Violations add an audit annotation.
+    pub audit: LevelVersion,
+    /// Violations return a warning to the client.
+    pub warn: LevelVersion,
 }
 
 impl Policy {
-    /// Reads the labels of a namespace, and tells what is wrong with them. A wrong word demands the most of what is
-    /// enforced, and nothing otherwise.
+    /// Returns a namespace's policy and any label errors. An invalid level falls back to `restricted` for `enforce` and
+    /// to `privileged` for the other modes.
     #[must_use]
     pub fn of(namespace: &Value) -> (Self, Vec<FieldError>) {
         let labels = &namespace["metadata"]["labels"];
         let mut errors = Vec::new();
-        let enforce = demand(labels, "enforce", Level::Restricted, &mut errors);
-        let audit = demand(labels, "audit", Level::Privileged, &mut errors);
-        let mut warn = demand(labels, "warn", Level::Privileged, &mut errors);
-        // Who enforces something warns of it, too, unless told otherwise.
-        let says = |label: &str| is_set(labels, &format!("{LABELS}{label}"));
+        let enforce = parse_mode(labels, "enforce", Level::Restricted, &mut errors);
+        let audit = parse_mode(labels, "audit", Level::Privileged, &mut errors);
+        let mut warn = parse_mode(labels, "warn", Level::Privileged, &mut errors);
+        // `warn` defaults to the `enforce` level.
+        let has_label = |label: &str| is_set(labels, &format!("{LABEL_PREFIX}{label}"));
         let valid = !errors.iter().any(|error| error.field.ends_with("/enforce]"));
-        if says("enforce") && valid && !says("warn") {
+        if has_label("enforce") && valid && !has_label("warn") {
             warn.level = enforce.level;
-            if !says("warn-version") {
+            if !has_label("warn-version") {
                 warn.version = enforce.version;
             }
         }
@@ -112,8 +112,8 @@ impl Policy {
     }
 }
 
-fn demand(labels: &Value, mode: &str, otherwise: Level, errors: &mut Vec<FieldError>) -> Demand {
-    let mut wrong = |label: &str, value: &str, detail: &str| {
+fn parse_mode(labels: &Value, mode: &str, fallback: Level, errors: &mut Vec<FieldError>) -> LevelVersion {
+    let mut report_invalid = |label: &str, value: &str, detail: &str| {
         errors.push(FieldError {
             kind: FieldErrorKind::Invalid,
             field: format!("metadata.labels[{label}]"),
@@ -121,25 +121,37 @@ fn demand(labels: &Value, mode: &str, otherwise: Level, errors: &mut Vec<FieldEr
             detail: detail.into(),
         });
     };
-    let mut demand = Demand { level: Level::Privileged, version: Version::Latest };
-    let label = format!("{LABELS}{mode}");
+    let mut standard = LevelVersion { level: Level::Privileged, version: Version::Latest };
+    let label = format!("{LABEL_PREFIX}{mode}");
     if let Some(level) = labels.get(&label).and_then(Value::as_str) {
-        demand.level = match level {
+        standard.level = match level {
             "privileged" => Level::Privileged,
             "baseline" => Level::Baseline,
             "restricted" => Level::Restricted,
             other => {
-                wrong(&label, other, "must be one of privileged, baseline, restricted");
-                otherwise
+                report_invalid(&label, other, "must be one of privileged, baseline, restricted");
+                fallback
             }
         };
     }
-    let label = format!("{LABELS}{mode}-version");
+    let label = format!("{LABEL_PREFIX}{mode}-version");
     if let Some(version) = labels.get(&label).and_then(Value::as_str) {
         match Version::parse(version) {
-            Some(version) => demand.version = version,
-            None => wrong(&label, version, "must be \"latest\" or \"v1.x\""),
+            Some(version) => standard.version = version,
+            None => report_invalid(&label, version, "must be \"latest\" or \"v1.x\""),
         }
     }
-    demand
+    standard
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `LevelVersion`")]
+pub type Demand = LevelVersion;
+
+impl LevelVersion {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `is_privileged`")]
+    pub fn is_open(self) -> bool {
+        self.is_privileged()
+    }
 }

@@ -1,35 +1,47 @@
-//! The controls that the level `restricted` adds.
+//! The checks that the `restricted` Pod Security Standard adds to `baseline`.
 
 use super::baseline::{added, is_known_profile, proc_mount, profile, seccomp};
-use super::spec::{Violation, context, is_for_windows, named, plural, quoted, setters, those};
-use super::{NOW, Rule, has_own_users, rule};
-use crate::builtin::value::{int, is_set, list, text};
+use super::spec::{
+    Violation, containers_where, context, describe_containers, describe_contexts, is_for_windows, plural, quoted,
+};
+use super::{LATEST, Rule, rule, uses_user_namespace};
+use crate::builtin::common::value::{int, is_set, list, text};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// In the order in which they are told of.
+/// In reporting order.
 pub(super) static RULES: [Rule; 12] = [
     rule("allowPrivilegeEscalation", 8..=24, escalation),
-    rule("allowPrivilegeEscalation", 25..=NOW, |metadata, spec| not_on_windows(escalation, metadata, spec)),
-    instead("capabilities_baseline", rule("capabilities_restricted", 22..=24, capabilities)),
-    instead(
+    rule("allowPrivilegeEscalation", 25..=LATEST, |metadata, spec| not_on_windows(escalation, metadata, spec)),
+    overriding("capabilities_baseline", rule("capabilities_restricted", 22..=24, capabilities)),
+    overriding(
         "capabilities_baseline",
-        rule("capabilities_restricted", 25..=NOW, |metadata, spec| not_on_windows(capabilities, metadata, spec)),
+        rule("capabilities_restricted", 25..=LATEST, |metadata, spec| not_on_windows(capabilities, metadata, spec)),
     ),
-    instead("procMount", rule("procMount_restricted", 35..=NOW, proc_mount)),
-    instead("hostPathVolumes", rule("restrictedVolumes", 0..=NOW, volumes)),
+    overriding("procMount", rule("procMount_restricted", 35..=LATEST, proc_mount)),
+    overriding("hostPathVolumes", rule("restrictedVolumes", 0..=LATEST, volumes)),
     rule("runAsNonRoot", 0..=34, non_root),
-    rule("runAsNonRoot", 35..=NOW, |metadata, spec| if has_own_users(spec) { None } else { non_root(metadata, spec) }),
+    rule(
+        "runAsNonRoot",
+        35..=LATEST,
+        |metadata, spec| if uses_user_namespace(spec) { None } else { non_root(metadata, spec) },
+    ),
     rule("runAsUser", 23..=34, root),
-    rule("runAsUser", 35..=NOW, |metadata, spec| if has_own_users(spec) { None } else { root(metadata, spec) }),
-    instead("seccompProfile_baseline", rule("seccompProfile_restricted", 19..=24, seccomp_demanded)),
-    instead(
+    rule(
+        "runAsUser",
+        35..=LATEST,
+        |metadata, spec| if uses_user_namespace(spec) { None } else { root(metadata, spec) },
+    ),
+    overriding("seccompProfile_baseline", rule("seccompProfile_restricted", 19..=24, seccomp_required)),
+    overriding(
         "seccompProfile_baseline",
-        rule("seccompProfile_restricted", 25..=NOW, |metadata, spec| not_on_windows(seccomp_demanded, metadata, spec)),
+        rule("seccompProfile_restricted", 25..=LATEST, |metadata, spec| {
+            not_on_windows(seccomp_required, metadata, spec)
+        }),
     ),
 ];
 
-const fn instead(overridden: &'static str, rule: Rule) -> Rule {
+const fn overriding(overridden: &'static str, rule: Rule) -> Rule {
     Rule {
         id: rule.id,
         versions: *rule.versions.start()..=*rule.versions.end(),
@@ -43,24 +55,30 @@ fn not_on_windows(check: fn(&Value, &Value) -> Option<Violation>, metadata: &Val
 }
 
 fn escalation(_: &Value, spec: &Value) -> Option<Violation> {
-    let who = those(spec, |container| context(container).get("allowPrivilegeEscalation") != Some(&Value::Bool(false)));
-    let told = || format!("{} must set securityContext.allowPrivilegeEscalation=false", named(&who));
-    (!who.is_empty()).then(|| Violation::new("allowPrivilegeEscalation != false", told()))
+    let offenders = containers_where(spec, |container| {
+        context(container).get("allowPrivilegeEscalation") != Some(&Value::Bool(false))
+    });
+    let details =
+        || format!("{} must set securityContext.allowPrivilegeEscalation=false", describe_containers(&offenders));
+    (!offenders.is_empty()).then(|| Violation::new("allowPrivilegeEscalation != false", details()))
 }
 
 fn capabilities(_: &Value, spec: &Value) -> Option<Violation> {
-    let keeping = those(spec, |container| {
+    let missing_drop = containers_where(spec, |container| {
         !list(&context(container)["capabilities"], "drop").iter().any(|dropped| dropped == "ALL")
     });
-    let mut told = Vec::new();
-    if !keeping.is_empty() {
-        told.push(format!("{} must set securityContext.capabilities.drop=[\"ALL\"]", named(&keeping)));
+    let mut details = Vec::new();
+    if !missing_drop.is_empty() {
+        details.push(format!(
+            "{} must set securityContext.capabilities.drop=[\"ALL\"]",
+            describe_containers(&missing_drop)
+        ));
     }
-    if let Some((who, added)) = added(spec, &["NET_BIND_SERVICE"]) {
-        let (who, added) = (named(&who), quoted(added));
-        told.push(format!("{who} must not include {added} in securityContext.capabilities.add"));
+    if let Some((offenders, added)) = added(spec, &["NET_BIND_SERVICE"]) {
+        let (offenders, added) = (describe_containers(&offenders), quoted(added));
+        details.push(format!("{offenders} must not include {added} in securityContext.capabilities.add"));
     }
-    (!told.is_empty()).then(|| Violation::new("unrestricted capabilities", told.join("; ")))
+    (!details.is_empty()).then(|| Violation::new("unrestricted capabilities", details.join("; ")))
 }
 
 fn volumes(_: &Value, spec: &Value) -> Option<Violation> {
@@ -88,32 +106,36 @@ fn volumes(_: &Value, spec: &Value) -> Option<Violation> {
 
 fn non_root(_: &Value, spec: &Value) -> Option<Violation> {
     const REASON: &str = "runAsNonRoot != true";
-    let says = |context: &Value| context.get("runAsNonRoot").and_then(Value::as_bool);
-    if let Some(who) = setters(spec, |context| says(context) == Some(false)) {
-        return Some(Violation::new(REASON, format!("{who} must not set securityContext.runAsNonRoot=false")));
+    let run_as_non_root = |context: &Value| context.get("runAsNonRoot").and_then(Value::as_bool);
+    if let Some(offenders) = describe_contexts(spec, |context| run_as_non_root(context) == Some(false)) {
+        return Some(Violation::new(REASON, format!("{offenders} must not set securityContext.runAsNonRoot=false")));
     }
-    let silent = those(spec, |container| says(context(container)).is_none());
-    (says(context(spec)).is_none() && !silent.is_empty()).then(|| {
-        Violation::new(REASON, format!("pod or {} must set securityContext.runAsNonRoot=true", named(&silent)))
+    let unset = containers_where(spec, |container| run_as_non_root(context(container)).is_none());
+    (run_as_non_root(context(spec)).is_none() && !unset.is_empty()).then(|| {
+        Violation::new(
+            REASON,
+            format!("pod or {} must set securityContext.runAsNonRoot=true", describe_containers(&unset)),
+        )
     })
 }
 
 fn root(_: &Value, spec: &Value) -> Option<Violation> {
-    let who = setters(spec, |context| int(context, "runAsUser") == Some(0))?;
-    Some(Violation::new("runAsUser=0", format!("{who} must not set runAsUser=0")))
+    let offenders = describe_contexts(spec, |context| int(context, "runAsUser") == Some(0))?;
+    Some(Violation::new("runAsUser=0", format!("{offenders} must not set runAsUser=0")))
 }
 
-fn seccomp_demanded(metadata: &Value, spec: &Value) -> Option<Violation> {
+fn seccomp_required(metadata: &Value, spec: &Value) -> Option<Violation> {
     const FIELD: &str = "seccompProfile";
-    if let Some(wrong) = seccomp(metadata, spec) {
-        return Some(wrong);
+    if let Some(violation) = seccomp(metadata, spec) {
+        return Some(violation);
     }
-    let silent = those(spec, |container| profile(context(container), FIELD).is_none());
+    let unset = containers_where(spec, |container| profile(context(container), FIELD).is_none());
     let by_pod = profile(context(spec), FIELD).is_some_and(is_known_profile);
-    (!by_pod && !silent.is_empty()).then(|| {
-        let who = named(&silent);
-        let detail =
-            format!("pod or {who} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"");
+    (!by_pod && !unset.is_empty()).then(|| {
+        let offenders = describe_containers(&unset);
+        let detail = format!(
+            "pod or {offenders} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\""
+        );
         Violation::new(FIELD, detail)
     })
 }

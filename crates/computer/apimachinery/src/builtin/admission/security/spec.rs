@@ -1,16 +1,16 @@
-//! Where the Pod is in an object, and how what it does wrong is told.
+//! Helpers for inspecting Pod specs and formatting violations.
 
-use crate::builtin::template;
-use crate::builtin::value::{flag, list, text};
+use crate::builtin::common::value::{flag, list, text};
+use crate::builtin::groups::core::template;
 use crate::definition::GroupResource;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// What a Pod does against the standards.
+/// A failed Pod security check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Violation {
     pub(super) reason: String,
-    /// Where, and what instead.
+    /// The offending fields and the required values.
     pub(super) detail: String,
 }
 
@@ -20,28 +20,28 @@ impl Violation {
     }
 }
 
-/// The metadata and the spec of the Pods that an object is or makes.
-pub(super) fn pods_of<'a>(kind: &GroupResource, object: &'a Value) -> Option<(&'a Value, &'a Value)> {
-    let (_, template) = template::of_object(kind, object);
+/// Returns the metadata and spec of a Pod or of a workload's Pod template.
+pub(super) fn pod_parts<'a>(kind: &GroupResource, object: &'a Value) -> Option<(&'a Value, &'a Value)> {
+    let (_, template) = template::locate(kind, object);
     template.is_object().then(|| (&template["metadata"], &template["spec"]))
 }
 
-/// All containers of a Pod, in the order in which they are told of.
+/// Iterates over all containers in reporting order.
 pub(super) fn containers(spec: &Value) -> impl Iterator<Item = &Value> {
     ["initContainers", "containers", "ephemeralContainers"].iter().flat_map(|field| list(spec, field))
 }
 
-pub(super) fn context(of: &Value) -> &Value {
-    &of["securityContext"]
+pub(super) fn context(owner: &Value) -> &Value {
+    &owner["securityContext"]
 }
 
-/// Names of the containers that are so.
-pub(super) fn those<'a>(spec: &'a Value, is: impl Fn(&'a Value) -> bool) -> Vec<&'a str> {
-    containers(spec).filter(|container| is(container)).map(|container| text(container, "name")).collect()
+/// Returns the names of the containers that match a predicate.
+pub(super) fn containers_where<'a>(spec: &'a Value, predicate: impl Fn(&'a Value) -> bool) -> Vec<&'a str> {
+    containers(spec).filter(|container| predicate(container)).map(|container| text(container, "name")).collect()
 }
 
 /// `container "a"` or `containers "a", "b"`.
-pub(super) fn named(containers: &[&str]) -> String {
+pub(super) fn describe_containers(containers: &[&str]) -> String {
     format!("{} {}", plural("container", containers.len()), quoted(containers))
 }
 
@@ -49,23 +49,24 @@ pub(super) fn quoted(words: impl IntoIterator<Item = impl AsRef<str>>) -> String
     words.into_iter().map(|word| format!("\"{}\"", word.as_ref())).collect::<Vec<_>>().join(", ")
 }
 
-/// The word, for as many.
+/// Pluralizes `word` unless `count` is 1.
 pub(super) fn plural(word: &str, count: usize) -> String {
     if count == 1 { word.to_owned() } else { format!("{word}s") }
 }
 
-/// Who says something wrong, the Pod itself or containers: `pod and container "a"`. `None` when nobody.
-pub(super) fn setters(spec: &Value, is: impl Fn(&Value) -> bool) -> Option<String> {
-    let containers = those(spec, |container| is(context(container)));
-    let mut setters: Vec<String> = is(context(spec)).then(|| "pod".to_owned()).into_iter().collect();
+/// Describes the security contexts that match a predicate, such as `pod and container "a"`. Returns `None` if none
+/// match.
+pub(super) fn describe_contexts(spec: &Value, predicate: impl Fn(&Value) -> bool) -> Option<String> {
+    let containers = containers_where(spec, |container| predicate(context(container)));
+    let mut describe_contexts: Vec<String> = predicate(context(spec)).then(|| "pod".to_owned()).into_iter().collect();
     if !containers.is_empty() {
-        setters.push(named(&containers));
+        describe_contexts.push(describe_containers(&containers));
     }
-    (!setters.is_empty()).then(|| setters.join(" and "))
+    (!describe_contexts.is_empty()).then(|| describe_contexts.join(" and "))
 }
 
-/// What the Pod and its containers say in a field of their security contexts that may not be.
-pub(super) fn wrong_words<'a>(
+/// Collects the disallowed values of a field from all security contexts.
+pub(super) fn forbidden_values<'a>(
     spec: &'a Value,
     word: impl Fn(&'a Value) -> Option<&'a str>,
     allowed: impl Fn(&str) -> bool,
@@ -74,11 +75,11 @@ pub(super) fn wrong_words<'a>(
     contexts.filter_map(word).filter(|word| !allowed(word)).collect()
 }
 
-/// Whether a Pod is for Windows, where some controls mean nothing.
+/// Whether the Pod runs on Windows, where some checks do not apply.
 pub(super) fn is_for_windows(spec: &Value) -> bool {
     text(&spec["os"], "name") == "windows"
 }
 
-pub(super) fn says(context: &Value, field: &str) -> bool {
+pub(super) fn is_true(context: &Value, field: &str) -> bool {
     flag(context, field)
 }

@@ -4,20 +4,20 @@ fn request(signer: &str, usages: &[&str]) -> Value {
     json!({"spec": {"signerName": signer, "usages": usages}})
 }
 
-fn subject(name: &str, groups: &[&str], alternatives: Alternatives) -> Subject {
+fn subject(name: &str, groups: &[&str], alternatives: AltNameCounts) -> Subject {
     let organisations = groups.iter().map(|group| (*group).to_owned()).collect();
     Subject { common_name: name.into(), organisations, alternatives }
 }
 
 #[test]
-fn what_each_signer_signs() {
-    let none = Alternatives::default();
-    let served = Alternatives { dns: 1, ip: 1, ..none };
+fn enforces_signer_policies() {
+    let none = AltNameCounts::default();
+    let served = AltNameCounts { dns: 1, ip: 1, ..none };
     let node = |alternatives| subject("system:node:a", &["system:nodes"], alternatives);
     let (client, serving) =
         (["digital signature", "client auth"], ["digital signature", "key encipherment", "server auth"]);
     let jane = subject("jane", &["dev", "ops"], none);
-    // (signer, usages, subject, why not)
+    // (signer, usages, subject, expected error)
     let table: [(&str, &[&str], Subject, &str); 18] = [
         (CLIENT, &["client auth"], jane.clone(), ""),
         (CLIENT, &["client auth", "key encipherment", "digital signature"], subject("jane", &[], served), ""),
@@ -39,24 +39,24 @@ fn what_each_signer_signs() {
             "subject organization is not system:nodes",
         ),
         (NODE_CLIENT, &client, node(served), "DNS subjectAltNames are not allowed"),
-        (NODE_CLIENT, &client, node(Alternatives { ip: 1, ..none }), "IP subjectAltNames are not allowed"),
+        (NODE_CLIENT, &client, node(AltNameCounts { ip: 1, ..none }), "IP subjectAltNames are not allowed"),
         (NODE_CLIENT, &serving, node(none), "usages did not match [digital signature key encipherment client auth]"),
         (NODE_SERVING, &serving, node(served), ""),
         (NODE_SERVING, &["digital signature", "server auth"], node(served), ""),
         (NODE_SERVING, &serving, node(none), "DNS or IP subjectAltName is required"),
-        (NODE_SERVING, &serving, node(Alternatives { uri: 1, ..served }), "URI subjectAltNames are not allowed"),
-        (NODE_SERVING, &serving, node(Alternatives { email: 1, ..served }), "Email subjectAltNames are not allowed"),
+        (NODE_SERVING, &serving, node(AltNameCounts { uri: 1, ..served }), "URI subjectAltNames are not allowed"),
+        (NODE_SERVING, &serving, node(AltNameCounts { email: 1, ..served }), "Email subjectAltNames are not allowed"),
         (NODE_SERVING, &client, node(served), "usages did not match [digital signature key encipherment server auth]"),
     ];
-    for (signer, usages, subject, why) in table {
+    for (signer, usages, subject, message) in table {
         let checked = check(&request(signer, usages), &subject);
-        assert_eq!(checked.err().unwrap_or_default(), why, "{signer} {usages:?} {subject:?}");
+        assert_eq!(checked.err().unwrap_or_default(), message, "{signer} {usages:?} {subject:?}");
     }
 }
 
 #[test]
-fn nobody_becomes_an_administrator() {
-    let masters = subject("eve", &["dev", "system:masters"], Alternatives::default());
+fn rejects_client_certificates_for_system_masters() {
+    let masters = subject("eve", &["dev", "system:masters"], AltNameCounts::default());
     assert_eq!(
         check_subject(&request(CLIENT, &[]), &masters).unwrap_err(),
         "use of kubernetes.io/kube-apiserver-client signer with system:masters group is not allowed"
@@ -65,7 +65,7 @@ fn nobody_becomes_an_administrator() {
 }
 
 #[test]
-fn a_request_is_answered_once() {
+fn request_is_signed_only_once() {
     let approved = json!([{"type": "Approved", "status": "True"}]);
     let with = |signer: &str, status: Value| json!({"spec": {"signerName": signer}, "status": status});
     let table = [
@@ -82,30 +82,32 @@ fn a_request_is_answered_once() {
     fail(&mut failed, "because", "2026-01-01T00:00:00Z");
     assert!(!is_due(&failed));
     assert_eq!(failed["status"]["conditions"][1]["message"], "because");
-    let mut answered = with(CLIENT, json!({"conditions": approved}));
-    answer(&mut answered, "x");
-    assert!(!is_due(&answered));
+    let mut issued = with(CLIENT, json!({"conditions": approved}));
+    set_certificate(&mut issued, "x");
+    assert!(!is_due(&issued));
 }
 
 #[test]
-fn lifetimes() {
+fn clamps_lifetime() {
     const DAY: Duration = Duration::from_secs(86_400);
-    let asking = |seconds: i64| json!({"spec": {"expirationSeconds": seconds}});
-    for (request, seconds) in [(json!({}), 86_400), (asking(3600), 3600), (asking(1), 600), (asking(1 << 40), 86_400)] {
+    let requesting = |seconds: i64| json!({"spec": {"expirationSeconds": seconds}});
+    for (request, seconds) in
+        [(json!({}), 86_400), (requesting(3600), 3600), (requesting(1), 600), (requesting(1 << 40), 86_400)]
+    {
         assert_eq!(lifetime(&request, DAY), Duration::from_secs(seconds), "{request}");
     }
 }
 
 #[test]
-fn requests_are_kept_while_somebody_needs_them() {
+fn retention_depends_on_request_state() {
     let decided = |type_: &str, certificate: &str| json!({"status": {"conditions": [{"type": type_}], "certificate": certificate}});
     let table = [
-        (json!({}), Some(23 * KEPT)),
+        (json!({}), Some(23 * RETENTION)),
         (decided("Denied", ""), Some(Duration::ZERO)),
         (decided("Approved", "x"), Some(Duration::ZERO)),
         (decided("Approved", ""), None),
     ];
-    for (request, longer) in table {
-        assert_eq!(kept_longer(&request), longer, "{request}");
+    for (request, expected) in table {
+        assert_eq!(extra_retention(&request), expected, "{request}");
     }
 }

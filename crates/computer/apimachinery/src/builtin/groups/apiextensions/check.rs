@@ -1,0 +1,304 @@
+//! Validates CRDs.
+//!
+//! The rules and messages match k8s.io/apiextensions-apiserver.
+
+use super::{is_established, structural};
+use crate::builtin::common::errors::{Errors, IMMUTABLE};
+use crate::builtin::common::value::{flag, is_empty, is_set, list, text};
+use crate::builtin::groups::admissionregistration::webhooks::{client, review_versions};
+use crate::schema::Schema;
+use crate::status::FieldError;
+use crate::table::JsonPath;
+use crate::validation::{dns1035_label, dns1123_subdomain};
+use serde_json::Value;
+use std::collections::HashSet;
+
+const APPROVED: &str = "api-approved.kubernetes.io";
+const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
+const SELECTABLE: [&str; 3] = ["boolean", "integer", "string"];
+/// Maximum selectable fields per version.
+const MAX_SELECTABLE: usize = 8;
+/// Maximum length of `deprecationWarning`, in characters.
+const MAX_WARNING: usize = 256;
+
+pub(super) fn check(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    let mut errors = Errors::default();
+    let (metadata, spec) = (&new["metadata"], &new["spec"]);
+    let (group, plural) = (text(spec, "group"), text(&spec["names"], "plural"));
+    if text(metadata, "name") != format!("{plural}.{group}") {
+        errors.invalid("metadata.name", text(metadata, "name"), "must be spec.names.plural+\".\"+spec.group");
+    }
+    check_group(&mut errors, metadata, group);
+    match text(spec, "scope") {
+        "" => errors.required("spec.scope", ""),
+        "Cluster" | "Namespaced" => {}
+        other => errors.unsupported("spec.scope", other, &["Cluster", "Namespaced"]),
+    }
+    check_names(&mut errors, &spec["names"]);
+    let mut new_errors = version_errors(spec);
+    if let Some(old) = old.filter(|_| !new_errors.is_empty()) {
+        // Ratcheting: ignore errors that the stored CRD already has.
+        let before = version_errors(&old["spec"]);
+        new_errors.retain(|error| !before.contains(error));
+    }
+    errors.extend(new_errors);
+    if let Some(old) = old {
+        check_update(&mut errors, new, old);
+    }
+    check_stored(&mut errors, new);
+    errors.finish()
+}
+
+/// Validates `spec.versions` and `spec.conversion`.
+fn version_errors(spec: &Value) -> Vec<FieldError> {
+    let mut errors = Errors::default();
+    check_versions(&mut errors, spec);
+    check_conversion(&mut errors, &spec["conversion"]);
+    errors.finish()
+}
+
+fn check_group(errors: &mut Errors, metadata: &Value, group: &str) {
+    if group.is_empty() {
+        return errors.required("spec.group", "");
+    }
+    errors.each_invalid("spec.group", group, dns1123_subdomain(group));
+    if !group.contains('.') {
+        errors.invalid("spec.group", group, "should be a domain with at least one dot");
+    }
+    let protected = ["k8s.io", "kubernetes.io"].iter().any(|domain| group.ends_with(&format!(".{domain}")));
+    if protected && text(&metadata["annotations"], APPROVED).is_empty() {
+        errors.required(
+            &format!("metadata.annotations[{APPROVED}]"),
+            "protected groups must have approval annotation \"api-approved.kubernetes.io\", see \
+             https://github.com/kubernetes/enhancements/pull/1111",
+        );
+    }
+}
+
+fn check_names(errors: &mut Errors, names: &Value) {
+    for field in ["plural", "singular"] {
+        let (path, name) = (format!("spec.names.{field}"), text(names, field));
+        if name.is_empty() && field == "plural" {
+            errors.required(&path, "");
+        } else if !name.is_empty() {
+            errors.each_invalid(&path, name, dns1035_label(name));
+        }
+    }
+    for field in ["kind", "listKind"] {
+        let (path, name) = (format!("spec.names.{field}"), text(names, field));
+        if name.is_empty() {
+            errors.required(&path, "");
+        }
+        for message in dns1035_label(&name.to_lowercase()) {
+            errors.invalid(&path, name, format!("may have mixed case, but should otherwise match: {message}"));
+        }
+    }
+    if !is_empty(names, "kind") && text(names, "kind") == text(names, "listKind") {
+        errors.invalid("spec.names.listKind", text(names, "listKind"), "kind and listKind may not be the same");
+    }
+    for field in ["shortNames", "categories"] {
+        for (index, name) in list(names, field).iter().enumerate() {
+            let name = name.as_str().unwrap_or_default();
+            errors.each_invalid(&format!("spec.names.{field}[{index}]"), name, dns1035_label(name));
+        }
+    }
+}
+
+fn check_versions(errors: &mut Errors, spec: &Value) {
+    let versions = list(spec, "versions");
+    let mut names = HashSet::new();
+    for (index, version) in versions.iter().enumerate() {
+        let (path, name) = (format!("spec.versions[{index}]"), text(version, "name"));
+        errors.each_invalid(&format!("{path}.name"), name, dns1035_label(name));
+        if !names.insert(name) {
+            errors.invalid("spec.versions", name, "must contain unique version names");
+        }
+        let schema = &version["schema"]["openAPIV3Schema"];
+        let schema_path = format!("{path}.schema.openAPIV3Schema");
+        if schema.is_object() {
+            structural::check(errors, schema, &schema_path);
+        } else {
+            errors.required(&schema_path, "schemas are required");
+        }
+        check_scale(errors, &version["subresources"]["scale"], &format!("{path}.subresources.scale"));
+        for (column_index, column) in list(version, "additionalPrinterColumns").iter().enumerate() {
+            check_column(errors, column, &format!("{path}.additionalPrinterColumns[{column_index}]"));
+        }
+        check_selectable(errors, schema, list(version, "selectableFields"), &format!("{path}.selectableFields"));
+        check_deprecation(errors, version, &format!("{path}.deprecationWarning"));
+    }
+    if versions.iter().filter(|version| version["storage"] == true).count() != 1 {
+        let names: Vec<&str> = versions.iter().map(|version| text(version, "name")).collect();
+        errors.invalid("spec.versions", names, "must have exactly one version marked as storage version");
+    }
+    if spec["preserveUnknownFields"] == true {
+        errors.invalid(
+            "spec.preserveUnknownFields",
+            true,
+            "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in \
+             spec.versions[*].schema instead",
+        );
+    }
+}
+
+/// Selectable fields must be strings, integers or booleans.
+fn check_selectable(errors: &mut Errors, schema: &Value, fields: &[Value], path: &str) {
+    if fields.is_empty() {
+        return;
+    }
+    if fields.len() > MAX_SELECTABLE {
+        errors.too_many(path, fields.len(), MAX_SELECTABLE);
+    }
+    let (schema, mut seen) = (Schema::from_props(schema), HashSet::new());
+    for (index, field) in fields.iter().enumerate() {
+        let (at, field) = (format!("{path}[{index}].jsonPath"), text(field, "jsonPath"));
+        let is_selectable = |found: &Schema| !found.int_or_string && SELECTABLE.contains(&found.type_.as_str());
+        let message = match schema.at(field) {
+            _ if field.is_empty() => {
+                errors.required(&at, "");
+                continue;
+            }
+            _ if field.contains('[') => "is an invalid path: array notation is not allowed".to_owned(),
+            _ if !field.starts_with('.') => {
+                let first = field.split('.').next().unwrap_or_default();
+                format!("is an invalid path: expected [ or . but got: {first}")
+            }
+            _ if field.ends_with('.') => "is an invalid path: unexpected end of JSON path".to_owned(),
+            None => "is an invalid path: does not refer to a valid field".to_owned(),
+            Some(_) if field.starts_with(".metadata.") => "must not point to fields in metadata".to_owned(),
+            Some(found) if !is_selectable(found) => {
+                "must point to a field of type string, boolean or integer. Enum string \
+                                              fields and strings with formats are allowed."
+                    .to_owned()
+            }
+            Some(_) if !seen.insert(field) => {
+                errors.duplicate(&at, field);
+                continue;
+            }
+            Some(_) => continue,
+        };
+        errors.invalid(&at, field, message);
+    }
+}
+
+fn check_deprecation(errors: &mut Errors, version: &Value, path: &str) {
+    let Some(warning) = version["deprecationWarning"].as_str() else { return };
+    if !flag(version, "deprecated") {
+        errors.invalid(path, warning, "can only be set for deprecated versions");
+    }
+    if warning.is_empty() {
+        errors.invalid(path, warning, "must not be an empty string");
+    }
+    if warning.chars().count() > MAX_WARNING {
+        errors.invalid(path, warning, format!("must be <= {MAX_WARNING} characters long"));
+    }
+    if let Some(at) = warning.find(char::is_control) {
+        let message = "must only contain printable UTF-8 characters; non-printable character found at index";
+        errors.invalid(path, warning, format!("{message} {at}"));
+    }
+}
+
+fn check_scale(errors: &mut Errors, scale: &Value, path: &str) {
+    if !scale.is_object() {
+        return;
+    }
+    for (field, allowed, required) in [
+        ("specReplicasPath", &[".spec."][..], true),
+        ("statusReplicasPath", &[".status."], true),
+        ("labelSelectorPath", &[".spec.", ".status."], false),
+    ] {
+        let (path, value) = (format!("{path}.{field}"), text(scale, field));
+        if value.is_empty() {
+            if required {
+                errors.required(&path, "");
+            }
+            continue;
+        }
+        if value.contains(['[', '*']) || JsonPath::parse(value).is_err() {
+            errors.invalid(&path, value, "should be a simple json path without array notation");
+        } else if !allowed.iter().any(|prefix| value.starts_with(prefix)) {
+            let names: Vec<&str> = allowed.iter().map(|prefix| prefix.trim_end_matches('.')).collect();
+            errors.invalid(&path, value, format!("should be a json path under {}", names.join(" or ")));
+        }
+    }
+}
+
+fn check_column(errors: &mut Errors, column: &Value, path: &str) {
+    if is_empty(column, "name") {
+        errors.required(&format!("{path}.name"), "");
+    }
+    match text(column, "type") {
+        "" => errors.required(&format!("{path}.type"), &format!("must be one of {}", COLUMN_TYPES.join(","))),
+        known if COLUMN_TYPES.contains(&known) => {}
+        other => errors.invalid(&format!("{path}.type"), other, format!("must be one of {}", COLUMN_TYPES.join(","))),
+    }
+    check_path(errors, text(column, "jsonPath"), &format!("{path}.jsonPath"));
+}
+
+fn check_path(errors: &mut Errors, path: &str, field: &str) {
+    if path.is_empty() {
+        errors.required(field, "");
+    } else if !path.starts_with('.') {
+        errors.invalid(field, path, "must be a simple json path starting with .");
+    } else if JsonPath::parse(path).is_err() {
+        errors.invalid(field, path, "is an invalid path");
+    }
+}
+
+fn check_conversion(errors: &mut Errors, conversion: &Value) {
+    let path = "spec.conversion";
+    match text(conversion, "strategy") {
+        "" => errors.required(&format!("{path}.strategy"), ""),
+        "None" => {
+            if is_set(conversion, "webhook") {
+                errors.forbidden(&format!("{path}.webhook"), "should not be set when strategy is not set to Webhook");
+            }
+        }
+        "Webhook" => {
+            let webhook = &conversion["webhook"];
+            let (config, versions) = (&webhook["clientConfig"], list(webhook, "conversionReviewVersions"));
+            if config.is_object() {
+                client(errors, config, &format!("{path}.webhook.clientConfig"));
+            } else {
+                errors.required(&format!("{path}.webhook.clientConfig"), "required when strategy is set to Webhook");
+            }
+            review_versions(errors, versions, &format!("{path}.webhook.conversionReviewVersions"));
+        }
+        other => errors.unsupported(&format!("{path}.strategy"), other, &["None", "Webhook"]),
+    }
+}
+
+fn check_update(errors: &mut Errors, new: &Value, old: &Value) {
+    let (after, before) = (&new["spec"], &old["spec"]);
+    for (path, updated, previous) in [
+        ("spec.group", text(after, "group"), text(before, "group")),
+        ("spec.names.plural", text(&after["names"], "plural"), text(&before["names"], "plural")),
+    ] {
+        if updated != previous {
+            errors.invalid(path, updated, IMMUTABLE);
+        }
+    }
+    if is_established(old) {
+        errors.immutable("spec.scope", after, before, "scope");
+        errors.immutable("spec.names.kind", &after["names"], &before["names"], "kind");
+    }
+}
+
+/// Every stored version must remain in the spec, or its objects would become unreadable.
+fn check_stored(errors: &mut Errors, new: &Value) {
+    let versions = list(&new["spec"], "versions");
+    for (index, stored) in list(&new["status"], "storedVersions").iter().enumerate() {
+        let name = stored.as_str().unwrap_or_default();
+        if !versions.iter().any(|version| text(version, "name") == name) {
+            errors.invalid(
+                &format!("status.storedVersions[{index}]"),
+                name,
+                format!(
+                    "missing from spec.versions; {name} was previously a storage version, and must remain in \
+                     spec.versions until a storage migration ensures no data remains persisted in {name} and removes \
+                     {name} from status.storedVersions"
+                ),
+            );
+        }
+    }
+}

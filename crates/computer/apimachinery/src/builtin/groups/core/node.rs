@@ -1,0 +1,111 @@
+//! Defaults and validation for Node.
+
+use crate::builtin::common::errors::Errors;
+use crate::builtin::common::names::is_ip;
+use crate::builtin::common::quantities::{amounts, validate_quantity};
+use crate::builtin::common::value::{default, existing, is_empty, list, same, set, text};
+use crate::builtin::groups::core::pod::defaults::canonical_quantities;
+use crate::builtin::groups::networking::addresses::{INVALID_CIDR, parse_cidr};
+use crate::definition::Rules;
+use crate::status::FieldError;
+use crate::validation::{label_value, qualified_name};
+use serde_json::{Value, json};
+
+pub(crate) const NODE: Rules =
+    Rules { default: Some(default_node), prepare: Some(prepare_node), validate: Some(validate_node) };
+
+/// `status.nodeInfo` fields that are serialized even when empty.
+const NODE_INFO: [&str; 10] = [
+    "architecture",
+    "bootID",
+    "containerRuntimeVersion",
+    "kernelVersion",
+    "kubeProxyVersion",
+    "kubeletVersion",
+    "machineID",
+    "operatingSystem",
+    "osImage",
+    "systemUUID",
+];
+
+fn default_node(node: &mut Value) {
+    if let Some(status) = existing(node, "status") {
+        if let Some(info) = existing(status, "nodeInfo") {
+            NODE_INFO.into_iter().for_each(|field| default(info, field, ""));
+        }
+        canonical_quantities(status, "capacity");
+        canonical_quantities(status, "allocatable");
+        if is_empty(status, "allocatable") && !is_empty(status, "capacity") {
+            let capacity = status["capacity"].clone();
+            set(status, "allocatable", capacity);
+        }
+    }
+    if let Some(spec) = existing(node, "spec") {
+        let cidr = text(spec, "podCIDR").to_owned();
+        if !cidr.is_empty() && is_empty(spec, "podCIDRs") {
+            set(spec, "podCIDRs", json!([cidr]));
+        }
+    }
+}
+
+/// Keeps the status on create, because the kubelet registers a Node with it.
+fn prepare_node(new: &mut Value, _: Option<&Value>) {
+    default(new, "spec", json!({}));
+    default(new, "status", json!({}));
+}
+
+fn validate_node(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    let mut errors = Errors::default();
+    let spec = &new["spec"];
+    let mut seen = std::collections::HashSet::new();
+    for (i, taint) in list(spec, "taints").iter().enumerate() {
+        let path = format!("spec.taints[{i}]");
+        let (key, effect) = (text(taint, "key"), text(taint, "effect"));
+        errors.each_invalid(&format!("{path}.key"), key, qualified_name(key));
+        let value = text(taint, "value");
+        errors.each_invalid(&format!("{path}.value"), value, label_value(value));
+        if effect.is_empty() {
+            errors.required(&format!("{path}.effect"), "");
+        }
+        if !seen.insert((key, effect)) {
+            errors.duplicate(&path, taint.clone());
+        }
+    }
+    for (i, address) in list(&new["status"], "addresses").iter().enumerate() {
+        let (type_, value) = (text(address, "type"), text(address, "address"));
+        if matches!(type_, "InternalIP" | "ExternalIP") && !is_ip(value) {
+            let detail = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
+            errors.invalid(&format!("status.addresses[{i}].address"), value, detail);
+        }
+    }
+    validate_pod_cidrs(&mut errors, spec);
+    for field in ["capacity", "allocatable"] {
+        for (name, amount) in amounts(&new["status"], field) {
+            validate_quantity(&mut errors, &format!("status.{field}.{name}"), name, amount);
+        }
+    }
+    if let Some(before) = old.map(|old| &old["spec"]) {
+        if !is_empty(before, "podCIDRs") && !same(before, spec, "podCIDRs") {
+            errors.forbidden("spec.podCIDRs", "node updates may not change podCIDR except from \"\" to valid");
+        }
+        if !is_empty(before, "providerID") && !same(before, spec, "providerID") {
+            errors.forbidden("spec.providerID", "node updates may not change providerID except from \"\" to valid");
+        }
+    }
+    errors.finish()
+}
+
+/// A Node has at most one Pod CIDR per IP family.
+fn validate_pod_cidrs(errors: &mut Errors, spec: &Value) {
+    let given = list(spec, "podCIDRs");
+    let mut families = std::collections::HashSet::new();
+    for (i, text) in given.iter().filter_map(Value::as_str).enumerate() {
+        match parse_cidr(text) {
+            Some((address, _)) => _ = families.insert(address.is_ipv4()),
+            None => errors.invalid(&format!("spec.podCIDRs[{i}]"), text, INVALID_CIDR),
+        }
+    }
+    if given.len() > 1 && families.len() < given.len() {
+        errors.invalid("spec.podCIDRs", given.to_vec(), "may specify no more than one CIDR for each IP family");
+    }
+}
