@@ -1,16 +1,16 @@
-//! Ranges of sizes and costs, for what is known of an expression before it runs.
+//! Interval arithmetic for static size and cost estimates.
 
-/// At least `min`, at most `max`. What is unknown ends at `u64::MAX`, and sums and products stop there.
+/// An inclusive range. Arithmetic saturates at `u64::MAX`, which means unbounded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// The least.
+    /// Lower bound.
     pub min: u64,
-    /// The most.
+    /// Upper bound.
     pub max: u64,
 }
 
 impl Bounds {
-    /// Anything.
+    /// The unbounded range.
     pub const UNKNOWN: Self = Self { min: 0, max: u64::MAX };
     pub(crate) const ONE: Self = Self::exactly(1);
 
@@ -32,13 +32,13 @@ impl Bounds {
         self.with(other, u64::saturating_mul)
     }
 
-    /// Times a factor, rounded up.
+    /// Multiplies by `factor`, rounding up.
     #[must_use]
     pub(crate) fn scaled(self, factor: f64) -> Self {
         Self { min: scale(self.min, factor), max: scale(self.max, factor) }
     }
 
-    /// What covers both.
+    /// Returns the smallest range that contains both.
     #[must_use]
     pub(crate) fn or(self, other: Self) -> Self {
         Self { min: self.min.min(other.min), max: self.max.max(other.max) }

@@ -1,29 +1,29 @@
-//! What evaluations may cost. A unit is about one simple operation.
+//! Runtime cost limits. One cost unit is roughly one simple operation.
 
 use crate::error::Error;
-use crate::library::pattern::Patterns;
+use crate::library::pattern::PatternCache;
 
-/// What one evaluation may cost, as upstream.
-const PER_EVALUATION: u64 = 1_000_000;
-/// How deep values may nest that are compared or converted, which recurses.
+/// Maximum cost of one evaluation, as upstream.
+const MAX_EVALUATION_COST: u64 = 1_000_000;
+/// Maximum recursion depth when comparing or converting values.
 const MAX_DEPTH: usize = 100;
 
-/// Units that a number of evaluations may use together. One evaluation uses at most 1,000,000.
+/// A cost budget shared by several evaluations. Each evaluation is also limited to 1,000,000 units.
 #[derive(Clone, Debug)]
 pub struct Budget {
     left: u64,
-    /// What the running evaluation may still use.
+    /// Units left for the current evaluation.
     current: u64,
     depth: usize,
-    /// Regular expressions that need not be compiled again.
-    pub(crate) patterns: Patterns,
+    /// Recently compiled regular expressions.
+    pub(crate) patterns: PatternCache,
 }
 
 impl Budget {
     /// A budget of `units` for all evaluations that share it.
     #[must_use]
     pub fn new(units: u64) -> Self {
-        Self { left: units, current: units.min(PER_EVALUATION), depth: 0, patterns: Patterns::default() }
+        Self { left: units, current: units.min(MAX_EVALUATION_COST), depth: 0, patterns: PatternCache::default() }
     }
 
     /// The units that are left.
@@ -32,29 +32,29 @@ impl Budget {
         self.left
     }
 
-    /// Takes `units`, which everybody does before the work.
+    /// Deducts `units`. Callers must charge before doing the work.
     pub(crate) fn charge(&mut self, units: u64) -> Result<(), Error> {
         let enough = units <= self.current;
-        let taken = units.min(self.current);
-        self.current -= taken;
-        self.left = self.left.saturating_sub(taken);
+        let charged = units.min(self.current);
+        self.current -= charged;
+        self.left = self.left.saturating_sub(charged);
         if enough { Ok(()) } else { Err(Error::CostLimit) }
     }
 
-    /// Takes a unit for every ten bytes that are read or written.
+    /// Charges one unit per ten bytes read or written.
     pub(crate) fn traverse(&mut self, bytes: usize) -> Result<(), Error> {
         self.charge(bytes as u64 / 10)
     }
 
-    /// Runs an evaluation, which may happen inside another one.
+    /// Runs an evaluation with its own per-evaluation limit. Calls can nest.
     pub(crate) fn evaluation<T>(&mut self, run: impl FnOnce(&mut Self) -> T) -> T {
-        let outer = std::mem::replace(&mut self.current, self.left.min(PER_EVALUATION));
+        let outer = std::mem::replace(&mut self.current, self.left.min(MAX_EVALUATION_COST));
         let result = run(self);
         self.current = outer.min(self.left);
         result
     }
 
-    /// Goes one level deeper into a value.
+    /// Runs `run` one nesting level deeper, or fails at the depth limit.
     pub(crate) fn nested<T>(&mut self, run: impl FnOnce(&mut Self) -> Result<T, Error>) -> Result<T, Error> {
         if self.depth >= MAX_DEPTH {
             return Err(Error::new("value is nested too deeply"));
@@ -69,6 +69,6 @@ impl Budget {
 /// Enough for one evaluation.
 impl Default for Budget {
     fn default() -> Self {
-        Self::new(PER_EVALUATION)
+        Self::new(MAX_EVALUATION_COST)
     }
 }

@@ -1,8 +1,8 @@
-//! Gives every expression a type and a cost, and resolves its names.
+//! The type checker: resolves names, infers types and estimates cost.
 
 mod call;
+mod constructors;
 mod fold;
-mod make;
 mod select;
 #[cfg(test)]
 mod tests;
@@ -15,10 +15,10 @@ use crate::syntax::{Expr, Kind, Literal};
 use crate::types::{Opaque, Type, join};
 use crate::value::{Text, Value};
 
-/// Mistakes that are told; more help nobody.
+/// Maximum issues reported per expression.
 const MAX_ISSUES: usize = 20;
 
-/// Types that an expression may name, beside those of Kubernetes.
+/// Standard type names that can be used as values.
 const TYPES: [&str; 13] = [
     "bool",
     "int",
@@ -46,7 +46,7 @@ pub(crate) struct Typed {
 }
 
 impl Typed {
-    /// The number that it is, if it is a literal.
+    /// Returns the value of a non-negative integer literal.
     pub(crate) fn count(&self) -> Option<u64> {
         match &self.node {
             Node::Literal(Value::Int(value)) => u64::try_from(*value).ok(),
@@ -59,7 +59,7 @@ impl Typed {
 ///
 /// # Errors
 ///
-/// Every mistake that was found.
+/// Returns all type errors, up to `MAX_ISSUES`.
 pub(crate) fn check(environment: &Environment, source: &str, expr: &Expr) -> Result<Program, Vec<Issue>> {
     let mut checker =
         Checker { environment, source, issues: Vec::new(), locals: Vec::new(), variables: Vec::new(), mixed: false };
@@ -74,11 +74,11 @@ struct Checker<'a> {
     environment: &'a Environment,
     source: &'a str,
     issues: Vec<Issue>,
-    /// The variables of the macros around, the innermost last.
+    /// Variables of the enclosing macros, innermost last.
     locals: Vec<(String, Type)>,
-    /// The variables of the environment that were read.
+    /// The environment variables that the expression references.
     variables: Vec<String>,
-    /// Whether literals may have parts of several types, as the arguments of `format` have.
+    /// Whether heterogeneous list and map literals are allowed, as in the arguments of `format`.
     mixed: bool,
 }
 
@@ -116,7 +116,7 @@ impl Checker<'_> {
         }
     }
 
-    /// Notes a mistake. What stands there counts as dyn, so that it is told once.
+    /// Records an issue and returns a `dyn` placeholder to avoid cascading errors.
     fn issue(&mut self, at: usize, message: String) -> Typed {
         if self.issues.len() < MAX_ISSUES {
             self.issues.push(Issue::new(self.source, at, message));
@@ -135,7 +135,7 @@ impl Checker<'_> {
         }
     }
 
-    /// What a name stands for, which may have dots in it: a variable or a type.
+    /// Resolves a possibly dotted name to a variable or a type.
     fn resolve(&mut self, name: &str) -> Option<Typed> {
         if let Some(slot) = self.locals.iter().rposition(|(local, _)| local == name) {
             let type_ = self.locals[slot].1.clone();
@@ -143,8 +143,8 @@ impl Checker<'_> {
         }
         let name = name.strip_prefix('.').unwrap_or(name);
         if let Some(type_) = self.environment.type_of(name) {
-            let known = self.variables.iter().position(|variable| variable == name);
-            let slot = known.unwrap_or_else(|| {
+            let existing = self.variables.iter().position(|variable| variable == name);
+            let slot = existing.unwrap_or_else(|| {
                 self.variables.push(name.to_owned());
                 self.variables.len() - 1
             });
@@ -158,18 +158,18 @@ impl Checker<'_> {
 
     fn logical(&mut self, at: usize, name: &str, node: fn(Vec<Node>) -> Node, terms: &[Expr]) -> Typed {
         let mut terms: Vec<Typed> = terms.iter().map(|term| self.check(term)).collect();
-        if let Some(wrong) = terms.iter().position(|term| join(&term.type_, &Type::BOOL).is_none()) {
-            // Told as of two terms, which is what the operator takes.
-            terms.swap(wrong.min(1), wrong);
+        if let Some(invalid) = terms.iter().position(|term| join(&term.type_, &Type::BOOL).is_none()) {
+            // Report two operands, since the operator is binary.
+            terms.swap(invalid.min(1), invalid);
             return self.no_overload(at, name, false, &terms[..2]);
         }
-        // The first term may decide.
-        let least = terms.first().map_or(0, |term| term.cost.min);
+        // With short-circuiting, only the first term is certain to run.
+        let min_cost = terms.first().map_or(0, |term| term.cost.min);
         let cost = terms.iter().fold(Bounds::exactly(0), |cost, term| cost.plus(term.cost));
         Typed {
             node: node(terms.into_iter().map(|term| term.node).collect()),
             type_: Type::BOOL,
-            cost: Bounds { min: least, ..cost },
+            cost: Bounds { min: min_cost, ..cost },
         }
     }
 

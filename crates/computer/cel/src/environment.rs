@@ -1,4 +1,4 @@
-//! What expressions may refer to.
+//! Declarations against which expressions are compiled.
 
 use crate::check;
 use crate::issue::Issue;
@@ -7,7 +7,7 @@ use crate::syntax;
 use crate::types::Type;
 use std::collections::BTreeMap;
 
-/// The variables that an expression may read and the objects that it may make.
+/// The variables and object types available to an expression.
 #[derive(Clone, Debug, Default)]
 pub struct Environment {
     variables: BTreeMap<String, Type>,
@@ -21,16 +21,15 @@ impl Environment {
         Self::default()
     }
 
-    /// Declares a variable. Its name may have dots: `variables.x` is found before the field `x` of
-    /// `variables` is.
+    /// Declares a variable. A dotted name such as `variables.x` takes precedence over the field `x` of `variables`.
     #[must_use]
     pub fn variable(mut self, name: &str, type_: Type) -> Self {
         self.variables.insert(name.to_owned(), type_);
         self
     }
 
-    /// Declares an object type that expressions may make: `Object{spec: Object.spec{replicas: 3}}`. The
-    /// types of its fields go by their path, in which lists do not count.
+    /// Declares a type for object literals such as `Object{spec: Object.spec{replicas: 3}}`. Nested types are named by
+    /// their field path, without list indices.
     #[must_use]
     pub fn object(mut self, name: &str, type_: Type) -> Self {
         self.objects.insert(name.to_owned(), type_);
@@ -41,7 +40,7 @@ impl Environment {
     ///
     /// # Errors
     ///
-    /// Every mistake that was found.
+    /// Returns the syntax or type errors.
     pub fn compile(&self, source: &str) -> Result<Program, Vec<Issue>> {
         check::check(self, source, &syntax::parse(source)?)
     }
@@ -50,12 +49,12 @@ impl Environment {
         self.variables.get(variable)
     }
 
-    /// The object type that is called `name`.
+    /// Resolves a dotted object type name.
     pub(crate) fn object_type(&self, name: &str) -> Option<Type> {
         let mut parts = name.split('.');
         let mut type_ = self.objects.get(parts.next()?)?.clone();
         for part in parts {
-            type_ = type_.fields()?.made(&crate::unescape(part)?)?.inmost().clone();
+            type_ = type_.fields()?.made(&crate::unescape(part)?)?.innermost().clone();
         }
         type_.fields().is_some().then_some(type_)
     }

@@ -1,27 +1,27 @@
-//! Why an expression gave no value.
+//! Evaluation errors.
 
-/// What went wrong when an expression ran.
+/// An error from evaluating a program.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The budget is used up. Nothing in an expression can catch this.
+    /// The cost budget is exhausted. Expressions cannot absorb this error.
     #[error("operation cancelled: actual cost limit exceeded")]
     CostLimit,
-    /// A function was called with values that it does not take.
+    /// No overload accepts the runtime argument types.
     #[error("no such overload")]
     NoSuchOverload,
-    /// Anything else, in the words of the reference implementation.
+    /// Any other error, with cel-go's message.
     #[error("{0}")]
     Failed(Box<str>),
 }
 
 impl Error {
-    /// An error that says `message`.
+    /// Creates an [`Error::Failed`].
     #[must_use]
     pub fn new(message: impl Into<Box<str>>) -> Self {
         Self::Failed(message.into())
     }
 
-    /// Whether `||`, `&&`, `all` and `exists` may go on after it.
+    /// Whether `||`, `&&`, `all` and `exists` ignore this error if another operand determines the result.
     pub(crate) fn is_absorbable(&self) -> bool {
         *self != Self::CostLimit
     }

@@ -1,4 +1,4 @@
-//! Runs programs over values.
+//! The tree-walking interpreter.
 
 mod fold;
 #[cfg(test)]
@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 /// The values of the variables of an environment.
 pub trait Variables<'v> {
-    /// The value of the variable `name`; None when it has none. Asked once in an evaluation, and only
-    /// when the variable is read, so that it may be worked out here. What that costs comes from `budget`.
+    /// Returns the value of a variable, or `None` if it is unbound. Called on first use in each evaluation, so the
+    /// value can be computed lazily and charged to `budget`.
     fn value_of(&self, name: &str, budget: &mut Budget) -> Option<Result<Value<'v>, Error>>;
 }
 
@@ -44,9 +44,9 @@ pub(crate) struct Evaluator<'a, 'v> {
     names: &'a [String],
     variables: &'a dyn Variables<'v>,
     budget: &'a mut Budget,
-    /// The variables that were read, by slot.
+    /// Cached variable values, by slot.
     globals: Vec<Option<Value<'v>>>,
-    /// The variables of the macros around, the innermost last.
+    /// Variables of the enclosing macros, innermost last.
     locals: Vec<Value<'v>>,
 }
 
@@ -55,11 +55,11 @@ impl<'a, 'v> Evaluator<'a, 'v> {
         Self { names, variables, budget, globals: vec![None; names.len()], locals: Vec::new() }
     }
 
-    /// Recurses as deep as the source nests, which the parser bounds.
+    /// Evaluates a node. The parser's nesting limit bounds the recursion.
     pub(crate) fn evaluate(&mut self, node: &Node) -> Evaluated<'v> {
         match node {
             Node::Literal(value) => Ok(value.clone()),
-            Node::Prepared { value, cost } => {
+            Node::Constant { value, cost } => {
                 self.budget.charge(*cost)?;
                 Ok(value.clone())
             }
@@ -113,8 +113,8 @@ impl<'a, 'v> Evaluator<'a, 'v> {
         let name = self.names.get(slot).map(String::as_str).unwrap_or_default();
         let value = self.variables.value_of(name, self.budget);
         let value = value.ok_or_else(|| Error::new(format!("no such attribute(s): {name}")))??;
-        if let Some(known) = self.globals.get_mut(slot) {
-            *known = Some(value.clone());
+        if let Some(cached) = self.globals.get_mut(slot) {
+            *cached = Some(value.clone());
         }
         Ok(value)
     }
@@ -141,8 +141,7 @@ impl<'a, 'v> Evaluator<'a, 'v> {
         }
     }
 
-    /// Calls the first function that takes the arguments. There is more than one when a type was not
-    /// known before.
+    /// Calls the first overload that accepts the arguments. There are several candidates if an argument is `dyn`.
     fn run(&mut self, functions: &[&'static Function], arguments: &[Value<'v>]) -> Evaluated<'v> {
         let mut result = Err(Error::NoSuchOverload);
         for function in functions {
@@ -155,19 +154,19 @@ impl<'a, 'v> Evaluator<'a, 'v> {
         result
     }
 
-    /// `||` when `decides` is true, else `&&`. An error counts only when no term decides.
-    fn logical(&mut self, terms: &[Node], decides: bool) -> Evaluated<'v> {
+    /// Evaluates `||` if `short_circuit_on` is true and `&&` otherwise. Errors propagate only if no term short-circuits.
+    fn logical(&mut self, terms: &[Node], short_circuit_on: bool) -> Evaluated<'v> {
         let mut error = None;
         for term in terms {
             match self.evaluate(term) {
-                Ok(Value::Bool(value)) if value == decides => return Ok(decides.into()),
+                Ok(Value::Bool(value)) if value == short_circuit_on => return Ok(short_circuit_on.into()),
                 Ok(Value::Bool(_)) => {}
                 Ok(_) => error = error.or(Some(Error::NoSuchOverload)),
-                Err(why) if why.is_absorbable() => error = error.or(Some(why)),
-                Err(why) => return Err(why),
+                Err(message) if message.is_absorbable() => error = error.or(Some(message)),
+                Err(message) => return Err(message),
             }
         }
-        error.map_or(Ok((!decides).into()), Err)
+        error.map_or(Ok((!short_circuit_on).into()), Err)
     }
 
     fn list(&mut self, parts: &[Part]) -> Evaluated<'v> {
@@ -201,10 +200,10 @@ impl<'a, 'v> Evaluator<'a, 'v> {
                 fields.insert(name.clone(), value);
             }
         }
-        Ok(Value::Object(Object { type_: type_.clone(), fields: ObjectFields::Made(Arc::new(fields)) }))
+        Ok(Value::Object(Object { type_: type_.clone(), fields: ObjectFields::Owned(Arc::new(fields)) }))
     }
 
-    /// The value of a part; None when it is optional and absent.
+    /// Evaluates an element of a literal. Returns `None` for an absent optional element.
     fn part(&mut self, part: &Part) -> Result<Option<Value<'v>>, Error> {
         match self.evaluate(&part.value)? {
             Value::Optional(value) if part.optional => Ok(value.map(|value| (*value).clone())),
@@ -214,7 +213,7 @@ impl<'a, 'v> Evaluator<'a, 'v> {
     }
 }
 
-/// The field of an object or the value of a map, if it is there.
+/// Looks up an object field or map key.
 fn lookup<'v>(operand: &Value<'v>, field: &Field) -> Result<Option<Value<'v>>, Error> {
     match operand {
         Value::Object(object) => match &field.type_ {
@@ -231,13 +230,13 @@ fn lookup<'v>(operand: &Value<'v>, field: &Field) -> Result<Option<Value<'v>>, E
 fn select<'v>(operand: &Value<'v>, field: &Field, optional: bool) -> Evaluated<'v> {
     let found = lookup(operand, field)?;
     if optional || matches!(operand, Value::Optional(_)) {
-        return Ok(absent(found));
+        return Ok(into_optional(found));
     }
     found.ok_or_else(|| Error::new(format!("no such key: {}", field.key)))
 }
 
-/// A value that may be absent. It is not wrapped twice.
-fn absent(value: Option<Value<'_>>) -> Value<'_> {
+/// Wraps a lookup result in an optional, unless it already is one.
+fn into_optional(value: Option<Value<'_>>) -> Value<'_> {
     match value {
         Some(value @ Value::Optional(_)) => value,
         Some(value) => Value::some(value),
@@ -254,18 +253,18 @@ fn at_index<'v>(operand: &Value<'v>, index: &Value<'v>, optional: bool) -> Evalu
     let key = Key::of(index);
     let (found, missing) = match inner {
         Value::List(list) => {
-            let place = match key {
+            let position = match key {
                 Some(Key::Int(index)) => usize::try_from(index).ok(),
                 Some(Key::Uint(index)) => usize::try_from(index).ok(),
                 _ => return Err(Error::new("unsupported index type")),
             };
-            (place.and_then(|place| list.get(place)).transpose()?, "index out of bounds")
+            (position.and_then(|position| list.get(position)).transpose()?, "index out of bounds")
         }
         Value::Map(map) => (key.and_then(|key| map.get(&key)).transpose()?, "no such key"),
         _ => return Err(Error::NoSuchOverload),
     };
     if optional || chained {
-        return Ok(absent(found));
+        return Ok(into_optional(found));
     }
     found.ok_or_else(|| Error::new(format!("{missing}: {}", crate::library::standard::text(index).unwrap_or_default())))
 }

@@ -1,15 +1,15 @@
-//! What is wrong with a source text, told as cel-go does: place, message and the line with a mark.
+//! Compile errors, formatted as in cel-go with the position, message and source line.
 
 use std::fmt;
 
-/// One mistake in an expression.
+/// A syntax or type error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Issue {
     /// Line, from 1.
     pub line: usize,
     /// Column in characters, from 1.
     pub column: usize,
-    /// What is wrong.
+    /// The error message.
     pub message: String,
     text: String,
 }
@@ -34,7 +34,7 @@ impl fmt::Display for Issue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (line, column) = (self.line, self.column);
         write!(f, "ERROR: <input>:{line}:{column}: {}\n | {}\n | ", self.message, self.text.replace('\t', " "))?;
-        // Wide characters get wide dots, so that the mark stands under its place.
+        // Pad non-ASCII characters with full-width dots to keep the caret aligned.
         for c in self.text.chars().take(column - 1) {
             f.write_str(if c.is_ascii() { "." } else { "．" })?;
         }

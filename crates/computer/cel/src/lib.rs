@@ -1,5 +1,5 @@
-//! The Common Expression Language as Kubernetes has it in rules of custom resources, admission policies
-//! and match conditions. Pure: no I/O, and work that is bounded by a [`Budget`].
+//! The Common Expression Language (CEL), as Kubernetes uses it in CRD validation rules, admission policies and match
+//! conditions. Evaluation performs no I/O and is limited by a [`Budget`].
 //!
 //! An [`Environment`] declares variables and compiles expressions; a [`Program`] evaluates them over
 //! values that borrow from JSON documents.

@@ -1,4 +1,4 @@
-//! The functions of the language: what they take, what they do and what they cost.
+//! The function library: signatures, implementations and costs.
 
 pub(crate) mod authorizer;
 pub(crate) mod cost;
@@ -34,10 +34,10 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::LazyLock;
 
-/// Does the work of a function. The arguments may be of any type; what does not fit is no overload.
+/// A function implementation. It must return `NoSuchOverload` for unexpected argument types.
 pub(crate) type Call = for<'v> fn(&[Value<'v>], &mut Budget) -> Result<Value<'v>, Error>;
 
-/// A function, or the part of its overloads that one implementation serves.
+/// A group of overloads that share one implementation.
 pub(crate) struct Function {
     /// As in the documentation: `(string).charAt(int) -> string`.
     signatures: &'static [&'static str],
@@ -45,7 +45,7 @@ pub(crate) struct Function {
     pub(crate) cost: Cost,
     /// How large the result can be.
     pub(crate) size: Size,
-    /// Whether the second argument matters only when the first is absent. It is null otherwise.
+    /// Whether the second argument is evaluated only if the first is an empty optional. Otherwise null is passed.
     pub(crate) lazy: bool,
 }
 
@@ -71,7 +71,7 @@ impl fmt::Debug for Function {
     }
 }
 
-/// One way to call a function.
+/// One signature of a function.
 #[derive(Debug)]
 pub(crate) struct Overload {
     pub(crate) signature: Signature,
@@ -100,7 +100,7 @@ static OVERLOADS: LazyLock<HashMap<&'static str, Vec<Overload>>> = LazyLock::new
     ];
     for function in libraries.into_iter().flatten() {
         for text in function.signatures {
-            // A test reads them all.
+            // The `signatures_are_well_formed` test covers every signature.
             let signature = Signature::parse(text).expect("signatures in the tables are well-formed");
             overloads.entry(signature.name).or_default().push(Overload { signature, function });
         }
@@ -108,7 +108,7 @@ static OVERLOADS: LazyLock<HashMap<&'static str, Vec<Overload>>> = LazyLock::new
     overloads
 });
 
-/// The ways to call the function `name`.
+/// Returns all overloads of `name`.
 pub(crate) fn overloads(name: &str) -> &'static [Overload] {
     OVERLOADS.get(name).map_or(&[], Vec::as_slice)
 }

@@ -10,7 +10,7 @@ use crate::types::{Fields, Type};
 use crate::value::Value;
 use std::sync::Arc;
 
-/// An expression that was checked and can be evaluated, by many at the same time.
+/// A type-checked expression. It can be evaluated concurrently.
 #[derive(Debug)]
 pub struct Program {
     pub(crate) node: Node,
@@ -27,8 +27,8 @@ impl Program {
         &self.output
     }
 
-    /// What an evaluation can cost, given how large the variables' types say that they can be.
-    /// Kubernetes refuses rules that can cost more than 10,000,000.
+    /// Returns the estimated cost, based on the size bounds of the variables' types. Kubernetes rejects rules whose
+    /// estimate exceeds 10,000,000.
     #[must_use]
     pub fn estimate(&self) -> Bounds {
         self.cost
@@ -39,13 +39,13 @@ impl Program {
         self.variables.iter().map(String::as_str)
     }
 
-    /// Whether it reads the variable `name`. A rule that reads `oldSelf` is one for updates.
+    /// Whether the expression references `name`. A rule that references `oldSelf` is a transition rule.
     #[must_use]
     pub fn reads(&self, name: &str) -> bool {
         self.variables.iter().any(|variable| variable == name)
     }
 
-    /// Evaluates the expression. Takes what it costs from `budget`.
+    /// Evaluates the expression and charges its cost to `budget`.
     ///
     /// # Errors
     ///
@@ -55,12 +55,12 @@ impl Program {
     }
 }
 
-/// A step of a program. Names are resolved: variables to slots, functions to implementations.
+/// An expression node with variables resolved to slots and functions to implementations.
 #[derive(Debug)]
 pub(crate) enum Node {
     Literal(Value<'static>),
-    /// A list whose items are all literals, and what making it costs.
-    Prepared {
+    /// A constant-folded list and its construction cost.
+    Constant {
         value: Value<'static>,
         cost: u64,
     },
@@ -102,16 +102,16 @@ pub(crate) enum Node {
     Fold(Box<Fold>),
 }
 
-/// The name of a field: as a key of a map, and as a field of an object, where escapes are undone.
+/// A field reference. `key` is used for maps, and the unescaped `name` for objects.
 #[derive(Debug)]
 pub(crate) struct Field {
     pub(crate) key: Arc<str>,
     pub(crate) name: String,
-    /// The type of the field when it is one of an object.
+    /// The field's type, if the operand is statically known to be an object.
     pub(crate) type_: Option<Type>,
 }
 
-/// A part of a list, map or object. An optional one is left out when its value is absent.
+/// An element of a list, map or object literal. An optional element is omitted if it has no value.
 #[derive(Debug)]
 pub(crate) struct Part {
     pub(crate) value: Node,

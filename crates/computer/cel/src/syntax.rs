@@ -1,4 +1,4 @@
-//! From source text to a syntax tree, macros included.
+//! Parses source text into a syntax tree and expands macros.
 
 mod lexer;
 mod literal;
@@ -10,16 +10,15 @@ mod tests;
 pub(crate) use literal::Literal;
 pub(crate) use parser::parse;
 
-/// A node of the tree. Its height is bounded, so that whoever walks the tree may recurse.
+/// A syntax tree node. Its height is limited, so recursive traversal is safe.
 #[derive(Clone, Debug)]
 pub(crate) struct Expr {
     pub(crate) kind: Kind,
-    /// Byte offset in the source of what names the node: the operator, the dot, the bracket.
+    /// Byte offset of the node's operator, dot or bracket in the source.
     pub(crate) at: usize,
     height: usize,
 }
 
-/// What a node is.
 #[derive(Clone, Debug)]
 pub(crate) enum Kind {
     Literal(Literal),
@@ -45,7 +44,7 @@ pub(crate) enum Kind {
         function: String,
         arguments: Vec<Expr>,
     },
-    /// `-x`, `!x`, `x + y` and the like; the operator is named as its function is: `_+_`.
+    /// A unary or binary operator, identified by a function name such as `_+_`.
     Operator {
         function: &'static str,
         arguments: Vec<Expr>,
@@ -68,26 +67,26 @@ pub(crate) enum Kind {
     Fold(Box<Fold>),
 }
 
-/// A part of a list, map or message. An optional one is left out when its value is absent.
+/// An element of a list, map or message literal. An optional element is omitted if it has no value.
 #[derive(Clone, Debug)]
 pub(crate) struct Item {
     pub(crate) value: Expr,
     pub(crate) optional: bool,
 }
 
-/// A macro that goes over the items of a list or the entries of a map.
+/// A comprehension macro over a list or map.
 #[derive(Clone, Debug)]
 pub(crate) struct Fold {
     pub(crate) operation: Operation,
     pub(crate) range: Expr,
-    /// One or two names.
+    /// One or two loop variables.
     pub(crate) variables: Vec<String>,
-    /// Which items count, of those macros that make a list or a map.
+    /// The optional predicate of `map` and the `transform*` macros.
     pub(crate) filter: Option<Expr>,
     pub(crate) body: Expr,
 }
 
-/// What a [`Fold`] makes of the items.
+/// The type of a comprehension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
     All,
@@ -97,10 +96,10 @@ pub(crate) enum Operation {
     Filter,
     /// `map` and `transformList`.
     List,
-    /// `transformMap`: the keys stay.
+    /// `transformMap`: replaces values and keeps keys.
     Values,
     /// `transformMapEntry`: the body is a map of one entry.
     Entries,
-    /// `sortBy`: the items in the order of what the body gives.
+    /// `sortBy`: the body is the sort key.
     Sort,
 }

@@ -1,27 +1,27 @@
-//! What the tests of several modules need.
+//! Shared test helpers.
 #![allow(clippy::unwrap_used)]
 
 use crate::{Budget, Environment, Error, Issue, Type, Value};
 use serde_json::{Value as Json, json};
 
-/// Enough for what the tests do, and soon used up where it must be: debug builds are slow.
+/// Small, so that cost limit tests finish quickly in debug builds.
 const BUDGET: u64 = 50_000;
 
 /// Evaluates an expression without variables.
 pub(crate) fn evaluate(source: &str) -> Result<Value<'static>, Error> {
-    let program = Environment::new().compile(source).unwrap_or_else(|issues| panic!("{}", told(&issues)));
+    let program = Environment::new().compile(source).unwrap_or_else(|issues| panic!("{}", format_issues(&issues)));
     program.evaluate(&[], &mut Budget::new(BUDGET))
 }
 
 /// Asserts that each expression is true.
-pub(crate) fn hold(sources: &[&str]) {
+pub(crate) fn assert_true(sources: &[&str]) {
     for source in sources {
         assert_eq!(evaluate(source).map(|value| value.as_bool()), Ok(Some(true)), "{source}");
     }
 }
 
-/// Asserts that each expression fails when it runs, and how.
-pub(crate) fn fail(sources: &[(&str, &str)]) {
+/// Asserts that each expression fails at runtime with the given message.
+pub(crate) fn assert_errors(sources: &[(&str, &str)]) {
     for (source, want) in sources {
         match evaluate(source) {
             Ok(value) => panic!("{source} is {value:?}"),
@@ -30,16 +30,16 @@ pub(crate) fn fail(sources: &[(&str, &str)]) {
     }
 }
 
-/// The result of an expression over `self`, which is `document` without a schema.
-pub(crate) fn over(document: &Json, source: &str) -> Result<Json, Error> {
+/// Evaluates an expression with `self` bound to `document` as `dyn`.
+pub(crate) fn evaluate_with_self(document: &Json, source: &str) -> Result<Json, Error> {
     let environment = Environment::new().variable("self", Type::DYN);
-    let program = environment.compile(source).unwrap_or_else(|issues| panic!("{}", told(&issues)));
+    let program = environment.compile(source).unwrap_or_else(|issues| panic!("{}", format_issues(&issues)));
     let mut budget = Budget::new(BUDGET);
     let value = program.evaluate(&[("self", Value::from_json(document, &Type::DYN)?)], &mut budget)?;
     value.to_json(&mut budget)
 }
 
-pub(crate) fn told(issues: &[Issue]) -> String {
+pub(crate) fn format_issues(issues: &[Issue]) -> String {
     issues.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
@@ -57,7 +57,7 @@ impl crate::Fields for TestFields {
     }
 }
 
-/// A document of the usual kind.
+/// A sample document that resembles a Deployment.
 pub(crate) fn deployment() -> Json {
     json!({
         "metadata": {"name": "web", "labels": {"app": "web", "example.com/tier": "front"}},

@@ -1,4 +1,4 @@
-//! The types of expressions and variables, and how large their values can be.
+//! Static types and their size bounds.
 
 mod assign;
 mod names;
@@ -16,10 +16,9 @@ use crate::bounds::Bounds;
 use std::fmt;
 use std::sync::Arc;
 
-/// The type of a value, with what is known of the value's size: bytes of a string, items of a list,
-/// entries of a map.
+/// A static type with bounds on its values' size: bytes for strings, items for lists and entries for maps.
 ///
-/// Sizes matter for estimates alone: two types are equal whatever their sizes.
+/// Size bounds are used only for cost estimates and do not affect equality.
 #[derive(Clone, Debug)]
 pub struct Type {
     pub(crate) kind: Kind,
@@ -30,7 +29,7 @@ pub struct Type {
 pub(crate) enum Kind {
     /// Checked when the expression runs.
     Dyn,
-    /// The items of an empty list: fits everything and gives way to everything.
+    /// The item type of an empty list. Joining it with any type yields that type.
     Nothing,
     Null,
     Bool,
@@ -48,7 +47,7 @@ pub(crate) enum Kind {
     Object(Arc<dyn Fields>),
     Optional(Arc<Type>),
     Opaque(Opaque),
-    /// Stands for a type in the signature of a function.
+    /// A type parameter in a function signature.
     Parameter(u8),
 }
 
@@ -69,17 +68,16 @@ pub(crate) struct MapType {
 /// How lists of a type are compared and concatenated (`x-kubernetes-list-type`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Merge {
-    /// Item by item; one after the other.
+    /// Comparison is ordered, and `+` appends.
     #[default]
     Atomic,
-    /// Order does not matter; the sum is the union.
+    /// Comparison ignores order, and `+` is the union.
     Set,
-    /// Objects that are known by the values of these fields: order does not matter, and in a sum the
-    /// objects of the right replace those of the left.
+    /// Items are keyed by these fields. Comparison ignores order, and `+` replaces items that have the same key.
     Map(Vec<String>),
 }
 
-/// Types that only functions look into.
+/// Library types that are accessed only through functions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Opaque {
     Url,
@@ -95,20 +93,20 @@ pub(crate) enum Opaque {
     Decision,
 }
 
-/// The fields of an object type, asked for one at a time: schemas are large, rules are not.
+/// The fields of an object type. They are resolved lazily because a rule uses little of a large schema.
 pub trait Fields: fmt::Debug + Send + Sync {
-    /// The name of the type. Objects are of one type when the names are the same.
+    /// The type name. Object types with the same name are equal.
     fn name(&self) -> &str;
     /// The type of the field that is called `name` in JSON.
     fn field(&self, name: &str) -> Option<Type>;
-    /// The type of the objects that an expression makes for the field: `Object.spec` for `spec` of `Object`.
+    /// The type of object literals for a field, such as `Object.spec` for the field `spec` of `Object`.
     fn made(&self, name: &str) -> Option<Type> {
         self.field(name)
     }
 }
 
 impl Type {
-    /// Of any type, which is known when the expression runs.
+    /// The dynamic type, checked at runtime.
     pub const DYN: Self = Self::new(Kind::Dyn);
     /// `null`
     pub const NULL: Self = Self::new(Kind::Null);
@@ -126,15 +124,15 @@ impl Type {
     pub const BYTES: Self = Self::new(Kind::Bytes);
     /// A point in time; RFC 3339 in JSON (formats `date` and `date-time`).
     pub const TIMESTAMP: Self = Self::new(Kind::Timestamp);
-    /// A length of time, such as `1h30m` in JSON.
+    /// A duration; a string such as `1h30m` in JSON.
     pub const DURATION: Self = Self::new(Kind::Duration);
-    /// A type as a value: what `type(x)` gives.
+    /// The result type of `type(x)`.
     pub const TYPE: Self = Self::new(Kind::Type);
     /// A resource quantity.
     pub const QUANTITY: Self = Self::new(Kind::Opaque(Opaque::Quantity));
-    /// What `authorizer` is; see [`crate::Authorizer`].
+    /// The type of `authorizer`; see [`crate::Authorizer`].
     pub const AUTHORIZER: Self = Self::new(Kind::Opaque(Opaque::Authorizer));
-    /// What `authorizer.requestResource` is; see [`crate::Value::resource_check`].
+    /// The type of `authorizer.requestResource`; see [`crate::Value::resource_check`].
     pub const RESOURCE_CHECK: Self = Self::new(Kind::Opaque(Opaque::ResourceCheck));
 
     pub(crate) const fn new(kind: Kind) -> Self {
@@ -152,7 +150,7 @@ impl Type {
         Self::merged_list(item, Merge::Atomic)
     }
 
-    /// A list of `item` that is compared and concatenated as `merge` says.
+    /// A list of `item` with the given comparison and concatenation semantics.
     #[must_use]
     pub fn merged_list(item: Self, merge: Merge) -> Self {
         Self::new(Kind::List(Arc::new(ListType { item, merge })))
@@ -176,7 +174,7 @@ impl Type {
         Self::new(Kind::Object(fields))
     }
 
-    /// An object without a schema: expressions make it with any fields, and `Object.spec{}` for its field `spec`.
+    /// A schemaless object type that accepts any field. Nested literals are named by path, such as `Object.spec{}`.
     #[must_use]
     pub fn open_object(name: &str) -> Self {
         Self::object(Arc::new(open::Open(name.to_owned())))
@@ -188,8 +186,7 @@ impl Type {
         Self::new(Kind::Optional(Arc::new(value)))
     }
 
-    /// The type, of which a value has at most `size` bytes, items or entries. See [`request`] for what
-    /// has no limit of its own.
+    /// Bounds the size to `size` bytes, items or entries. See [`request`] for schemas without a limit.
     #[must_use]
     pub fn at_most(self, size: u64) -> Self {
         self.sized(Bounds::up_to(size))
@@ -211,9 +208,9 @@ impl Type {
         }
     }
 
-    /// The type of the items of a list, of lists in it and so on; the type itself if it is no list.
-    pub(crate) fn inmost(&self) -> &Self {
-        self.item().map_or(self, Self::inmost)
+    /// Returns the innermost item type of nested lists, or `self` if it is not a list.
+    pub(crate) fn innermost(&self) -> &Self {
+        self.item().map_or(self, Self::innermost)
     }
 
     /// The type of the items of a list.
@@ -259,7 +256,7 @@ impl PartialEq for Type {
 
 impl Eq for Type {}
 
-/// As cel-go tells types in its messages.
+/// Formats the type as in cel-go's error messages.
 impl fmt::Display for Type {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match &self.kind {

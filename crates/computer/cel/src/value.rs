@@ -1,4 +1,4 @@
-//! Values. Those that come from a document borrow from it.
+//! Runtime values. Values read from a JSON document borrow from it.
 
 mod compare;
 mod json;
@@ -37,9 +37,9 @@ pub enum Value<'a> {
     String(Text<'a>),
     /// Bytes.
     Bytes(Arc<[u8]>),
-    /// A point in time, as the clock in UTC shows it. (A `jiff::Timestamp` ends a day before the year 9999 does.)
+    /// A time in UTC. Not a `jiff::Timestamp`, which cannot represent the last day of year 9999.
     Timestamp(DateTime),
-    /// A length of time, of less than 2^63 nanoseconds.
+    /// A duration shorter than 2^63 nanoseconds.
     Duration(SignedDuration),
     /// A list.
     List(List<'a>),
@@ -51,7 +51,7 @@ pub enum Value<'a> {
     Type(Text<'a>),
     /// A value that may be absent.
     Optional(Option<Arc<Value<'a>>>),
-    /// What only functions look into.
+    /// A library value such as a URL or a quantity.
     Opaque(Opaque<'a>),
 }
 
@@ -82,11 +82,11 @@ impl<'a> Value<'a> {
         Self::List(List::new(items))
     }
 
-    /// A length of time.
+    /// Creates a duration value.
     ///
     /// # Errors
     ///
-    /// It does not fit into 64 bits of nanoseconds.
+    /// Fails if the nanoseconds overflow an `i64`.
     pub(crate) fn duration(duration: Option<SignedDuration>) -> Result<Self, Error> {
         duration
             .filter(|duration| i64::try_from(duration.as_nanos()).is_ok())
@@ -94,11 +94,11 @@ impl<'a> Value<'a> {
             .ok_or_else(|| Error::new("duration overflow"))
     }
 
-    /// A point in time.
+    /// Creates a timestamp value.
     ///
     /// # Errors
     ///
-    /// It is not between the years 1 and 9999.
+    /// Fails unless the year is between 1 and 9999.
     pub(crate) fn timestamp(time: Option<DateTime>) -> Result<Self, Error> {
         time.filter(|time| time.year() > 0).map(Self::Timestamp).ok_or_else(|| Error::new("timestamp overflow"))
     }
@@ -124,7 +124,7 @@ impl<'a> Value<'a> {
         })
     }
 
-    /// How large the value counts: bytes, items, entries; 1 for what has no parts.
+    /// Returns the size for cost accounting: bytes, items or entries, and 1 for other values.
     pub(crate) fn size(&self) -> usize {
         match self {
             Self::String(text) => text.len(),

@@ -1,4 +1,4 @@
-//! Calls: which overloads the arguments fit.
+//! Overload resolution for function calls.
 
 use super::select::dotted;
 use super::{Checker, Typed};
@@ -26,7 +26,7 @@ impl Checker<'_> {
         self.apply(at, name.trim_start_matches('.'), method, arguments)
     }
 
-    /// The call of a function with checked arguments.
+    /// Resolves a call whose arguments have been checked.
     pub(super) fn apply(&mut self, at: usize, name: &str, method: bool, mut arguments: Vec<Typed>) -> Typed {
         let overloads = overloads(name);
         if overloads.is_empty() {
@@ -45,15 +45,15 @@ impl Checker<'_> {
                 continue;
             }
             let function = overload.function;
-            if !functions.iter().any(|known| std::ptr::eq(*known, function)) {
+            if !functions.iter().any(|previous| std::ptr::eq(*previous, function)) {
                 functions.push(function);
             }
             let type_ = substitution.apply(&signature.result);
             let (cost, type_) = estimate(function.cost, function.size, &arguments, type_);
             result = Some(match result {
-                Some((before, known)) => {
-                    let size = known.size.or(type_.size);
-                    (before.or(cost), join(&known, &type_).unwrap_or_else(|| Type::DYN.sized(size)))
+                Some((previous_cost, previous)) => {
+                    let size = previous.size.or(type_.size);
+                    (previous_cost.or(cost), join(&previous, &type_).unwrap_or_else(|| Type::DYN.sized(size)))
                 }
                 None => (cost, type_),
             });
@@ -69,7 +69,7 @@ impl Checker<'_> {
         }
     }
 
-    /// Refuses literals that can only fail, and compiles regular expressions.
+    /// Rejects invalid duration, timestamp and regex literals, and precompiles the regexes.
     fn check_literals(&mut self, at: usize, name: &str, arguments: &mut [Typed]) {
         match (name, arguments) {
             ("matches" | "find" | "findAll", [_, pattern, ..]) => {
@@ -103,7 +103,7 @@ impl Checker<'_> {
         self.issue(at, format!("found no matching overload for '{name}' applied to '{signature}'"))
     }
 
-    /// Stands for what a mistake was already told about.
+    /// A placeholder for an expression whose error has already been reported.
     pub(super) fn unknown() -> Typed {
         Typed { node: Node::Literal(Value::Null), type_: Type::DYN, cost: Bounds::ONE }
     }

@@ -1,4 +1,4 @@
-//! Macros that go over lists and maps.
+//! Type-checks comprehension macros such as `all`, `map` and `filter`.
 
 use super::{Checker, Typed};
 use crate::bounds::Bounds;
@@ -45,7 +45,7 @@ impl Checker<'_> {
         }
 
         let size = range.type_.size;
-        // What does not pass a filter is not in the result.
+        // A filter can remove any number of items.
         let kept = if filter.is_some() || expr.operation == Operation::Filter { Bounds::up_to(size.max) } else { size };
         let type_ = match expr.operation {
             Operation::All | Operation::Exists | Operation::ExistsOne => Type::BOOL,
@@ -68,8 +68,8 @@ impl Checker<'_> {
         let units = fold(expr.operation, filter.is_some());
         let each = match &filter {
             Some((_, filter)) => {
-                let more = Bounds { min: 0, max: body.cost.max.saturating_add(units.kept) };
-                filter.cost.plus(more)
+                let extra = Bounds { min: 0, max: body.cost.max.saturating_add(units.kept) };
+                filter.cost.plus(extra)
             }
             None => body.cost.plus(Bounds::up_to(units.kept)),
         };

@@ -1,4 +1,4 @@
-//! Fields and items.
+//! Type-checks field selection, `has()` and indexing.
 
 use super::{Checker, Typed};
 use crate::bounds::Bounds;
@@ -8,7 +8,7 @@ use crate::types::{self, Type, join, unescape};
 
 impl Checker<'_> {
     pub(super) fn select(&mut self, expr: &Expr, operand: &Expr, field: &str, optional: bool) -> Typed {
-        // A name with dots is a variable or a type, if there is one of that name.
+        // A declared dotted name takes precedence over field selection.
         if !optional
             && let Some(name) = dotted(expr)
             && !self.is_local(&name)
@@ -20,9 +20,9 @@ impl Checker<'_> {
         let Some((type_, chained)) = self.field_type(expr.at, &operand.type_, field) else {
             return Self::unknown();
         };
-        let field = name(field, &operand.type_, &type_);
+        let field = field_ref(field, &operand.type_, &type_);
         Typed {
-            type_: if optional || chained { absent(type_) } else { type_ },
+            type_: if optional || chained { into_optional(type_) } else { type_ },
             cost: operand.cost.plus(Bounds::ONE),
             node: Node::Select { operand: Box::new(operand.node), field, optional },
         }
@@ -33,12 +33,12 @@ impl Checker<'_> {
         let Some((type_, _)) = self.field_type(at, &operand.type_, field) else {
             return Self::unknown();
         };
-        let field = name(field, &operand.type_, &type_);
+        let field = field_ref(field, &operand.type_, &type_);
         let node = Node::Has { operand: Box::new(operand.node), field };
         Typed { node, type_: Type::BOOL, cost: operand.cost }
     }
 
-    /// The type of a field, and whether it is looked for in a value that may be absent.
+    /// Returns the field's type and whether the operand is optional.
     fn field_type(&mut self, at: usize, type_: &Type, field: &str) -> Option<(Type, bool)> {
         let found = match &type_.kind {
             types::Kind::Dyn | types::Kind::Nothing => Some(Type::DYN),
@@ -78,26 +78,26 @@ impl Checker<'_> {
             return self.no_overload(at, if optional { "_[?_]" } else { "_[_]" }, false, &[operand, index]);
         };
         Typed {
-            type_: if optional || chained { absent(type_) } else { type_ },
+            type_: if optional || chained { into_optional(type_) } else { type_ },
             cost: operand.cost.plus(index.cost).plus(Bounds::ONE),
             node: Node::Index { operand: Box::new(operand.node), index: Box::new(index.node), optional },
         }
     }
 
-    /// Whether the first part of a dotted name is a variable of a macro, whose field it is then.
+    /// Whether the first segment of a dotted name is a macro variable, which shadows other names.
     pub(super) fn is_local(&self, name: &str) -> bool {
         let first = name.split('.').next();
         self.locals.iter().any(|(local, _)| Some(local.as_str()) == first)
     }
 }
 
-/// A value of `type_` that may be absent. It is not wrapped twice.
-fn absent(type_: Type) -> Type {
+/// Makes a type optional unless it already is.
+fn into_optional(type_: Type) -> Type {
     if matches!(type_.kind, types::Kind::Optional(_)) { type_ } else { Type::optional(type_) }
 }
 
-/// The field of an operand, whose own type is kept when the operand is an object.
-fn name(field: &str, operand: &Type, type_: &Type) -> Field {
+/// Builds a field reference, caching its type if the operand is an object.
+fn field_ref(field: &str, operand: &Type, type_: &Type) -> Field {
     let object = match &operand.kind {
         types::Kind::Optional(inner) => inner.fields().is_some(),
         _ => operand.fields().is_some(),
@@ -109,7 +109,7 @@ fn name(field: &str, operand: &Type, type_: &Type) -> Field {
     }
 }
 
-/// `a.b.c` as one name, when it is nothing but names.
+/// Returns `a.b.c` if the expression is a chain of plain selections.
 pub(super) fn dotted(expr: &Expr) -> Option<String> {
     let mut parts = Vec::new();
     let mut expr = expr;

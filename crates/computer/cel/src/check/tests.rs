@@ -1,23 +1,23 @@
 //! Tests of `check`: messages, types and estimates.
 #![allow(clippy::unwrap_used)]
 
-use crate::testing::{TestFields, told};
+use crate::testing::{TestFields, format_issues};
 use crate::{Budget, Environment, Fields, Merge, Program, Type, Value};
 use serde_json::json;
 use std::sync::Arc;
 
-/// Asks for the fields of a schema that has no end.
+/// A recursive object type.
 #[derive(Debug)]
-struct Endless;
+struct Recursive;
 
-impl Fields for Endless {
+impl Fields for Recursive {
     fn name(&self) -> &str {
         "Endless"
     }
 
     fn field(&self, name: &str) -> Option<Type> {
         match name {
-            "next" => Some(Type::object(Arc::new(Endless))),
+            "next" => Some(Type::object(Arc::new(Recursive))),
             "value" => Some(Type::INT),
             _ => None,
         }
@@ -41,7 +41,7 @@ fn environment() -> Environment {
     ];
     Environment::new()
         .variable("self", Type::object(Arc::new(TestFields("Spec", spec))))
-        .variable("endless", Type::object(Arc::new(Endless)))
+        .variable("endless", Type::object(Arc::new(Recursive)))
         .object(
             "Object",
             Type::object(Arc::new(TestFields(
@@ -67,11 +67,11 @@ fn environment() -> Environment {
 }
 
 fn compile(source: &str) -> Program {
-    environment().compile(source).unwrap_or_else(|issues| panic!("{}", told(&issues)))
+    environment().compile(source).unwrap_or_else(|issues| panic!("{}", format_issues(&issues)))
 }
 
 #[test]
-fn tells_mistakes_as_upstream() {
+fn errors_match_upstream() {
     for (source, want) in [
         ("self.x", "ERROR: <input>:1:5: undefined field 'x'\n | self.x\n | ....^"),
         ("has(self.x)", "ERROR: <input>:1:4: undefined field 'x'\n | has(self.x)\n | ...^"),
@@ -96,7 +96,7 @@ fn tells_mistakes_as_upstream() {
              ERROR: <input>:2:3: undeclared reference to 'bar' (in container '')\n |   bar\n | ..^",
         ),
     ] {
-        assert_eq!(told(&environment().compile(source).unwrap_err()), want);
+        assert_eq!(format_issues(&environment().compile(source).unwrap_err()), want);
     }
     for (source, want) in [
         ("1 == 1.0", "found no matching overload for '_==_' applied to '(int, double)'"),
@@ -123,10 +123,10 @@ fn tells_mistakes_as_upstream() {
         ("Object{foo: 1}", "undefined field 'foo'"),
         ("self.ports.sortBy(p, p)", "found no matching overload for '@sortByAssociatedKeys'"),
     ] {
-        let issues = told(&environment().compile(source).unwrap_err());
+        let issues = format_issues(&environment().compile(source).unwrap_err());
         assert!(issues.contains(want), "{source}: {issues}");
     }
-    // One mistake is told once, and never too many.
+    // Errors do not cascade, and their number is capped.
     assert_eq!(environment().compile("foo.bar.all(x, x.y + 1 > 2)").unwrap_err().len(), 1);
     assert_eq!(environment().compile(&["foo"; 99].join(" || ")).unwrap_err().len(), 20);
 }
@@ -157,15 +157,15 @@ fn infers_types() {
     ] {
         match environment().compile(source) {
             Ok(program) => assert_eq!(program.output_type().to_string(), want, "{source}"),
-            Err(issues) => assert!(want.is_empty(), "{}", told(&issues)),
+            Err(issues) => assert!(want.is_empty(), "{}", format_issues(&issues)),
         }
     }
     assert_eq!(*compile("self.names.exists(x, x == 'a')").output_type(), Type::BOOL);
 }
 
 #[test]
-fn checks_in_time() {
-    // Types that grow with each level, used twice in the next.
+fn nested_types_do_not_grow_exponentially() {
+    // Each level uses the previous type twice.
     for grow in ["[x, x]", "{'a': x, 'b': x}", "[[x], [x]].map(y, [y])", "optional.of(x).or(optional.of(x))"] {
         let source = format!("cel.bind(x, {grow}, ").repeat(45) + "x == x" + &")".repeat(45);
         assert_eq!(environment().compile(&format!("cel.bind(x, 1, {source})")).map(|_| ()), Ok(()), "{grow}");
@@ -173,10 +173,14 @@ fn checks_in_time() {
 }
 
 #[test]
-fn macros_hide_variables() {
+fn macro_variables_shadow_globals() {
     assert_eq!(compile("self.names.all(self, self == '')").output_type(), &Type::BOOL);
     assert!(!compile("[1].all(self, self == 1)").reads("self"));
-    assert!(environment().compile("[1].all(x, true) && x == 1").is_err());
+    assert!(
+        environment().compile("[1].all(x, true) && x == 1").unwrap_err()[0]
+            .message
+            .starts_with("undeclared reference to 'x'")
+    );
 }
 
 #[test]
@@ -184,7 +188,7 @@ fn estimates_cost() {
     for (source, min, max) in [
         ("self.replicas > 1", 3, 3),
         ("has(self.replicas)", 1, 1),
-        // Each name: the loop 3, the name 1, the comparison 1.
+        // Cost per item: 3 for the loop, 1 for the variable and 1 for the comparison.
         ("self.names.all(x, x.startsWith('a'))", 3, 503),
         ("self.names.map(x, x).size() > 0", 15, 1315),
         ("self.names.all(x, self.names.all(y, x != y))", 3, 100 * (3 + 3 + 100 * (3 + 2 + 2)) + 3),
@@ -204,11 +208,11 @@ fn estimates_cost() {
         let estimate = compile(source).estimate();
         assert_eq!((estimate.min, estimate.max), (min, max), "{source}");
     }
-    // Nothing is known of the sizes: too much for any limit.
+    // Unknown sizes give estimates above any limit.
     for source in ["self.many.all(x, x.contains('a'))", "self.free.all(x, true)", "self.__namespace__ + 'a' == 'b'"] {
         assert!(compile(source).estimate().max > 10_000_000, "{source}");
     }
-    // Sizes go along with what is made of a value.
+    // Size bounds propagate to derived values.
     assert!(compile("self.names.map(x, x + 'a').all(x, x.split(',').all(y, y != ''))").estimate().max < 100_000);
 }
 
@@ -235,26 +239,26 @@ fn reads_documents_by_type() {
         "type(self.replicas) == int && type(self) != map",
         "!has(dyn(self).unknown)",
     ] {
-        let program = environment.compile(source).unwrap_or_else(|issues| panic!("{}", told(&issues)));
+        let program = environment.compile(source).unwrap_or_else(|issues| panic!("{}", format_issues(&issues)));
         let variables =
             [("self", Value::from_json(&new, &type_).unwrap()), ("oldSelf", Value::from_json(&old, &type_).unwrap())];
         let result = program.evaluate(&variables, &mut Budget::default());
         assert_eq!(result.map(|value| value.as_bool()), Ok(Some(true)), "{source}");
     }
-    let wrong = json!({"replicas": "three", "when": "soon"});
+    let invalid = json!({"replicas": "three", "when": "soon"});
     for (source, want) in [
         ("self.replicas > 1", "invalid data, expected int, got string"),
         ("self.when != self.when", "Invalid date-time formatted string soon"),
     ] {
-        let variables = [("self", Value::from_json(&wrong, &type_).unwrap())];
+        let variables = [("self", Value::from_json(&invalid, &type_).unwrap())];
         let result = environment.compile(source).unwrap().evaluate(&variables, &mut Budget::default());
         assert_eq!(result.unwrap_err().to_string(), want);
     }
 }
 
-/// What the documentation of Kubernetes shows rules for.
+/// Covers the use cases in the Kubernetes documentation of validation rules.
 #[test]
-fn does_what_rules_are_for() {
+fn evaluates_typical_validation_rules() {
     let named = |name| Type::object(Arc::new(TestFields(name, vec![("name", Type::STRING), ("value", Type::DYN)])));
     let fields = vec![
         ("least", Type::INT),
@@ -294,7 +298,7 @@ fn does_what_rules_are_for() {
         "'%s has %d of %d'.format([self.primary, self.replicas, self.most]) == 'HOME has 3 of 5'",
         "duration(string(self.lifetime)) == duration('1440m')",
     ] {
-        let program = environment.compile(rule).unwrap_or_else(|issues| panic!("{}", told(&issues)));
+        let program = environment.compile(rule).unwrap_or_else(|issues| panic!("{}", format_issues(&issues)));
         let value = || Value::from_json(&document, &type_).unwrap();
         let result = program.evaluate(&vec![("self", value()), ("oldSelf", value())], &mut Budget::default());
         assert_eq!(result.map(|value| value.as_bool()), Ok(Some(true)), "{rule}");
@@ -302,7 +306,7 @@ fn does_what_rules_are_for() {
 }
 
 #[test]
-fn makes_objects() {
+fn constructs_objects() {
     let program = compile(
         "Object{spec: Object.spec{replicas: 2 + 1, ?containers: optional.of([Object.spec.containers{name: 'a'}])}}",
     );
@@ -312,16 +316,16 @@ fn makes_objects() {
 }
 
 #[test]
-fn programs_are_shared() {
-    fn shared<T: Send + Sync + 'static>(_: &T) {}
-    shared(&compile("self.names.all(x, x.matches('a'))"));
-    shared(&environment());
+fn programs_are_send_and_sync() {
+    fn assert_send_sync<T: Send + Sync + 'static>(_: &T) {}
+    assert_send_sync(&compile("self.names.all(x, x.matches('a'))"));
+    assert_send_sync(&environment());
 }
 
 #[test]
-fn open_objects_have_any_field_and_know_their_place() {
+fn open_objects_accept_any_field_but_check_nested_type_names() {
     let environment = Environment::new().variable("object", Type::DYN).object("Object", Type::open_object("Object"));
-    let made = |source: &str| {
+    let evaluate = |source: &str| {
         let program = environment.compile(source).map_err(|issues| issues[0].message.clone())?;
         let mut budget = Budget::default();
         let document = json!({"spec": {"replicas": 2}});
@@ -329,15 +333,15 @@ fn open_objects_have_any_field_and_know_their_place() {
         Ok::<_, String>(program.evaluate(&[("object", object)], &mut budget).unwrap().to_json(&mut budget).unwrap())
     };
     assert_eq!(
-        made(
+        evaluate(
             "Object{spec: Object.spec{replicas: object.spec.replicas + 1, items: [Object.spec.items{a: 1}], ?b: optional.none()}}"
         ),
         Ok(json!({"spec": {"replicas": 3, "items": [{"a": 1}]}}))
     );
     assert_eq!(
-        made("Object{metadata: Object.metadata{labels: {'a': 'b'}}}"),
+        evaluate("Object{metadata: Object.metadata{labels: {'a': 'b'}}}"),
         Ok(json!({"metadata": {"labels": {"a": "b"}}}))
     );
-    let wrong = made("Object{spec: Object.spec.selector{}}").unwrap_err();
-    assert_eq!(wrong, "expected type of field 'spec' is 'Object.spec' but provided type is 'Object.spec.selector'");
+    let invalid = evaluate("Object{spec: Object.spec.selector{}}").unwrap_err();
+    assert_eq!(invalid, "expected type of field 'spec' is 'Object.spec' but provided type is 'Object.spec.selector'");
 }

@@ -1,4 +1,4 @@
-//! Macros that go over the items of a list or the entries of a map.
+//! Evaluates comprehension macros over lists and maps.
 
 use super::{Evaluated, Evaluator};
 use crate::error::Error;
@@ -8,12 +8,12 @@ use crate::syntax::Operation;
 use crate::value::{Entries, Key, Map, Value};
 use std::ops::ControlFlow;
 
-/// What has been made of the items so far. Each operation uses a part of it.
+/// The accumulated result. Each operation uses a subset of the fields.
 #[derive(Default)]
-struct Progress<'v> {
-    /// Items that were counted, or the one that decided.
+struct Accumulator<'v> {
+    /// Number of matches for `exists_one`; 1 if `all` or `exists` short-circuited.
     matches: usize,
-    /// The first error, which counts only when no item decides.
+    /// The first error, which propagates only if no item short-circuits.
     error: Option<Error>,
     items: Vec<Value<'v>>,
     entries: Entries<'v>,
@@ -25,13 +25,13 @@ impl<'v> Evaluator<'_, 'v> {
     pub(super) fn fold(&mut self, fold: &Fold) -> Evaluated<'v> {
         let range = self.evaluate(&fold.range)?;
         self.budget.charge(cost::fold(fold.operation, fold.filter.is_some()).once)?;
-        let mut progress = Progress::default();
+        let mut accumulator = Accumulator::default();
         match &range {
             Value::List(list) => {
                 for (index, item) in (0..).zip(list.iter()) {
                     let item = item?;
                     let variables = if fold.pairs { (Value::Int(index), Some(item)) } else { (item, None) };
-                    if self.item(fold, variables, &mut progress)?.is_break() {
+                    if self.item(fold, variables, &mut accumulator)?.is_break() {
                         break;
                     }
                 }
@@ -39,22 +39,22 @@ impl<'v> Evaluator<'_, 'v> {
             Value::Map(map) if fold.operation != Operation::Sort => {
                 for (key, value) in map.entries() {
                     let value = if fold.pairs { Some(value?) } else { None };
-                    if self.item(fold, (key.value(), value), &mut progress)?.is_break() {
+                    if self.item(fold, (key.value(), value), &mut accumulator)?.is_break() {
                         break;
                     }
                 }
             }
             _ => return Err(Error::NoSuchOverload),
         }
-        self.finish(fold.operation, progress)
+        self.finish(fold.operation, accumulator)
     }
 
-    /// Goes on with one item, whose variables are pushed for as long as its expressions run.
+    /// Evaluates one iteration with the loop variables in scope.
     fn item(
         &mut self,
         fold: &Fold,
         variables: (Value<'v>, Option<Value<'v>>),
-        progress: &mut Progress<'v>,
+        accumulator: &mut Accumulator<'v>,
     ) -> Result<ControlFlow<()>, Error> {
         let units = cost::fold(fold.operation, fold.filter.is_some());
         self.budget.charge(units.item)?;
@@ -67,10 +67,10 @@ impl<'v> Evaluator<'_, 'v> {
 
         let value = match (value, fold.operation) {
             (Ok(Some(value)), _) => value,
-            // The filter does not let it pass.
+            // The item was filtered out.
             (Ok(None), _) => return Ok(ControlFlow::Continue(())),
             (Err(error), Operation::All | Operation::Exists) if error.is_absorbable() => {
-                progress.error.get_or_insert(error);
+                accumulator.error.get_or_insert(error);
                 return Ok(ControlFlow::Continue(()));
             }
             (Err(error), _) => return Err(error),
@@ -79,42 +79,42 @@ impl<'v> Evaluator<'_, 'v> {
         match fold.operation {
             Operation::All | Operation::Exists => match value.as_bool() {
                 Some(holds) if holds == (fold.operation == Operation::Exists) => {
-                    progress.matches += 1;
+                    accumulator.matches += 1;
                     return Ok(ControlFlow::Break(()));
                 }
                 Some(_) => {}
                 None => {
-                    progress.error.get_or_insert(Error::NoSuchOverload);
+                    accumulator.error.get_or_insert(Error::NoSuchOverload);
                 }
             },
-            Operation::ExistsOne => progress.matches += usize::from(holds()?),
+            Operation::ExistsOne => accumulator.matches += usize::from(holds()?),
             Operation::Filter => {
                 if holds()? {
                     self.budget.charge(units.kept)?;
-                    progress.items.push(first);
+                    accumulator.items.push(first);
                 }
             }
             Operation::List => {
                 self.budget.charge(units.kept)?;
-                progress.items.push(value);
+                accumulator.items.push(value);
             }
             Operation::Values => {
                 self.budget.charge(units.kept)?;
-                progress.entries.insert(Key::of(&first).ok_or(Error::NoSuchOverload)?, value);
+                accumulator.entries.insert(Key::of(&first).ok_or(Error::NoSuchOverload)?, value);
             }
             Operation::Entries => {
                 self.budget.charge(units.kept)?;
                 let Value::Map(map) = &value else { return Err(Error::NoSuchOverload) };
                 for (key, value) in map.entries() {
-                    if progress.entries.contains_key(&key) {
+                    if accumulator.entries.contains_key(&key) {
                         let key = crate::library::standard::text(&key.value()).unwrap_or_default();
                         return Err(Error::new(format!("insert failed: key '{key}' already exists")));
                     }
                     self.budget.charge(1)?;
-                    progress.entries.insert(key, value?);
+                    accumulator.entries.insert(key, value?);
                 }
             }
-            Operation::Sort => progress.sorted.push((value, first)),
+            Operation::Sort => accumulator.sorted.push((value, first)),
         }
         Ok(ControlFlow::Continue(()))
     }
@@ -129,20 +129,20 @@ impl<'v> Evaluator<'_, 'v> {
         self.evaluate(&fold.body).map(Some)
     }
 
-    fn finish(&mut self, operation: Operation, progress: Progress<'v>) -> Evaluated<'v> {
+    fn finish(&mut self, operation: Operation, accumulator: Accumulator<'v>) -> Evaluated<'v> {
         Ok(match operation {
-            Operation::All | Operation::Exists if progress.matches == 0 && progress.error.is_some() => {
-                return Err(progress.error.unwrap_or(Error::NoSuchOverload));
+            Operation::All | Operation::Exists if accumulator.matches == 0 && accumulator.error.is_some() => {
+                return Err(accumulator.error.unwrap_or(Error::NoSuchOverload));
             }
-            Operation::All => (progress.matches == 0).into(),
-            Operation::Exists => (progress.matches > 0).into(),
-            Operation::ExistsOne => (progress.matches == 1).into(),
-            Operation::Filter | Operation::List => Value::list(progress.items),
-            Operation::Values | Operation::Entries => Value::Map(Map::new(progress.entries)),
+            Operation::All => (accumulator.matches == 0).into(),
+            Operation::Exists => (accumulator.matches > 0).into(),
+            Operation::ExistsOne => (accumulator.matches == 1).into(),
+            Operation::Filter | Operation::List => Value::list(accumulator.items),
+            Operation::Values | Operation::Entries => Value::Map(Map::new(accumulator.entries)),
             Operation::Sort => {
-                let count = progress.sorted.len() as u64;
+                let count = accumulator.sorted.len() as u64;
                 self.budget.charge(count.saturating_mul(count).saturating_mul(2))?;
-                sort_by_keys(progress.sorted)?
+                sort_by_keys(accumulator.sorted)?
             }
         })
     }

@@ -1,14 +1,14 @@
-//! Tests of `eval`: the language itself, after its specification.
+//! Tests of the core language semantics in the CEL specification.
 #![allow(clippy::unwrap_used)]
 
-use crate::testing::{deployment, evaluate, fail, hold, over};
+use crate::testing::{assert_errors, assert_true, deployment, evaluate, evaluate_with_self};
 use crate::{Budget, Environment, Error, Type, Value};
 use proptest::prelude::*;
 use serde_json::{Value as Json, json};
 
 #[test]
 fn literals() {
-    hold(&[
+    assert_true(&[
         "0x1F == 31",
         "-0x10 == -16",
         "5u == 5u && 0xAu == 10u",
@@ -29,7 +29,7 @@ fn literals() {
 
 #[test]
 fn arithmetic() {
-    hold(&[
+    assert_true(&[
         "1 + 2 * 3 - 4 / 2 == 5",
         "7 % 3 == 1 && -7 % 3 == -1 && -7 / 2 == -3",
         "(1 + 2) * 3 == 9",
@@ -38,7 +38,7 @@ fn arithmetic() {
         "'a' + 'b' == 'ab' && b'a' + b'b' == b'ab' && [1] + [2] == [1, 2]",
         "2u * 3u - 1u == 5u",
     ]);
-    fail(&[
+    assert_errors(&[
         ("9223372036854775807 + 1", "integer overflow"),
         ("-9223372036854775808 - 1", "integer overflow"),
         ("-(-9223372036854775808 + 0)", "integer overflow"),
@@ -55,7 +55,7 @@ fn arithmetic() {
 
 #[test]
 fn comparisons() {
-    hold(&[
+    assert_true(&[
         "1 < 2 && 2 <= 2 && 3 > 2 && 'a' < 'b' && false < true && b'a' < b'b'",
         "1 < 1.5 && 2u > 1 && 1.0 <= 1u && -1 < 0u",
         "dyn(1) == dyn(1.0) && dyn(1u) == dyn(1) && dyn(1) != dyn('1')",
@@ -67,12 +67,12 @@ fn comparisons() {
         "duration('1m') < duration('61s') && timestamp('2024-01-01T00:00:00Z') < timestamp('2024-01-02T00:00:00Z')",
         "dyn(null) != dyn(0)",
     ]);
-    fail(&[("dyn(1) < dyn('a')", "no such overload"), ("0.0 / 0.0 < 1.0", "NaN values cannot be ordered")]);
+    assert_errors(&[("dyn(1) < dyn('a')", "no such overload"), ("0.0 / 0.0 < 1.0", "NaN values cannot be ordered")]);
 }
 
 #[test]
 fn logic_absorbs_errors() {
-    hold(&[
+    assert_true(&[
         "true || 1 / 0 > 0",
         "1 / 0 > 0 || true",
         "!(false && 1 / 0 > 0)",
@@ -83,7 +83,7 @@ fn logic_absorbs_errors() {
         "![0, 2].all(x, 4 / x > 2)",
         "dyn('x') || true",
     ]);
-    fail(&[
+    assert_errors(&[
         ("1 / 0 > 0 || false", "division by zero"),
         ("1 / 0 > 0 && true", "division by zero"),
         ("[0, 1].all(x, 1 / x > 0)", "division by zero"),
@@ -96,14 +96,14 @@ fn logic_absorbs_errors() {
 
 #[test]
 fn lists_and_maps() {
-    hold(&[
+    assert_true(&[
         "[1, 2, 3][1] == 2 && {'a': {'b': 5}}.a.b == 5 && {'a b': 1}['a b'] == 1 && {1: 'x'}[1] == 'x'",
         "dyn([1, 2])[1u] == 2 && dyn([1, 2])[1.0] == 2",
         "has({'a': 1}.a) && !has({'a': 1}.b)",
         "{true: 1}[true] == 1 && {1u: 2}[1u] == 2",
         "size([1, 2]) == 2 && size({}) == 0 && 'añb'.size() == 3 && size(b'\\xff\\xfe') == 2",
     ]);
-    fail(&[
+    assert_errors(&[
         ("[1][1]", "index out of bounds: 1"),
         ("[1][-1]", "index out of bounds: -1"),
         ("{'a': 1}.b", "no such key: b"),
@@ -115,7 +115,7 @@ fn lists_and_maps() {
 
 #[test]
 fn macros() {
-    hold(&[
+    assert_true(&[
         "[1, 2, 3].all(x, x > 0) && ![1, 2, 3].all(x, x > 1) && [].all(x, false)",
         "[1, 2, 3].exists(x, x == 3) && ![].exists(x, true)",
         "[1, 2, 2].exists_one(x, x == 1) && ![1, 2, 2].exists_one(x, x == 2)",
@@ -135,12 +135,12 @@ fn macros() {
         "['x', 'y'].transformMapEntry(i, v, i == 1, {v: i}) == {'y': 1}",
         "['bb', 'a', 'ccc'].sortBy(s, s.size()) == ['a', 'bb', 'ccc']",
     ]);
-    fail(&[("['x', 'y'].transformMapEntry(i, v, {'k': v})", "insert failed: key 'k' already exists")]);
+    assert_errors(&[("['x', 'y'].transformMapEntry(i, v, {'k': v})", "insert failed: key 'k' already exists")]);
 }
 
 #[test]
 fn optionals() {
-    hold(&[
+    assert_true(&[
         "{'a': 1}.?a.value() == 1 && !{'a': 1}.?b.hasValue()",
         "{'a': {'b': 2}}.?a.b.orValue(0) == 2 && {'a': {'b': 2}}.?x.b.orValue(7) == 7",
         "{'a': {'b': 2}}.?a.?c.orValue(3) == 3",
@@ -158,12 +158,12 @@ fn optionals() {
         "optional.of(1).optMap(x, x + 1).optMap(x, x * 3).value() == 6",
         "[1, 2].first().value() == 1 && [1, 2].last().value() == 2 && ![].first().hasValue()",
     ]);
-    fail(&[("optional.none().value()", "optional.none() dereference")]);
+    assert_errors(&[("optional.none().value()", "optional.none() dereference")]);
 }
 
 #[test]
 fn types_are_values() {
-    hold(&[
+    assert_true(&[
         "type(1) == int && type(1u) == uint && type(1.0) == double && type('a') == string && type(b'') == bytes",
         "type([]) == list && type({}) == map && type(null) == null_type && type(int) == type && type(true) == bool",
         "type(duration('1s')) == google.protobuf.Duration && type(optional.none()) == optional_type",
@@ -191,12 +191,12 @@ fn reads_documents() {
         ),
         ("{1: quantity('1.5Gi')}", json!({"1": "1536Mi"})),
     ] {
-        assert_eq!(over(&document, source), Ok(want), "{source}");
+        assert_eq!(evaluate_with_self(&document, source), Ok(want), "{source}");
     }
 }
 
 #[test]
-fn variables_are_asked_for_when_they_are_read() {
+fn variables_are_resolved_lazily() {
     struct Lazy;
     impl<'v> super::Variables<'v> for Lazy {
         fn value_of(&self, name: &str, budget: &mut Budget) -> Option<Result<Value<'v>, Error>> {
@@ -215,7 +215,7 @@ fn variables_are_asked_for_when_they_are_read() {
 }
 
 #[test]
-fn ends_when_the_budget_is_used_up() {
+fn stops_at_the_cost_limit() {
     let big: Json = (0..2000).collect::<Vec<_>>().into();
     for source in [
         "self.all(a, self.all(b, self.all(c, a + b + c >= 0)))",
@@ -227,7 +227,7 @@ fn ends_when_the_budget_is_used_up() {
         "lists.range(9000000).size() > 0",
         "self.distinct().sort().size() > 0",
     ] {
-        assert_eq!(over(&big, source), Err(Error::CostLimit), "{source}");
+        assert_eq!(evaluate_with_self(&big, source), Err(Error::CostLimit), "{source}");
     }
     let growing = format!("'a'{} == ''", ".replace('a', 'aaaaaaaaaa')".repeat(9));
     assert_eq!(evaluate(&growing).unwrap_err(), Error::CostLimit);
@@ -236,16 +236,16 @@ fn ends_when_the_budget_is_used_up() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
-    /// Three loops in each other over 2000 items do not fit into any budget.
+    /// Three nested loops over 2000 items exceed any budget.
     #[test]
-    fn ends_whatever_the_loops_do(loops in proptest::collection::vec(proptest::sample::select(&LOOPS[..]), 3..6)) {
+    fn nested_loops_hit_the_cost_limit(loops in proptest::collection::vec(proptest::sample::select(&LOOPS[..]), 3..6)) {
         let source = loops.iter().rev().fold("1".to_owned(), |body, template| template.replace('@', &body));
         let big: Json = (0..2000).collect::<Vec<_>>().into();
-        prop_assert_eq!(over(&big, &source), Err(Error::CostLimit), "{}", source);
+        prop_assert_eq!(evaluate_with_self(&big, &source), Err(Error::CostLimit), "{}", source);
     }
 }
 
-/// Macros that look at every item, whatever `@` is.
+/// Macros that visit every item regardless of the body `@`.
 const LOOPS: [&str; 11] = [
     "self.all(x, [@] != [])",
     "self.exists(x, [@] == [])",
@@ -261,8 +261,8 @@ const LOOPS: [&str; 11] = [
 ];
 
 #[test]
-fn shared_values_cost_what_they_look_like() {
-    // Each level is twice as large as the one before, and takes no memory.
+fn shared_values_are_charged_by_logical_size() {
+    // Each level doubles the logical size while sharing memory.
     let doubled = (1..60)
         .rev()
         .fold("x59".to_owned(), |inner, level| format!("cel.bind(x{level}, [x{0}, x{0}], {inner})", level - 1));
@@ -288,7 +288,7 @@ fn budgets_are_shared() {
 
 /// The numbers are upstream's, from the cost tests of its library.
 #[test]
-fn costs_what_it_costs_upstream() {
+fn runtime_costs_match_upstream() {
     for (source, want) in [
         ("[1, 2, 3, 4, 5].sum()", 15),
         ("[uint(1), uint(2), uint(3), uint(4), uint(5)].max()", 20),

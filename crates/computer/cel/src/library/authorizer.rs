@@ -1,4 +1,4 @@
-//! Questions to the cluster's authorization: `authorizer.group('').resource('pods').check('get').allowed()`.
+//! Authorization checks, such as `authorizer.group('').resource('pods').check('get').allowed()`.
 
 use super::Function;
 use super::cost::Cost;
@@ -8,18 +8,18 @@ use crate::value::{Opaque, OpaqueKind, Value};
 use std::fmt;
 use std::sync::Arc;
 
-/// Answers whether somebody may do something.
+/// Makes authorization decisions for expressions.
 pub trait Authorizer: fmt::Debug + Send + Sync {
-    /// Decides about `check`. Called while an expression runs, so it must not wait.
+    /// Authorizes `check`. Called during evaluation, so it must not block.
     fn authorize(&self, check: &Check) -> Decision;
 }
 
-/// What somebody wants to do.
+/// The attributes of an authorization check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Check {
-    /// Namespace and name of the ServiceAccount that is asked about; the user of the request if absent.
+    /// Namespace and name of the ServiceAccount to check. Defaults to the requesting user.
     pub service_account: Option<(String, String)>,
-    /// The path, when the question is not about a resource.
+    /// The URL path, for a non-resource check.
     pub path: Option<String>,
     /// API group.
     pub group: String,
@@ -31,26 +31,26 @@ pub struct Check {
     pub namespace: String,
     /// Name of the object.
     pub name: String,
-    /// Which objects, by their fields.
+    /// Field selector.
     pub field_selector: String,
-    /// Which objects, by their labels.
+    /// Label selector.
     pub label_selector: String,
     /// `get`, `create` and so on.
     pub verb: String,
 }
 
-/// The answer to a [`Check`].
+/// The result of a [`Check`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decision {
     /// Whether it is allowed.
     pub allowed: bool,
-    /// Why.
+    /// Human-readable reason for the decision.
     pub reason: String,
-    /// Why the question could not be answered.
+    /// Set if the authorizer failed.
     pub error: Option<String>,
 }
 
-/// An authorizer and the question so far.
+/// A partially built check and its authorizer.
 #[derive(Clone, Debug)]
 pub(crate) struct Access<'a> {
     authorizer: &'a dyn Authorizer,
@@ -71,12 +71,12 @@ impl PartialEq for Access<'_> {
 }
 
 impl<'a> Value<'a> {
-    /// The variable `authorizer`.
+    /// Creates the value of the `authorizer` variable.
     pub fn authorizer(authorizer: &'a dyn Authorizer) -> Self {
         access(Access { authorizer, kind: types::Opaque::Authorizer, check: Check::default() })
     }
 
-    /// The variable `authorizer.requestResource`: `check` lacks the verb.
+    /// Creates the value of `authorizer.requestResource`. The expression supplies the verb.
     pub fn resource_check(authorizer: &'a dyn Authorizer, check: Check) -> Self {
         access(Access { authorizer, kind: types::Opaque::ResourceCheck, check })
     }
@@ -86,8 +86,8 @@ fn access(access: Access<'_>) -> Value<'_> {
     Value::Opaque(Opaque(OpaqueKind::Access(Arc::new(access))))
 }
 
-/// A function that adds a detail to the question.
-macro_rules! detail {
+/// Defines a builder method that sets one attribute of the check.
+macro_rules! setter {
     ($signature:literal, $from:ident, $to:ident, $set:expr) => {
         Function::new(&[$signature], Cost::Units(1), |arguments, _| {
             refine(arguments, types::Opaque::$from, types::Opaque::$to, $set)
@@ -95,7 +95,7 @@ macro_rules! detail {
     };
 }
 
-macro_rules! answer {
+macro_rules! decision_getter {
     ($signature:literal, $get:expr) => {
         Function::new(&[$signature], Cost::Units(1), |arguments, _| match arguments {
             [Value::Opaque(Opaque(OpaqueKind::Decision(decision)))] => {
@@ -108,51 +108,53 @@ macro_rules! answer {
 }
 
 pub(super) const FUNCTIONS: &[Function] = &[
-    detail!("(Authorizer).path(string) -> PathCheck", Authorizer, PathCheck, |check, text| check.path = Some(text)),
-    detail!("(Authorizer).group(string) -> GroupCheck", Authorizer, GroupCheck, |check, text| check.group = text),
-    detail!("(GroupCheck).resource(string) -> ResourceCheck", GroupCheck, ResourceCheck, |check, text| {
+    setter!("(Authorizer).path(string) -> PathCheck", Authorizer, PathCheck, |check, text| check.path = Some(text)),
+    setter!("(Authorizer).group(string) -> GroupCheck", Authorizer, GroupCheck, |check, text| check.group = text),
+    setter!("(GroupCheck).resource(string) -> ResourceCheck", GroupCheck, ResourceCheck, |check, text| {
         check.resource = text;
     }),
-    detail!("(ResourceCheck).subresource(string) -> ResourceCheck", ResourceCheck, ResourceCheck, |check, text| {
+    setter!("(ResourceCheck).subresource(string) -> ResourceCheck", ResourceCheck, ResourceCheck, |check, text| {
         check.subresource = text;
     }),
-    detail!("(ResourceCheck).namespace(string) -> ResourceCheck", ResourceCheck, ResourceCheck, |check, text| {
+    setter!("(ResourceCheck).namespace(string) -> ResourceCheck", ResourceCheck, ResourceCheck, |check, text| {
         check.namespace = text;
     }),
-    detail!("(ResourceCheck).name(string) -> ResourceCheck", ResourceCheck, ResourceCheck, |check, text| {
+    setter!("(ResourceCheck).name(string) -> ResourceCheck", ResourceCheck, ResourceCheck, |check, text| {
         check.name = text;
     }),
-    detail!("(ResourceCheck).fieldSelector(string) -> ResourceCheck", ResourceCheck, ResourceCheck, |check, text| {
+    setter!("(ResourceCheck).fieldSelector(string) -> ResourceCheck", ResourceCheck, ResourceCheck, |check, text| {
         check.field_selector = text;
     }),
-    detail!("(ResourceCheck).labelSelector(string) -> ResourceCheck", ResourceCheck, ResourceCheck, |check, text| {
+    setter!("(ResourceCheck).labelSelector(string) -> ResourceCheck", ResourceCheck, ResourceCheck, |check, text| {
         check.label_selector = text;
     }),
     Function::new(&["(Authorizer).serviceAccount(string, string) -> Authorizer"], Cost::Units(1), |arguments, _| {
-        let [who, Value::String(namespace), Value::String(name)] = arguments else { return Err(Error::NoSuchOverload) };
-        let mut next = known(who)?.clone();
+        let [receiver, Value::String(namespace), Value::String(name)] = arguments else {
+            return Err(Error::NoSuchOverload);
+        };
+        let mut next = as_access(receiver)?.clone();
         next.check.service_account = Some((namespace.to_string(), name.to_string()));
         Ok(access(next))
     }),
-    // Dear enough that an expression cannot ask more than twice.
+    // This cost allows at most two checks per evaluation.
     Function::new(
         &["(PathCheck).check(string) -> Decision", "(ResourceCheck).check(string) -> Decision"],
         Cost::Units(350_000),
         |arguments, _| {
-            let [question, Value::String(verb)] = arguments else { return Err(Error::NoSuchOverload) };
-            let question = known(question)?;
-            let check = Check { verb: verb.to_string(), ..question.check.clone() };
-            let decision = question.authorizer.authorize(&check);
+            let [builder, Value::String(verb)] = arguments else { return Err(Error::NoSuchOverload) };
+            let builder = as_access(builder)?;
+            let check = Check { verb: verb.to_string(), ..builder.check.clone() };
+            let decision = builder.authorizer.authorize(&check);
             Ok(Value::Opaque(Opaque(OpaqueKind::Decision(Arc::new(decision)))))
         },
     ),
-    answer!("(Decision).allowed() -> bool", |decision| decision.allowed.into()),
-    answer!("(Decision).reason() -> string", |decision| decision.reason.clone().into()),
-    answer!("(Decision).errored() -> bool", |decision| decision.error.is_some().into()),
-    answer!("(Decision).error() -> string", |decision| decision.error.clone().unwrap_or_default().into()),
+    decision_getter!("(Decision).allowed() -> bool", |decision| decision.allowed.into()),
+    decision_getter!("(Decision).reason() -> string", |decision| decision.reason.clone().into()),
+    decision_getter!("(Decision).errored() -> bool", |decision| decision.error.is_some().into()),
+    decision_getter!("(Decision).error() -> string", |decision| decision.error.clone().unwrap_or_default().into()),
 ];
 
-fn known<'a, 'v>(value: &'a Value<'v>) -> Result<&'a Access<'v>, Error> {
+fn as_access<'a, 'v>(value: &'a Value<'v>) -> Result<&'a Access<'v>, Error> {
     match value {
         Value::Opaque(Opaque(OpaqueKind::Access(access))) => Ok(access),
         _ => Err(Error::NoSuchOverload),
@@ -165,8 +167,8 @@ fn refine<'v>(
     to: types::Opaque,
     set: fn(&mut Check, String),
 ) -> Result<Value<'v>, Error> {
-    let [question, Value::String(text)] = arguments else { return Err(Error::NoSuchOverload) };
-    let mut next = known(question)?.clone();
+    let [builder, Value::String(text)] = arguments else { return Err(Error::NoSuchOverload) };
+    let mut next = as_access(builder)?.clone();
     if next.kind != from {
         return Err(Error::NoSuchOverload);
     }

@@ -1,4 +1,4 @@
-//! What calls cost, when they run and before.
+//! Runtime costs and static cost estimates of function calls.
 //!
 //! Source: the cost model of cel-go and of Kubernetes' library. Estimates are as upstream, because they
 //! decide which rules are accepted. Actual costs are never less than upstream's, and more where upstream
@@ -12,70 +12,70 @@ use crate::value::{List, Value};
 
 /// Reading or writing a byte of text.
 const BYTE: f64 = 0.1;
-/// A byte of a regular expression, for every byte it is matched with.
+/// Cost factor per byte of a regular expression.
 const PATTERN_BYTE: f64 = 0.25;
-/// Making a list, beside what is in it.
+/// Base cost of creating a list.
 pub(crate) const LIST: u64 = 10;
-/// Making a map, beside what is in it.
+/// Base cost of creating a map.
 pub(crate) const MAP: u64 = 30;
-/// Making an object, beside what is in it.
+/// Base cost of creating an object.
 pub(crate) const OBJECT: u64 = 40;
-/// The longest expression that a named format is checked with.
+/// Regular expression length assumed for a named format.
 const FORMAT_PATTERN: f64 = 128.0;
 
-/// How the cost of a call comes about.
+/// The cost formula of a function.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Cost {
-    /// Always the same.
+    /// Constant cost.
     Units(u64),
-    /// The function takes what it needs; the estimate is this many units.
-    Own(u64),
-    /// Reads the first argument this often.
+    /// The function charges the budget itself; the value is the static estimate.
+    SelfCharged(u64),
+    /// Traverses the first argument this many times.
     Read(u32),
-    /// Compares with the start or the end of the first argument.
+    /// Prefix or suffix comparison.
     Affix,
-    /// Looks for a text in a text.
+    /// Substring search.
     Search,
-    /// Matches a text with a regular expression.
+    /// Regular expression match.
     Match,
-    /// Looks at every item of a list, or every byte of a text.
+    /// Linear scan of a list or string.
     Scan,
-    /// Looks for the first argument in the second, which is quick in a map.
+    /// The `in` operator: linear for lists and constant for maps.
     Within,
     /// Compares both arguments to the end of the shorter.
     Compare,
-    /// Joins both arguments.
+    /// Concatenation.
     Append,
-    /// Makes one text of a list of texts.
+    /// Joins a list of strings.
     Join,
-    /// Makes a list as long as the first argument.
+    /// Copies the first argument into a new list.
     Copy,
-    /// Makes a list of numbers.
+    /// Creates an integer range.
     Range,
-    /// Takes the items out of nested lists.
+    /// Flattens nested lists.
     Flatten,
     /// Compares the items of a list with each other.
     SelfCompare,
-    /// Compares the items of two lists, this often.
+    /// Compares all pairs from two lists this many times.
     CrossCompare(u64),
-    /// Looks for an address in a network.
+    /// `containsIP`.
     Address,
-    /// Looks for a network in a network.
+    /// `containsCIDR`.
     Network,
     /// Checks a text against a named format.
     Format,
 }
 
-/// How large the result of a call can be.
+/// The formula for the size of a function's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Size {
-    /// As the type says.
+    /// The default bounds of the result type.
     Declared,
-    /// Like the first argument.
+    /// The size of the first argument.
     First,
-    /// At most this.
-    Most(u64),
-    /// The first argument in quotes.
+    /// A constant upper bound.
+    AtMost(u64),
+    /// Up to twice the first argument, plus two for quotes.
     Quoted,
     /// A list of parts of the first argument.
     Parts,
@@ -87,18 +87,18 @@ pub(crate) enum Size {
     Joined,
     /// All items of all lists of a list.
     Flat,
-    /// As many as the argument says.
+    /// The value of the first argument.
     Count,
 }
 
 impl Cost {
-    /// What a call with these arguments costs. Taken before the call.
+    /// Returns the runtime cost, which is charged before the call.
     pub(crate) fn actual(self, arguments: &[Value<'_>]) -> u64 {
         let size = |index: usize| arguments.get(index).map_or(0, |value| value.size() as u64);
         let allocate = |units: u64| units.saturating_add(1 + LIST);
         match self {
             Self::Units(units) => units,
-            Self::Own(_) | Self::Join => 0,
+            Self::SelfCharged(_) | Self::Join => 0,
             Self::Read(times) => scale(size(0), BYTE * f64::from(times)),
             Self::Affix => scale(size(0), BYTE),
             Self::Search => scale(size(0), BYTE).saturating_mul(scale(size(1), BYTE)),
@@ -141,7 +141,7 @@ impl Cost {
         // An address has 4 or 16 bytes.
         let address = Bounds { min: 4, max: 16 };
         match self {
-            Self::Units(units) | Self::Own(units) => Bounds::exactly(units),
+            Self::Units(units) | Self::SelfCharged(units) => Bounds::exactly(units),
             Self::Read(times) => size(0).scaled(BYTE * f64::from(times)),
             Self::Affix => size(1).scaled(BYTE),
             Self::Search => size(0).scaled(BYTE).times(size(1).scaled(BYTE)),
@@ -158,8 +158,8 @@ impl Cost {
                 _ => size(1),
             },
             Self::Compare => {
-                let most = size(0).max.min(size(1).max);
-                Bounds { min: most.min(1), max: most }.scaled(BYTE)
+                let upper = size(0).max.min(size(1).max);
+                Bounds { min: upper.min(1), max: upper }.scaled(BYTE)
             }
             Self::Append => match arguments.first().map(|argument| &argument.type_.kind) {
                 Some(Kind::String | Kind::Bytes) => size(0).plus(size(1)).scaled(BYTE),
@@ -186,20 +186,20 @@ impl Cost {
     }
 }
 
-/// What a call costs, its arguments aside, and its result type with a size.
+/// Returns the estimated cost of a call, excluding its arguments, and its result type with size bounds.
 pub(crate) fn estimate(cost: Cost, result: Size, arguments: &[Typed], type_: Type) -> (Bounds, Type) {
     let size = |index: usize| arguments.get(index).map_or(Bounds::exactly(0), |argument| argument.type_.size);
     let type_ = match result {
         Size::Declared => type_,
         Size::First => type_.sized(size(0)),
-        Size::Most(size) => type_.at_most(size),
+        Size::AtMost(size) => type_.at_most(size),
         Size::Quoted => {
             type_.sized(Bounds { min: size(0).min, max: size(0).max.saturating_mul(2) }.plus(Bounds::exactly(2)))
         }
         Size::Parts => {
-            let most = size(0).max;
+            let upper = size(0).max;
             let limit = arguments.get(2).and_then(Typed::count).unwrap_or(u64::MAX);
-            Type::list(Type::STRING.at_most(most)).at_most(most.saturating_add(1).min(limit))
+            Type::list(Type::STRING.at_most(upper)).at_most(upper.saturating_add(1).min(limit))
         }
         Size::Sum => match type_.kind {
             Kind::String | Kind::Bytes | Kind::List(_) => type_.sized(size(0).plus(size(1))),
@@ -217,7 +217,7 @@ pub(crate) fn estimate(cost: Cost, result: Size, arguments: &[Typed], type_: Typ
     (cost.estimate(arguments), type_)
 }
 
-/// The number that an argument is, if it is written out.
+/// Returns exact bounds if the argument is an integer literal.
 fn count(argument: Option<&Typed>) -> Bounds {
     argument.and_then(Typed::count).map_or(Bounds::UNKNOWN, Bounds::exactly)
 }
@@ -230,10 +230,10 @@ fn joined(arguments: &[Typed]) -> Bounds {
     list.type_.size.times(item).plus(separators.times(separator))
 }
 
-/// The size of a text of which `old` parts are replaced by `new` ones.
+/// Estimates the result size of `text.replace(old, new)`.
 fn replaced(text: Bounds, old: Bounds, new: Bounds) -> Bounds {
     let max = if old.min == 0 {
-        // Nothing stands between all characters.
+        // An empty `old` matches at every character boundary.
         text.max.saturating_add(1).saturating_mul(new.max).saturating_add(text.max)
     } else if new.max <= old.min {
         text.max
@@ -255,7 +255,7 @@ fn self_compare(items: u64, text: bool) -> u64 {
     scale(items.saturating_mul(items), if text { 2.0 + BYTE } else { 2.0 })
 }
 
-/// What looking at all of a value costs.
+/// Returns the cost of scanning one list item.
 fn scan(value: Result<&Value<'_>, &crate::error::Error>) -> u64 {
     match value {
         Ok(value @ (Value::String(_) | Value::Bytes(_))) => (value.size() as u64 / 10).max(1),
@@ -282,8 +282,7 @@ fn is_text(value: &Value<'_>) -> bool {
     matches!(value, Value::String(_) | Value::Bytes(_))
 }
 
-/// What a macro costs beside its expressions. It is as if it were written out, with the result so far in
-/// a variable.
+/// The overhead of a comprehension, matching cel-go's macro expansion with an accumulator variable.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FoldCost {
     pub(crate) once: u64,

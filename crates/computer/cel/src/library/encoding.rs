@@ -19,7 +19,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
             .decode(&**text)
             .or_else(|_| BASE64_STANDARD_NO_PAD.decode(&**text))
             .map(|bytes| Value::Bytes(bytes.into()))
-            .map_err(|why| Error::new(format!("illegal base64 data: {why}"))),
+            .map_err(|message| Error::new(format!("illegal base64 data: {message}"))),
         _ => Err(Error::NoSuchOverload),
     })
     .sized(Size::First),

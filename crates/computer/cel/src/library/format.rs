@@ -7,17 +7,17 @@ use super::url::Url;
 use crate::budget::Budget;
 use crate::error::Error;
 use crate::value::{Opaque, OpaqueKind, Value};
-use apimachinery::validation::{dns1035_label, dns1123_label, dns1123_subdomain, label_value, qualified_name};
+use api_values::names::{dns1035_label, dns1123_label, dns1123_subdomain, label_value, qualified_name};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 
-/// A rule for texts.
+/// A named string format.
 #[derive(Debug)]
 pub(crate) struct NamedFormat {
     name: &'static str,
-    /// How long the regular expression counts that the rule stands for.
+    /// Length of the equivalent regular expression, for cost accounting.
     pub(crate) pattern_size: usize,
-    /// What is wrong with a text.
+    /// Returns the validation error messages.
     check: fn(&str) -> Vec<String>,
 }
 
@@ -48,11 +48,11 @@ formats! {
     "dns1123SubdomainPrefix", 60, |text| dns1123_subdomain(&stem(text));
     "dns1035LabelPrefix", 30, |text| dns1035_label(&stem(text));
     "labelValue", 40, label_value;
-    "uri", 128, |text| Url::parse(text).err().map(|why| why.to_string()).into_iter().collect();
-    "uuid", 72, |text| complain(is_uuid(text), "does not match the UUID format");
-    "byte", 80, |text| complain(BASE64_STANDARD.decode(text).is_ok(), "invalid base64");
-    "date", 100, |text| complain(text.len() == 10 && parse_timestamp(text).is_some(), "invalid date");
-    "datetime", 100, |text| complain(text.len() > 10 && parse_timestamp(text).is_some(), "invalid datetime");
+    "uri", 128, |text| Url::parse(text).err().map(|reason| reason.to_string()).into_iter().collect();
+    "uuid", 72, |text| error_unless(is_uuid(text), "does not match the UUID format");
+    "byte", 80, |text| error_unless(BASE64_STANDARD.decode(text).is_ok(), "invalid base64");
+    "date", 100, |text| error_unless(text.len() == 10 && parse_timestamp(text).is_some(), "invalid date");
+    "datetime", 100, |text| error_unless(text.len() > 10 && parse_timestamp(text).is_some(), "invalid datetime");
 }
 
 fn named<'v>(name: &str) -> Option<Value<'v>> {
@@ -64,17 +64,17 @@ fn validate<'v>(arguments: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v
     let [Value::Opaque(Opaque(OpaqueKind::Format(format))), Value::String(text)] = arguments else {
         return Err(Error::NoSuchOverload);
     };
-    let wrong = (format.check)(text);
-    budget.traverse(wrong.iter().map(String::len).sum())?;
-    let wrong: Vec<_> = wrong.into_iter().map(Value::from).collect();
-    Ok(if wrong.is_empty() { Value::Optional(None) } else { Value::some(Value::list(wrong)) })
+    let errors = (format.check)(text);
+    budget.traverse(errors.iter().map(String::len).sum())?;
+    let errors: Vec<_> = errors.into_iter().map(Value::from).collect();
+    Ok(if errors.is_empty() { Value::Optional(None) } else { Value::some(Value::list(errors)) })
 }
 
-fn complain(fits: bool, wrong: &str) -> Vec<String> {
-    if fits { Vec::new() } else { vec![wrong.to_owned()] }
+fn error_unless(valid: bool, message: &str) -> Vec<String> {
+    if valid { Vec::new() } else { vec![message.to_owned()] }
 }
 
-/// The start of a name. Random letters follow a dash at its end.
+/// Replaces the trailing dash of a name prefix, since a random suffix will follow it.
 fn stem(text: &str) -> String {
     match text.strip_suffix('-') {
         Some(stem) if !stem.is_empty() => format!("{stem}a"),

@@ -9,7 +9,7 @@ use crate::value::{List, Value, equal, order};
 use jiff::SignedDuration;
 use std::cmp::Ordering;
 
-/// The longest list that `lists.range` makes.
+/// Maximum size of `lists.range`.
 const MAX_RANGE: i64 = 10_000_000;
 
 macro_rules! comparable {
@@ -36,7 +36,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         Cost::Scan,
         is_sorted,
     ),
-    // One for each type, because the sum of nothing has a type, too.
+    // One implementation per type, because an empty list sums to that type's zero.
     Function::new(comparable!("sum", "int"), Cost::Scan, |list, budget| sum(list, Value::Int(0), budget)),
     Function::new(comparable!("sum", "uint"), Cost::Scan, |list, budget| sum(list, Value::Uint(0), budget)),
     Function::new(comparable!("sum", "double"), Cost::Scan, |list, budget| sum(list, Value::Double(0.0), budget)),
@@ -59,7 +59,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     )
     .sized(Size::Flat),
     Function::new(&["(list(A)).reverse() -> list(A)"], Cost::Copy, |arguments, _| {
-        let list = one(arguments)?;
+        let list = list_argument(arguments)?;
         list.iter().rev().collect::<Result<_, _>>().map(Value::list)
     })
     .sized(Size::First),
@@ -77,23 +77,23 @@ pub(super) const FUNCTIONS: &[Function] = &[
         ],
         Cost::SelfCompare,
         |arguments, _| {
-            let items = one(arguments)?.iter().map(|item| item.map(|item| (item.clone(), item)));
+            let items = list_argument(arguments)?.iter().map(|item| item.map(|item| (item.clone(), item)));
             sort_by_keys(items.collect::<Result<_, _>>()?)
         },
     )
     .sized(Size::First),
     Function::new(&["(list(A)).first() -> optional(A)"], Cost::Units(1), |arguments, _| {
-        let first = one(arguments)?.get(0).transpose()?;
+        let first = list_argument(arguments)?.get(0).transpose()?;
         Ok(first.map_or(Value::Optional(None), Value::some))
     }),
     Function::new(&["(list(A)).last() -> optional(A)"], Cost::Units(1), |arguments, _| {
-        let last = one(arguments)?.iter().next_back().transpose()?;
+        let last = list_argument(arguments)?.iter().next_back().transpose()?;
         Ok(last.map_or(Value::Optional(None), Value::some))
     }),
     Function::new(&["lists.range(int) -> list(int)"], Cost::Range, range).sized(Size::Count),
 ];
 
-fn one<'a, 'v>(arguments: &'a [Value<'v>]) -> Result<&'a List<'v>, Error> {
+fn list_argument<'a, 'v>(arguments: &'a [Value<'v>]) -> Result<&'a List<'v>, Error> {
     match arguments {
         [Value::List(list)] => Ok(list),
         _ => Err(Error::NoSuchOverload),
@@ -101,7 +101,7 @@ fn one<'a, 'v>(arguments: &'a [Value<'v>]) -> Result<&'a List<'v>, Error> {
 }
 
 fn is_sorted<'v>(arguments: &[Value<'v>], _: &mut Budget) -> Result<Value<'v>, Error> {
-    let list = one(arguments)?;
+    let list = list_argument(arguments)?;
     let mut last: Option<Value<'v>> = None;
     for item in list.iter() {
         let item = item?;
@@ -116,15 +116,15 @@ fn is_sorted<'v>(arguments: &[Value<'v>], _: &mut Budget) -> Result<Value<'v>, E
 }
 
 fn sum<'v>(arguments: &[Value<'v>], zero: Value<'v>, budget: &mut Budget) -> Result<Value<'v>, Error> {
-    one(arguments)?.iter().try_fold(zero, |sum, item| add(&sum, &item?, budget))
+    list_argument(arguments)?.iter().try_fold(zero, |sum, item| add(&sum, &item?, budget))
 }
 
-fn extreme<'v>(arguments: &[Value<'v>], name: &str, wanted: Ordering) -> Result<Value<'v>, Error> {
+fn extreme<'v>(arguments: &[Value<'v>], name: &str, target: Ordering) -> Result<Value<'v>, Error> {
     let mut best: Option<Value<'v>> = None;
-    for item in one(arguments)?.iter() {
+    for item in list_argument(arguments)?.iter() {
         let item = item?;
         let better = match &best {
-            Some(best) => order(&item, best)? == wanted,
+            Some(best) => order(&item, best)? == target,
             None => true,
         };
         if better {
@@ -145,11 +145,11 @@ fn index_of<'v>(
 
 fn find<'v>(
     items: &mut dyn Iterator<Item = (usize, Result<Value<'v>, Error>)>,
-    wanted: &Value<'v>,
+    target: &Value<'v>,
     budget: &mut Budget,
 ) -> Result<Option<usize>, Error> {
     for (index, item) in items {
-        if equal(&item?, wanted, budget)? {
+        if equal(&item?, target, budget)? {
             return Ok(Some(index));
         }
     }
@@ -160,7 +160,7 @@ fn slice<'v>(arguments: &[Value<'v>], _: &mut Budget) -> Result<Value<'v>, Error
     let [Value::List(list), Value::Int(start), Value::Int(end)] = arguments else {
         return Err(Error::NoSuchOverload);
     };
-    let failed = |why: String| Error::new(format!("cannot slice({start}, {end}), {why}"));
+    let failed = |message: String| Error::new(format!("cannot slice({start}, {end}), {message}"));
     let (Ok(from), Ok(to)) = (usize::try_from(*start), usize::try_from(*end)) else {
         return Err(failed("negative indexes not supported".into()));
     };
@@ -202,10 +202,10 @@ fn collect<'v>(list: &List<'v>, depth: i64, items: &mut Vec<Value<'v>>, budget: 
 
 fn distinct<'v>(arguments: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v>, Error> {
     let mut found: Vec<Value<'v>> = Vec::new();
-    'items: for item in one(arguments)?.iter() {
+    'items: for item in list_argument(arguments)?.iter() {
         let item = item?;
-        for known in &found {
-            if equal(known, &item, budget)? {
+        for previous in &found {
+            if equal(previous, &item, budget)? {
                 continue 'items;
             }
         }
@@ -214,7 +214,7 @@ fn distinct<'v>(arguments: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v
     Ok(Value::list(found))
 }
 
-/// The second of each pair, in the order of the first.
+/// Sorts `(key, value)` pairs by key and returns the values.
 pub(crate) fn sort_by_keys<'v>(mut items: Vec<(Value<'v>, Value<'v>)>) -> Result<Value<'v>, Error> {
     let Some((first, _)) = items.first() else { return Ok(Value::list(Vec::new())) };
     let type_ = std::mem::discriminant(first);
@@ -222,7 +222,7 @@ pub(crate) fn sort_by_keys<'v>(mut items: Vec<(Value<'v>, Value<'v>)>) -> Result
         if std::mem::discriminant(key) != type_ {
             return Err(Error::new("list elements must have the same type"));
         }
-        // Also tells NaN, which has no place.
+        // Comparing a key with itself also rejects NaN.
         order(key, key).map_err(|error| match error {
             Error::NoSuchOverload => Error::new("list elements must be comparable"),
             error => error,

@@ -80,7 +80,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     test!("math.isFinite", f64::is_finite),
 ];
 
-fn extreme<'v>(arguments: &[Value<'v>], wanted: Ordering) -> Result<Value<'v>, Error> {
+fn extreme<'v>(arguments: &[Value<'v>], direction: Ordering) -> Result<Value<'v>, Error> {
     let items = match arguments {
         [Value::List(list)] => list.iter().collect::<Result<Vec<_>, _>>()?,
         numbers => numbers.to_vec(),
@@ -91,7 +91,7 @@ fn extreme<'v>(arguments: &[Value<'v>], wanted: Ordering) -> Result<Value<'v>, E
             return Err(Error::NoSuchOverload);
         }
         let better = match &best {
-            Some(best) => order(&item, best)? == wanted,
+            Some(best) => order(&item, best)? == direction,
             None => true,
         };
         if better {

@@ -7,7 +7,7 @@ use crate::value::{Opaque, OpaqueKind, Value};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
-/// An address and how many of its bits name the network.
+/// An IP address and a prefix length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Cidr {
     address: IpAddr,
@@ -17,10 +17,10 @@ pub(crate) struct Cidr {
 impl Cidr {
     fn parse(text: &str) -> Result<Self, Error> {
         let failed =
-            |why: &str| Error::new(format!("network address parse error during conversion from string: {why}"));
+            |message: &str| Error::new(format!("network address parse error during conversion from string: {message}"));
         let (address, prefix) =
             text.split_once('/').ok_or_else(|| failed(&format!("netip.ParsePrefix({text:?}): no '/'")))?;
-        let address = parse(address).map_err(|why| failed(&why.to_string()))?;
+        let address = parse(address).map_err(|message| failed(&message.to_string()))?;
         let plain = prefix == "0" || (prefix.starts_with(|c: char| ('1'..='9').contains(&c)) && prefix.len() <= 3);
         let prefix = prefix.parse::<u8>().ok().filter(|prefix| plain && *prefix <= bits(address));
         let prefix = prefix.ok_or_else(|| failed(&format!("netip.ParsePrefix({text:?}): bad bits after slash")))?;
@@ -65,7 +65,7 @@ fn network(address: IpAddr, prefix: u8) -> u128 {
     value.checked_shr(host).and_then(|value| value.checked_shl(host)).unwrap_or_default()
 }
 
-/// Reads an address without a zone that is not an IPv4 address in disguise.
+/// Parses an IP address, rejecting zones and IPv4-mapped IPv6 addresses.
 fn parse(text: &str) -> Result<IpAddr, Error> {
     if text.contains('%') {
         return Err(Error::new(format!("IP address {text:?} with zone value is not allowed")));

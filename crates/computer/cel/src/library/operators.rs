@@ -1,4 +1,4 @@
-//! Operators, by the names that their functions have in messages.
+//! Operators, under their CEL function names such as `_+_`.
 
 use super::Function;
 use super::cost::{Cost, Size};
@@ -30,18 +30,18 @@ macro_rules! compare {
 
 pub(super) const FUNCTIONS: &[Function] = &[
     Function::new(&["_==_(A, A) -> bool"], Cost::Compare, |arguments, budget| {
-        let [a, b] = two(arguments)?;
+        let [a, b] = operands(arguments)?;
         Ok(same(a, b, budget)?.into())
     }),
     Function::new(&["_!=_(A, A) -> bool"], Cost::Compare, |arguments, budget| {
-        let [a, b] = two(arguments)?;
+        let [a, b] = operands(arguments)?;
         Ok((!same(a, b, budget)?).into())
     }),
     Function::new(compare!("_<_"), Cost::Compare, |arguments, _| ordered(arguments, Ordering::is_lt)),
     Function::new(compare!("_<=_"), Cost::Compare, |arguments, _| ordered(arguments, Ordering::is_le)),
     Function::new(compare!("_>_"), Cost::Compare, |arguments, _| ordered(arguments, Ordering::is_gt)),
     Function::new(compare!("_>=_"), Cost::Compare, |arguments, _| ordered(arguments, Ordering::is_ge)),
-    Function::new(&["@in(A, list(A)) -> bool", "@in(A, map(A, B)) -> bool"], Cost::Within, within),
+    Function::new(&["@in(A, list(A)) -> bool", "@in(A, map(A, B)) -> bool"], Cost::Within, is_in),
     Function::new(
         &[
             "_+_(int, int) -> int",
@@ -112,16 +112,16 @@ pub(super) const FUNCTIONS: &[Function] = &[
     }),
 ];
 
-fn two<'a, 'v>(arguments: &'a [Value<'v>]) -> Result<&'a [Value<'v>; 2], Error> {
+fn operands<'a, 'v>(arguments: &'a [Value<'v>]) -> Result<&'a [Value<'v>; 2], Error> {
     arguments.try_into().map_err(|_| Error::NoSuchOverload)
 }
 
 fn ordered<'v>(arguments: &[Value<'v>], holds: fn(Ordering) -> bool) -> Result<Value<'v>, Error> {
-    let [a, b] = two(arguments)?;
+    let [a, b] = operands(arguments)?;
     Ok(holds(order(a, b)?).into())
 }
 
-fn within<'v>(arguments: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v>, Error> {
+fn is_in<'v>(arguments: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v>, Error> {
     let found = match arguments {
         [item, Value::List(list)] => {
             for other in list.iter() {

@@ -1,4 +1,4 @@
-//! Values that may be absent.
+//! Functions on optional values.
 
 use super::Function;
 use super::cost::Cost;
@@ -55,7 +55,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     ),
 ];
 
-/// Whether a value is what a field has that nobody set.
+/// Whether `value` is the zero value of its type.
 fn is_zero(value: &Value<'_>) -> bool {
     match value {
         Value::Null | Value::Optional(None) => true,

@@ -1,16 +1,16 @@
-//! Regular expressions, and what it takes to compile them.
+//! Compiles and caches regular expressions, and charges for compilation.
 
 use crate::budget::Budget;
 use crate::error::Error;
-use apimachinery::re2;
+use api_values::re2;
 use regex::{Regex, RegexBuilder};
 use std::sync::Arc;
 
-/// How large a compiled expression may be, in bytes, and what it takes to try so large a one. Compiling is
-/// far slower than matching, and its time grows with the result, not with the source.
-const SIZES: [(usize, u64); 3] = [(16 << 10, 400), (64 << 10, 1200), (1 << 20, 16_000)];
-/// Expressions that are kept while a program runs.
-const KEPT: usize = 4;
+/// Size limits to try in order, as `(compiled bytes, cost)`. Compiling is much slower than matching, and its time
+/// depends on the compiled size, not on the source length.
+const SIZE_TIERS: [(usize, u64); 3] = [(16 << 10, 400), (64 << 10, 1200), (1 << 20, 16_000)];
+/// Number of compiled patterns cached per budget.
+const CACHE_CAPACITY: usize = 4;
 
 /// A compiled regular expression.
 #[derive(Debug)]
@@ -24,17 +24,17 @@ impl Pattern {
     ///
     /// # Errors
     ///
-    /// It is no regular expression, or a very large one.
+    /// Fails if the pattern is invalid or too large.
     pub(crate) fn new(source: &str) -> Result<Self, Error> {
         Self::compile(source, &mut Budget::default())
     }
 
-    /// Compiles an expression that comes up while a program runs, and takes what that costs.
+    /// Compiles a pattern and charges the cost to `budget`.
     fn compile(source: &str, budget: &mut Budget) -> Result<Self, Error> {
         let failed = || Error::new(format!("error parsing regexp: `{source}`"));
         budget.traverse(source.len())?;
         let text = re2::translate(source).ok_or_else(failed)?;
-        for (size, units) in SIZES {
+        for (size, units) in SIZE_TIERS {
             budget.charge(units)?;
             match RegexBuilder::new(&text).size_limit(size).dfa_size_limit(1 << 20).nest_limit(100).build() {
                 Ok(regex) => return Ok(Self { source: source.to_owned(), regex }),
@@ -54,18 +54,18 @@ impl Pattern {
     }
 }
 
-/// The expressions that came up last.
+/// The most recently compiled patterns.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Patterns(Vec<Arc<Pattern>>);
+pub(crate) struct PatternCache(Vec<Arc<Pattern>>);
 
 impl Budget {
-    /// The compiled form of `source`, which costs nothing when it came up just before.
+    /// Returns the compiled pattern. A cache hit costs nothing.
     pub(super) fn pattern(&mut self, source: &str) -> Result<Arc<Pattern>, Error> {
-        if let Some(known) = self.patterns.0.iter().find(|pattern| pattern.source == source) {
-            return Ok(known.clone());
+        if let Some(cached) = self.patterns.0.iter().find(|pattern| pattern.source == source) {
+            return Ok(cached.clone());
         }
         let pattern = Arc::new(Pattern::compile(source, self)?);
-        self.patterns.0.truncate(KEPT - 1);
+        self.patterns.0.truncate(CACHE_CAPACITY - 1);
         self.patterns.0.insert(0, pattern.clone());
         Ok(pattern)
     }

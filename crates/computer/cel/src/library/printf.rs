@@ -1,7 +1,6 @@
 //! `string.format`: a template with clauses such as `%s`, `%d` and `%.3f`.
 //!
-//! Numbers with `%f` and `%e` are written for the locale `en_US`, as Kubernetes has it: `1,234.500`
-//! and `1.234500 × 10⁰³`.
+//! `%f` and `%e` use the `en_US` locale, as in Kubernetes: `1,234.500` and `1.234500 × 10⁰³`.
 
 use super::standard::text;
 use super::time::duration_text;
@@ -9,9 +8,9 @@ use crate::budget::Budget;
 use crate::error::Error;
 use crate::value::{Key, List, Map, Value};
 
-/// Decimals, where a clause does not say how many.
+/// Default number of decimal places.
 const PRECISION: usize = 6;
-/// The most decimals that a clause may ask for.
+/// Maximum number of decimal places.
 const MAX_PRECISION: usize = 1000;
 
 /// Fills the clauses of `template` with `arguments`, one after the other.
@@ -40,19 +39,19 @@ pub(super) fn format(template: &str, arguments: &List<'_>, budget: &mut Budget) 
             'b' => match &argument {
                 Value::Bool(value) => Ok(if *value { "1" } else { "0" }.to_owned()),
                 value => integer(value, |sign, value| format!("{sign}{value:b}"))
-                    .ok_or_else(|| misfit("only integers and bools can be formatted as binary", value)),
+                    .ok_or_else(|| type_error("only integers and bools can be formatted as binary", value)),
             },
             'o' => integer(&argument, |sign, value| format!("{sign}{value:o}"))
-                .ok_or_else(|| misfit("octal clause can only be used on integers", &argument)),
+                .ok_or_else(|| type_error("octal clause can only be used on integers", &argument)),
             'x' => hex(&argument, budget),
             'X' => hex(&argument, budget).map(|text| text.to_ascii_uppercase()),
             other => {
-                let why = format!("could not parse formatting clause: unrecognized formatting clause \"{other}\"");
-                return Err(Error::new(why));
+                let message = format!("could not parse formatting clause: unrecognized formatting clause \"{other}\"");
+                return Err(Error::new(message));
             }
         };
         out.push_str(&written.map_err(|error| match error {
-            Error::Failed(why) => Error::new(format!("error during formatting: {why}")),
+            Error::Failed(message) => Error::new(format!("error during formatting: {message}")),
             error => error,
         })?);
     }
@@ -60,9 +59,9 @@ pub(super) fn format(template: &str, arguments: &List<'_>, budget: &mut Budget) 
     Ok(out)
 }
 
-/// The precision, the verb, and what comes after the clause.
+/// Parses a clause into its precision, its verb and the remaining input.
 fn clause(rest: &str) -> Result<(Option<usize>, char, &str), Error> {
-    let failed = |why: &str| Error::new(format!("could not parse formatting clause: {why}"));
+    let failed = |message: &str| Error::new(format!("could not parse formatting clause: {message}"));
     let (precision, rest) = match rest.strip_prefix('.') {
         Some(rest) => {
             let length = rest.bytes().take_while(u8::is_ascii_digit).count();
@@ -75,7 +74,7 @@ fn clause(rest: &str) -> Result<(Option<usize>, char, &str), Error> {
     Ok((precision, verb, &rest[verb.len_utf8()..]))
 }
 
-fn misfit(rule: &str, value: &Value<'_>) -> Error {
+fn type_error(rule: &str, value: &Value<'_>) -> Error {
     Error::new(format!("{rule}, was given {}", &*value.type_name()))
 }
 
@@ -87,7 +86,7 @@ fn plain(value: &Value<'_>, budget: &mut Budget) -> Result<String, Error> {
         Value::Bytes(bytes) => Ok(String::from_utf8_lossy(bytes).into_owned()),
         Value::List(list) => budget.nested(|budget| items(list, budget)),
         Value::Map(map) => budget.nested(|budget| entries(map, budget)),
-        Value::Object(_) | Value::Optional(_) | Value::Opaque(_) => Err(misfit(
+        Value::Object(_) | Value::Optional(_) | Value::Opaque(_) => Err(type_error(
             "string clause can only be used on strings, bools, bytes, ints, doubles, maps, lists, types, durations, \
              and timestamps",
             value,
@@ -138,7 +137,7 @@ fn entries(map: &Map<'_>, budget: &mut Budget) -> Result<String, Error> {
 
 fn decimal(value: &Value<'_>) -> Result<String, Error> {
     integer(value, |sign, value| format!("{sign}{value}"))
-        .ok_or_else(|| misfit("decimal clause can only be used on integers", value))
+        .ok_or_else(|| type_error("decimal clause can only be used on integers", value))
 }
 
 fn integer(value: &Value<'_>, write: fn(&str, u64) -> String) -> Option<String> {
@@ -155,21 +154,21 @@ fn hex(value: &Value<'_>, budget: &mut Budget) -> Result<String, Error> {
         Value::Bytes(bytes) => bytes,
         value => {
             return integer(value, |sign, value| format!("{sign}{value:x}"))
-                .ok_or_else(|| misfit("only integers, byte buffers, and strings can be formatted as hex", value));
+                .ok_or_else(|| type_error("only integers, byte buffers, and strings can be formatted as hex", value));
         }
     };
     budget.traverse(2 * bytes.len())?;
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-/// The number for `%f` or `%e`, which may also be the name of what is none.
+/// Accepts a double or the strings `NaN`, `Infinity` and `-Infinity`.
 fn float(value: &Value<'_>, clause: &str) -> Result<f64, Error> {
     match (value, value.as_str()) {
         (Value::Double(value), _) => Ok(*value),
         (_, Some("NaN")) => Ok(f64::NAN),
         (_, Some("Infinity")) => Ok(f64::INFINITY),
         (_, Some("-Infinity")) => Ok(f64::NEG_INFINITY),
-        _ => Err(misfit(&format!("{clause} clause can only be used on doubles"), value)),
+        _ => Err(type_error(&format!("{clause} clause can only be used on doubles"), value)),
     }
 }
 
@@ -205,9 +204,9 @@ fn scientific(value: f64, precision: usize) -> String {
     let plain = format!("{value:.precision$e}");
     let (mantissa, exponent) = plain.split_once('e').unwrap_or((&plain, "0"));
     let (sign, digits) = exponent.strip_prefix('-').map_or(("", exponent), |digits| ("⁻", digits));
-    let raised = format!("{digits:0>2}")
+    let superscript = format!("{digits:0>2}")
         .bytes()
         .filter_map(|digit| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth(usize::from(digit - b'0')))
         .collect::<String>();
-    format!("{mantissa}\u{202f}×\u{202f}10{sign}{raised}")
+    format!("{mantissa}\u{202f}×\u{202f}10{sign}{superscript}")
 }

@@ -5,12 +5,12 @@ use super::cost::Cost;
 use super::operators::int;
 use crate::error::Error;
 use crate::value::{Opaque, OpaqueKind, Value};
-use apimachinery::quantity::{Format, Quantity};
+use api_values::quantity::{Format, Quantity};
 use std::cmp::Ordering;
 
 pub(super) const FUNCTIONS: &[Function] = &[
     Function::new(&["quantity(string) -> Quantity"], Cost::Read(1), |arguments, _| match arguments {
-        [Value::String(text)] => Quantity::parse(text).map(value).map_err(|why| Error::new(why.to_string())),
+        [Value::String(text)] => Quantity::parse(text).map(value).map_err(|message| Error::new(message.to_string())),
         _ => Err(Error::NoSuchOverload),
     }),
     Function::new(&["isQuantity(string) -> bool"], Cost::Read(1), |arguments, _| match arguments {
@@ -18,17 +18,17 @@ pub(super) const FUNCTIONS: &[Function] = &[
         _ => Err(Error::NoSuchOverload),
     }),
     Function::new(&["(Quantity).sign() -> int", "sign(Quantity) -> int"], Cost::Units(1), |arguments, _| {
-        Ok(Value::Int(one(arguments)?.cmp(&Quantity::ZERO) as i64))
+        Ok(Value::Int(receiver(arguments)?.cmp(&Quantity::ZERO) as i64))
     }),
     Function::new(&["(Quantity).isInteger() -> bool"], Cost::Units(1), |arguments, _| {
-        Ok(whole(one(arguments)?).is_some().into())
+        Ok(as_integer(receiver(arguments)?).is_some().into())
     }),
     Function::new(&["(Quantity).asInteger() -> int"], Cost::Units(1), |arguments, _| {
-        whole(one(arguments)?)
+        as_integer(receiver(arguments)?)
             .map_or_else(|| Err(Error::new("cannot convert value to integer")), |value| int(Some(value)))
     }),
     Function::new(&["(Quantity).asApproximateFloat() -> double"], Cost::Units(1), |arguments, _| {
-        one(arguments).map(|quantity| Value::Double(approximate(quantity)))
+        receiver(arguments).map(|quantity| Value::Double(approximate(quantity)))
     }),
     Function::new(&["(Quantity).isGreaterThan(Quantity) -> bool"], Cost::Units(1), |arguments, _| {
         Ok(compare(arguments)?.is_gt().into())
@@ -42,12 +42,12 @@ pub(super) const FUNCTIONS: &[Function] = &[
     Function::new(
         &["(Quantity).add(Quantity) -> Quantity", "(Quantity).add(int) -> Quantity"],
         Cost::Units(1),
-        |arguments, _| two(arguments).map(|(a, b)| value(a + b)),
+        |arguments, _| operands(arguments).map(|(a, b)| value(a + b)),
     ),
     Function::new(
         &["(Quantity).sub(Quantity) -> Quantity", "(Quantity).sub(int) -> Quantity"],
         Cost::Units(1),
-        |arguments, _| two(arguments).map(|(a, b)| value(a - b)),
+        |arguments, _| operands(arguments).map(|(a, b)| value(a - b)),
     ),
 ];
 
@@ -62,14 +62,14 @@ fn quantity(value: &Value<'_>) -> Result<Quantity, Error> {
     }
 }
 
-fn one(arguments: &[Value<'_>]) -> Result<Quantity, Error> {
+fn receiver(arguments: &[Value<'_>]) -> Result<Quantity, Error> {
     match arguments {
         [value] => quantity(value),
         _ => Err(Error::NoSuchOverload),
     }
 }
 
-fn two(arguments: &[Value<'_>]) -> Result<(Quantity, Quantity), Error> {
+fn operands(arguments: &[Value<'_>]) -> Result<(Quantity, Quantity), Error> {
     match arguments {
         [a, Value::Int(b)] => Ok((quantity(a)?, Quantity::from_units(*b, Format::DecimalExponent))),
         [a, b] => Ok((quantity(a)?, quantity(b)?)),
@@ -84,13 +84,13 @@ fn compare(arguments: &[Value<'_>]) -> Result<Ordering, Error> {
     }
 }
 
-/// The amount when it is a whole number.
-fn whole(quantity: Quantity) -> Option<i64> {
+/// Returns the value if it is an exact integer.
+fn as_integer(quantity: Quantity) -> Option<i64> {
     let value = quantity.value();
     (Quantity::from_units(value, quantity.format()) == quantity).then_some(value)
 }
 
-/// The amount as near as a double comes to it, read from the canonical form: `1500m`, `12Mi`, `3e6`.
+/// Converts to the nearest double by parsing the canonical form, such as `1500m`, `12Mi` or `3e6`.
 fn approximate(quantity: Quantity) -> f64 {
     const BINARY: [&str; 6] = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
     const DECIMAL: [&str; 10] = ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"];

@@ -41,7 +41,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     .sized(Size::Parts),
 ];
 
-/// Runs a function of a text and a regular expression.
+/// Calls `run` with the string argument and the compiled pattern.
 fn with_pattern<'v>(
     arguments: &[Value<'v>],
     budget: &mut Budget,

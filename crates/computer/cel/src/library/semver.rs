@@ -9,60 +9,61 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
-/// A version, as semver.org has it. What was built from it does not tell versions apart.
+/// A semantic version (semver.org). Comparisons ignore build metadata.
 #[derive(Clone, Debug)]
 pub(crate) struct Semver {
     /// Major, minor, patch.
     numbers: [u64; 3],
-    before: Vec<Part>,
+    prerelease: Vec<Identifier>,
     build: String,
 }
 
-/// A part of what comes before a release. Numbers come before words.
+/// A pre-release identifier. Numeric identifiers sort first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Part {
+enum Identifier {
     Number(u64),
     Word(String),
 }
 
 impl Semver {
     fn parse(text: &str) -> Result<Self, Error> {
-        let failed = |why: &str| Error::new(why);
+        let failed = |message: &str| Error::new(message);
         if text.is_empty() {
             return Err(failed("Version string empty"));
         }
         let (text, build) = text.split_once('+').map_or((text, None), |(text, build)| (text, Some(build)));
-        let (text, before) = text.split_once('-').map_or((text, None), |(text, before)| (text, Some(before)));
+        let (text, prerelease) =
+            text.split_once('-').map_or((text, None), |(text, prerelease)| (text, Some(prerelease)));
         let parts: Vec<&str> = text.split('.').collect();
         let [major, minor, patch] = parts[..] else { return Err(failed("No Major.Minor.Patch elements found")) };
-        let number = |text: &str, what: &str| {
+        let number = |text: &str, component: &str| {
             if text.is_empty() || !text.bytes().all(|b| b.is_ascii_digit()) {
-                return Err(failed(&format!("Invalid character(s) found in {what} number {text:?}")));
+                return Err(failed(&format!("Invalid character(s) found in {component} number {text:?}")));
             }
             if text.len() > 1 && text.starts_with('0') {
-                return Err(failed(&format!("{what} number must not contain leading zeroes {text:?}")));
+                return Err(failed(&format!("{component} number must not contain leading zeroes {text:?}")));
             }
-            text.parse().map_err(|_| failed(&format!("{what} number {text:?} is too large")))
+            text.parse().map_err(|_| failed(&format!("{component} number {text:?} is too large")))
         };
         let numbers = [number(major, "major")?, number(minor, "minor")?, number(patch, "patch")?];
         let is_word = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
         let mut parts = Vec::new();
-        for part in before.into_iter().flat_map(|before| before.split('.')) {
+        for part in prerelease.into_iter().flat_map(|prerelease| prerelease.split('.')) {
             if !is_word(part) {
                 return Err(failed(&format!("Invalid character(s) found in prerelease {part:?}")));
             }
             parts.push(match part.bytes().all(|b| b.is_ascii_digit()) {
-                true => Part::Number(number(part, "Numeric PreRelease version")?),
-                false => Part::Word(part.to_owned()),
+                true => Identifier::Number(number(part, "Numeric PreRelease version")?),
+                false => Identifier::Word(part.to_owned()),
             });
         }
         if build.is_some_and(|build| !build.split('.').all(is_word)) {
             return Err(failed("Invalid character(s) found in build meta data"));
         }
-        Ok(Self { numbers, before: parts, build: build.unwrap_or_default().to_owned() })
+        Ok(Self { numbers, prerelease: parts, build: build.unwrap_or_default().to_owned() })
     }
 
-    /// Reads what is nearly a version: `v1.2`, `01.02.03`.
+    /// Also accepts a `v` prefix, missing components and leading zeros: `v1.2`, `01.02.03`.
     fn parse_tolerant(text: &str) -> Result<Self, Error> {
         let text = text.strip_prefix('v').unwrap_or(text);
         let mut parts: Vec<String> = text.splitn(3, '.').map(without_leading_zeros).collect();
@@ -84,10 +85,10 @@ fn without_leading_zeros(text: &str) -> String {
 
 impl Ord for Semver {
     fn cmp(&self, other: &Self) -> Ordering {
-        // A release comes after everything that leads to it.
+        // A release sorts after its pre-releases.
         let numbers = self.numbers.cmp(&other.numbers);
-        let release = self.before.is_empty().cmp(&other.before.is_empty());
-        numbers.then(release).then_with(|| self.before.cmp(&other.before))
+        let release = self.prerelease.is_empty().cmp(&other.prerelease.is_empty());
+        numbers.then(release).then_with(|| self.prerelease.cmp(&other.prerelease))
     }
 }
 
@@ -109,11 +110,11 @@ impl fmt::Display for Semver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [major, minor, patch] = self.numbers;
         write!(f, "{major}.{minor}.{patch}")?;
-        for (index, part) in self.before.iter().enumerate() {
+        for (index, part) in self.prerelease.iter().enumerate() {
             f.write_str(if index == 0 { "-" } else { "." })?;
             match part {
-                Part::Number(number) => write!(f, "{number}")?,
-                Part::Word(word) => f.write_str(word)?,
+                Identifier::Number(number) => write!(f, "{number}")?,
+                Identifier::Word(word) => f.write_str(word)?,
             }
         }
         if self.build.is_empty() { Ok(()) } else { write!(f, "+{}", self.build) }
@@ -151,7 +152,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     }),
 ];
 
-/// The version that the arguments name, or why they name none.
+/// The outer error is an argument type mismatch; the inner one is a parse error.
 fn parse(arguments: &[Value<'_>]) -> Result<Result<Semver, Error>, Error> {
     match arguments {
         [Value::String(text)] | [Value::String(text), Value::Bool(false)] => Ok(Semver::parse(text)),

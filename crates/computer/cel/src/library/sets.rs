@@ -8,15 +8,15 @@ use crate::value::{List, Value, equal};
 
 pub(super) const FUNCTIONS: &[Function] = &[
     Function::new(&["sets.contains(list(A), list(A)) -> bool"], Cost::CrossCompare(1), |arguments, budget| {
-        let (a, b) = two(arguments)?;
+        let (a, b) = operands(arguments)?;
         contains(a, b, budget).map(Value::from)
     }),
     Function::new(&["sets.equivalent(list(A), list(A)) -> bool"], Cost::CrossCompare(2), |arguments, budget| {
-        let (a, b) = two(arguments)?;
+        let (a, b) = operands(arguments)?;
         Ok((contains(a, b, budget)? && contains(b, a, budget)?).into())
     }),
     Function::new(&["sets.intersects(list(A), list(A)) -> bool"], Cost::CrossCompare(1), |arguments, budget| {
-        let (a, b) = two(arguments)?;
+        let (a, b) = operands(arguments)?;
         for item in b.iter() {
             if has(a, &item?, budget)? {
                 return Ok(true.into());
@@ -26,7 +26,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     }),
 ];
 
-fn two<'a, 'v>(arguments: &'a [Value<'v>]) -> Result<(&'a List<'v>, &'a List<'v>), Error> {
+fn operands<'a, 'v>(arguments: &'a [Value<'v>]) -> Result<(&'a List<'v>, &'a List<'v>), Error> {
     match arguments {
         [Value::List(a), Value::List(b)] => Ok((a, b)),
         _ => Err(Error::NoSuchOverload),
@@ -42,9 +42,9 @@ fn contains<'v>(list: &List<'v>, items: &List<'v>, budget: &mut Budget) -> Resul
     Ok(true)
 }
 
-fn has<'v>(list: &List<'v>, wanted: &Value<'v>, budget: &mut Budget) -> Result<bool, Error> {
+fn has<'v>(list: &List<'v>, target: &Value<'v>, budget: &mut Budget) -> Result<bool, Error> {
     for item in list.iter() {
-        if equal(&item?, wanted, budget)? {
+        if equal(&item?, target, budget)? {
             return Ok(true);
         }
     }

@@ -7,7 +7,7 @@ use crate::budget::Budget;
 use crate::error::Error;
 use crate::value::Value;
 
-/// Longer than any text that stands for a number, a time or an address.
+/// Upper bound on the length of a formatted number, time or address.
 const MAX_TEXT: u64 = 50;
 
 pub(super) const FUNCTIONS: &[Function] = &[
@@ -39,7 +39,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         [Value::String(text)] => match &**text {
             "true" | "True" | "TRUE" | "t" | "1" => Ok(true.into()),
             "false" | "False" | "FALSE" | "f" | "0" => Ok(false.into()),
-            _ => Err(unfit("string", "bool")),
+            _ => Err(conversion_error("string", "bool")),
         },
         _ => Err(Error::NoSuchOverload),
     }),
@@ -87,7 +87,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
             _ => Err(Error::NoSuchOverload),
         },
     )
-    .sized(Size::Most(MAX_TEXT)),
+    .sized(Size::AtMost(MAX_TEXT)),
     Function::new(&["string(bytes) -> string"], Cost::Read(1), |arguments, _| match arguments {
         [Value::Bytes(bytes)] => match std::str::from_utf8(bytes) {
             Ok(text) => Ok(text.to_owned().into()),
@@ -111,7 +111,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
 fn size<'v>(arguments: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v>, Error> {
     let size = match arguments {
         [Value::String(text)] => {
-            // Counting characters is fast, not free.
+            // Counting characters is cheap but takes linear time.
             budget.charge(text.len() as u64 / 1000)?;
             text.chars().count()
         }
@@ -123,7 +123,7 @@ fn size<'v>(arguments: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v>, E
     int(i64::try_from(size).ok())
 }
 
-fn unfit(from: &str, to: &str) -> Error {
+fn conversion_error(from: &str, to: &str) -> Error {
     Error::new(format!("type conversion error from '{from}' to '{to}'"))
 }
 
@@ -131,9 +131,9 @@ fn to_int<'v>(arguments: &[Value<'v>], _: &mut Budget) -> Result<Value<'v>, Erro
     int(match arguments {
         [Value::Int(value)] => Some(*value),
         [Value::Uint(value)] => i64::try_from(*value).ok(),
-        // The ends of the range are no doubles, or not only theirs.
+        // The bounds are exclusive because out-of-range values also round to them.
         [Value::Double(value)] => (*value > i64::MIN as f64 && *value < i64::MAX as f64).then_some(*value as i64),
-        [Value::String(text)] => Some(text.parse().map_err(|_| unfit("string", "int"))?),
+        [Value::String(text)] => Some(text.parse().map_err(|_| conversion_error("string", "int"))?),
         [Value::Timestamp(time)] => Some(time::seconds(*time)),
         [Value::Duration(duration)] => i64::try_from(duration.as_nanos()).ok(),
         _ => return Err(Error::NoSuchOverload),
@@ -145,7 +145,7 @@ fn to_uint<'v>(arguments: &[Value<'v>], _: &mut Budget) -> Result<Value<'v>, Err
         [Value::Uint(value)] => Some(*value),
         [Value::Int(value)] => u64::try_from(*value).ok(),
         [Value::Double(value)] => (*value >= 0.0 && *value < u64::MAX as f64).then_some(*value as u64),
-        [Value::String(text)] => Some(text.parse().map_err(|_| unfit("string", "uint"))?),
+        [Value::String(text)] => Some(text.parse().map_err(|_| conversion_error("string", "uint"))?),
         _ => return Err(Error::NoSuchOverload),
     })
 }
@@ -155,12 +155,12 @@ fn to_double<'v>(arguments: &[Value<'v>], _: &mut Budget) -> Result<Value<'v>, E
         [Value::Double(value)] => *value,
         [Value::Int(value)] => *value as f64,
         [Value::Uint(value)] => *value as f64,
-        [Value::String(text)] => text.parse().map_err(|_| unfit("string", "double"))?,
+        [Value::String(text)] => text.parse().map_err(|_| conversion_error("string", "double"))?,
         _ => return Err(Error::NoSuchOverload),
     }))
 }
 
-/// What `string(value)` is, if there is such a thing. Bytes are not, because they may be no text.
+/// Converts a value as `string()` does. Returns `None` for unsupported types, including bytes, which may not be UTF-8.
 pub(crate) fn text(value: &Value<'_>) -> Option<String> {
     Some(match value {
         Value::Bool(value) => value.to_string(),
@@ -175,7 +175,7 @@ pub(crate) fn text(value: &Value<'_>) -> Option<String> {
     })
 }
 
-/// The shortest text that reads as the same number, with an exponent where Go's `%g` has one.
+/// Formats the shortest round-trip representation, using an exponent where Go's `%g` does.
 fn double(value: f64) -> String {
     if !value.is_finite() {
         return if value.is_nan() {

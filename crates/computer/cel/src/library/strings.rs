@@ -1,4 +1,4 @@
-//! Functions on text. Positions count characters.
+//! String functions. Indices count characters, not bytes.
 
 use super::Function;
 use super::cost::{Cost, Size};
@@ -18,7 +18,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     Function::new(&["(string).endsWith(string) -> bool"], Cost::Affix, |arguments, _| {
         texts(arguments, |text, part| text.ends_with(part).into())
     }),
-    Function::new(&["(string).charAt(int) -> string"], Cost::Own(1), char_at).sized(Size::Most(4)),
+    Function::new(&["(string).charAt(int) -> string"], Cost::SelfCharged(1), char_at).sized(Size::AtMost(4)),
     Function::new(
         &["(string).indexOf(string) -> int", "(string).indexOf(string, int) -> int"],
         Cost::Scan,
@@ -69,7 +69,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         text(arguments, |text| quote(text).into())
     })
     .sized(Size::Quoted),
-    // A key as a part of the path of a JSON patch.
+    // Escapes a key for use in a JSON pointer.
     Function::new(&["jsonpatch.escapeKey(string) -> string"], Cost::Read(1), |arguments, _| {
         text(arguments, |text| text.replace('~', "~0").replace('/', "~1").into())
     })
@@ -100,12 +100,12 @@ fn out_of_range(index: i64) -> Error {
 
 /// The byte offset of the character at `index`, which may be the end.
 fn offset(text: &str, index: i64) -> Result<usize, Error> {
-    let wanted = usize::try_from(index).map_err(|_| out_of_range(index))?;
+    let char_index = usize::try_from(index).map_err(|_| out_of_range(index))?;
     let mut ends = text.char_indices().map(|(at, _)| at).chain([text.len()]);
-    ends.nth(wanted).ok_or_else(|| out_of_range(index))
+    ends.nth(char_index).ok_or_else(|| out_of_range(index))
 }
 
-/// How many characters come before the byte at `offset`; -1 when there is no offset.
+/// Converts a byte offset to a character index, or `None` to -1.
 fn position<'v>(text: &str, offset: Option<usize>) -> Value<'v> {
     Value::Int(offset.map_or(-1, |offset| i64::try_from(text[..offset].chars().count()).unwrap_or(i64::MAX)))
 }
@@ -134,7 +134,7 @@ fn last_index_of<'v>(arguments: &[Value<'v>]) -> Result<Value<'v>, Error> {
         [Value::String(text), Value::String(part), Value::Int(last)] => (text, part, offset(text, *last)?),
         _ => return Err(Error::NoSuchOverload),
     };
-    // The part may start at `last` and go on.
+    // A match may start at `last` and extend beyond it.
     let end = last.saturating_add(part.len()).min(text.len());
     let end = (end..=text.len()).find(|at| text.is_char_boundary(*at)).unwrap_or(text.len());
     Ok(position(text, text[..end].rfind(&**part).filter(|at| *at <= last)))
@@ -167,7 +167,7 @@ fn replace<'v>(arguments: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v>
         }
         _ => return Err(Error::NoSuchOverload),
     };
-    // A small text can become a large one.
+    // Charge for growth, since the result can be much larger than the input.
     let count = text.matches(&**old).take(limit).count();
     budget.traverse(count.saturating_mul(new.len()).saturating_sub(text.len()))?;
     Ok(text.replacen(&**old, new, limit).into())
@@ -221,12 +221,12 @@ fn join<'v>(arguments: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v>, E
     let texts: Vec<&str> = texts.iter().map(|text| &**text).collect();
     let length = texts.iter().map(|text| text.len()).sum::<usize>();
     let length = texts.len().saturating_sub(1).saturating_mul(separator.len()).saturating_add(length);
-    // Read and written. Texts without a letter are work, too.
+    // Charge for reading and writing the bytes, with a minimum per item for empty strings.
     budget.charge(scale(length as u64, 0.2).max(texts.len() as u64 / 10))?;
     Ok(texts.join(separator).into())
 }
 
-/// The text in double quotes, as a literal of the language.
+/// Formats `text` as a double-quoted CEL literal.
 fn quote(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('"');

@@ -2,19 +2,19 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::testing::{evaluate, fail, hold};
+use crate::testing::{assert_errors, assert_true, evaluate};
 use crate::{Authorizer, Budget, Check, Decision, Environment, Type, Value};
 
 #[test]
 fn signatures_are_well_formed() {
-    // Reading one reads them all.
+    // The first lookup parses every signature.
     assert!(!overloads("size").is_empty());
     assert!(overloads("sized").is_empty());
 }
 
 #[test]
 fn converts() {
-    hold(&[
+    assert_true(&[
         "int('-5') == -5 && int(5u) == 5 && int(-5.9) == -5 && int(timestamp('1970-01-01T00:01:00Z')) == 60",
         "uint('5') == 5u && uint(5) == 5u && uint(5.9) == 5u",
         "double('1.5') == 1.5 && double(2) == 2.0 && double('-Infinity') < 0.0",
@@ -26,7 +26,7 @@ fn converts() {
         "bool('true') && !bool('0')",
         "string(ip('::1')) == '::1' && string(cidr('10.0.0.0/8')) == '10.0.0.0/8'",
     ]);
-    fail(&[
+    assert_errors(&[
         ("int('a')", "type conversion error from 'string' to 'int'"),
         ("int(1e99)", "integer overflow"),
         ("int(18446744073709551615u)", "integer overflow"),
@@ -39,7 +39,7 @@ fn converts() {
 
 #[test]
 fn times() {
-    hold(&[
+    assert_true(&[
         "timestamp('2024-02-29T13:45:59.123Z').getFullYear() == 2024",
         "timestamp('2024-02-29T13:45:59.123Z').getMonth() == 1",
         "timestamp('2024-02-29T13:45:59.123Z').getDate() == 29",
@@ -65,7 +65,7 @@ fn times() {
         "duration('1h2m3.5s') == duration('3723500ms') && duration('-1.5h') == duration('-5400s')",
         "duration('100us') == duration('100µs')",
     ]);
-    for wrong in [
+    for invalid in [
         "2024-01-01",
         "2024-01-01 00:00:00Z",
         "2024-01-01T00:00:00",
@@ -73,19 +73,25 @@ fn times() {
         "2024-01-01T00:00Z",
         "2024-01-01T00:00:00.Z",
     ] {
-        let source = format!("timestamp(dyn('{wrong}'))");
-        assert!(evaluate(&source).is_err(), "{wrong}");
+        let source = format!("timestamp(dyn('{invalid}'))");
+        assert!(
+            evaluate(&source).unwrap_err().to_string().starts_with("type conversion error from 'string'"),
+            "{invalid}"
+        );
     }
-    for wrong in ["", "1", "h", "1h-2m", "1.2.3s", "3000000h", "1d", "."] {
-        let source = format!("duration(dyn('{wrong}'))");
-        assert!(evaluate(&source).is_err(), "{wrong}");
+    for invalid in ["", "1", "h", "1h-2m", "1.2.3s", "3000000h", "1d", "."] {
+        let source = format!("duration(dyn('{invalid}'))");
+        assert!(
+            evaluate(&source).unwrap_err().to_string().starts_with("type conversion error from 'string'"),
+            "{invalid}"
+        );
     }
-    fail(&[("timestamp(0).getHours('Nowhere')", "unknown time zone Nowhere")]);
+    assert_errors(&[("timestamp(0).getHours('Nowhere')", "unknown time zone Nowhere")]);
 }
 
 #[test]
 fn strings() {
-    hold(&[
+    assert_true(&[
         "'hello'.contains('ell') && 'hello'.startsWith('he') && 'hello'.endsWith('lo') && !'a'.contains('b')",
         "'añb'.charAt(1) == 'ñ' && 'ab'.charAt(2) == ''",
         "'añbab'.indexOf('b') == 2 && 'añbab'.indexOf('b', 3) == 4 && 'ab'.indexOf('x') == -1",
@@ -105,7 +111,7 @@ fn strings() {
         "jsonpatch.escapeKey('example.com/a~b') == 'example.com~1a~0b'",
         r#"strings.quote("a\"b\n\\") == '"a\\"b\\n\\\\"'"#,
     ]);
-    fail(&[
+    assert_errors(&[
         ("'ab'.charAt(3)", "index out of range: 3"),
         ("'ab'.substring(3)", "index out of range: 3"),
         ("'ab'.substring(2, 1)", "invalid substring range. start: 2, end: 1"),
@@ -115,7 +121,7 @@ fn strings() {
 
 #[test]
 fn formats_text() {
-    hold(&[
+    assert_true(&[
         "'%s is %d%%'.format(['x', 5]) == 'x is 5%'",
         "'%s %s %s %s'.format([1.5, true, null, b'xyz']) == '1.5 true null xyz'",
         "'%s'.format([dyn(['a', 3.14, null, [9, 8]])]) == '[\"a\", 3.140000, null, [9, 8]]'",
@@ -126,7 +132,7 @@ fn formats_text() {
         "'%b %o %x %X'.format([5, 11, 30, 'Hello']) == '101 13 1e 48656C6C6F' && '%x'.format([-30]) == '-1e'",
         "'%s'.format([type('a')]) == 'string' && '%b'.format([true]) == '1'",
     ]);
-    fail(&[
+    assert_errors(&[
         ("'%d %d'.format([1])", "index 1 out of range"),
         ("'%a'.format([1])", "could not parse formatting clause: unrecognized formatting clause \"a\""),
         ("'%'.format([1])", "could not parse formatting clause: unexpected end of string"),
@@ -139,7 +145,7 @@ fn formats_text() {
 
 #[test]
 fn lists() {
-    hold(&[
+    assert_true(&[
         "[1, 2, 2].isSorted() && !['b', 'a'].isSorted() && [].isSorted()",
         "[1, 2].sum() == 3 && [1.5, 2.5].sum() == 4.0 && [duration('1m'), duration('1s')].sum() == duration('61s')",
         "[].sum() == 0 && [1.0].filter(x, false).sum() + 1.5 == 1.5 && dyn([1.5, 1.0]).sum() == 2.5",
@@ -150,7 +156,7 @@ fn lists() {
         "[1, 2, 3, 4].slice(1, 3) == [2, 3] && [1].slice(0, 0) == [] && lists.range(3) == [0, 1, 2]",
         "[[1, 2], [3]].flatten() == [1, 2, 3] && [[[1]], [[2, 3]]].flatten(2) == [1, 2, 3]",
     ]);
-    fail(&[
+    assert_errors(&[
         ("[].min()", "min called on empty list"),
         ("[1].slice(0, 2)", "cannot slice(0, 2), list is length 1"),
         ("[1].slice(1, 0)", "cannot slice(1, 0), start index must be less than or equal to end index"),
@@ -163,11 +169,11 @@ fn lists() {
 
 #[test]
 fn regular_expressions() {
-    hold(&[
+    assert_true(&[
         r"'foobar'.matches('^fo+b') && matches('foo', 'o$') && !'a'.matches('^b')",
         r"'abc 123'.find('[0-9]+') == '123' && 'abc'.find('x') == ''",
         r"'1 22 333'.findAll('[0-9]+') == ['1', '22', '333'] && '1 22 333'.findAll('[0-9]+', 2) == ['1', '22']",
-        // As RE2 has them.
+        // RE2 semantics.
         r"'٣'.matches(r'^\D$') && 'é'.matches(r'^\W$') && '\u00a0'.matches(r'^\S$') && 'x-y'.matches(r'\bx\b')",
         r"'a{b'.matches('a{b') && 'a{1}'.matches(r'^a\{1}$') && 'aa'.matches('^a{2}$') && 'a{,2}'.matches('^a{,2}$')",
         r"'[&-~]'.matches(r'^[[&~\-\]]+$') && 'x'.matches('[^[:digit:]]') && '-'.matches('^[a-]$')",
@@ -177,15 +183,18 @@ fn regular_expressions() {
         r"'5%'.matches(r'^[\d\s%]+$') && 'a]b'.matches('^[]a-b]+$') && !'d'.matches(r'[^\w]')",
         r"'x'.matches(dyn('^x$'))",
     ]);
-    fail(&[("'x'.matches(dyn('('))", "error parsing regexp: `(`")]);
-    for wrong in ["(", "[a", "a**b)", r"\", "[z-a]", "x{99999}", "(?P<n", "((((a{99}){99}){99}){99})"] {
-        assert!(pattern::Pattern::new(wrong).is_err(), "{wrong}");
+    assert_errors(&[("'x'.matches(dyn('('))", "error parsing regexp: `(`")]);
+    for invalid in ["(", "[a", "a**b)", r"\", "[z-a]", "x{99999}", "(?P<n", "((((a{99}){99}){99}){99})"] {
+        assert_eq!(
+            pattern::Pattern::new(invalid).unwrap_err().to_string(),
+            format!("error parsing regexp: `{invalid}`")
+        );
     }
 }
 
 #[test]
 fn network_addresses() {
-    hold(&[
+    assert_true(&[
         "ip('127.0.0.1').family() == 4 && ip('::1').family() == 6 && isIP('1.2.3.4') && !isIP('1.2.3')",
         "!isIP('01.2.3.4')",
         "!isIP('fe80::1%eth0') && !isIP('::ffff:1.2.3.4') && ip('2001:db8::0:1') == ip('2001:DB8::1')",
@@ -205,12 +214,12 @@ fn network_addresses() {
         "isCIDR('10.0.0.0/8') && !isCIDR('10.0.0.0/33') && !isCIDR('10.0.0.0') && !isCIDR('10.0.0.0/08')",
         "!isCIDR('::/+1')",
     ]);
-    fail(&[("ip(dyn('fe80::1%a'))", "IP address \"fe80::1%a\" with zone value is not allowed")]);
+    assert_errors(&[("ip(dyn('fe80::1%a'))", "IP address \"fe80::1%a\" with zone value is not allowed")]);
 }
 
 #[test]
 fn urls() {
-    hold(&[
+    assert_true(&[
         "url('https://user@example.com:80/a%20b?k=v#f').getHost() == 'example.com:80' && isURL('/path')",
         "!isURL('a b')",
         "url('https://example.com:80/').getHostname() == 'example.com'",
@@ -229,7 +238,7 @@ fn urls() {
 
 #[test]
 fn quantities() {
-    hold(&[
+    assert_true(&[
         "quantity('200M') == quantity('0.2G') && quantity('50M').isLessThan(quantity('50Mi'))",
         "isQuantity('1.5Gi') && !isQuantity('1.5GG')",
         "quantity('50k').add(quantity('20')) == quantity('50020') && quantity('50k').sub(20) == quantity('49980')",
@@ -239,12 +248,12 @@ fn quantities() {
         "quantity('2Ki').asApproximateFloat() == 2048.0 && quantity('100u').asApproximateFloat() == 0.0001",
         "quantity('3e6').asApproximateFloat() == 3000000.0",
     ]);
-    fail(&[("quantity('1.5').asInteger()", "cannot convert value to integer")]);
+    assert_errors(&[("quantity('1.5').asInteger()", "cannot convert value to integer")]);
 }
 
 #[test]
 fn versions() {
-    hold(&[
+    assert_true(&[
         "semver('1.2.3').major() == 1 && semver('1.2.3').minor() == 2 && semver('1.2.3').patch() == 3",
         "isSemver('1.0.0-alpha.1+b.5') && !isSemver('v1.0') && !isSemver('1.0') && !isSemver('01.0.0')",
         "!isSemver('1.0.0-') && !isSemver('1.0.0-01')",
@@ -258,7 +267,7 @@ fn versions() {
 
 #[test]
 fn named_formats() {
-    hold(&[
+    assert_true(&[
         "!format.dns1123Label().validate('my-label').hasValue()",
         "format.dns1123Label().validate('My_Label').value().size() == 1",
         "format.named('uuid').value().validate('123').value() == ['does not match the UUID format']",
@@ -276,7 +285,7 @@ fn named_formats() {
 
 #[test]
 fn sets_math_and_base64() {
-    hold(&[
+    assert_true(&[
         "sets.contains([1, 2, 3], [2, 3]) && !sets.contains([1], [2]) && sets.contains([], [])",
         "sets.equivalent([1, 2], [2, 1, 1]) && !sets.equivalent([1], [1, 2]) && sets.intersects([1, 2], [2])",
         "!sets.intersects([1], [])",
@@ -290,15 +299,15 @@ fn sets_math_and_base64() {
 }
 
 #[test]
-fn asks_the_authorizer() {
+fn authorizer_checks() {
     #[derive(Debug)]
     struct OnlyReads;
     impl Authorizer for OnlyReads {
         fn authorize(&self, check: &Check) -> Decision {
             let Check { group, resource, namespace, verb, service_account, .. } = check;
-            let who = service_account.as_ref().map_or("user", |(_, name)| name.as_str());
+            let subject = service_account.as_ref().map_or("user", |(_, name)| name.as_str());
             let path = check.path.as_deref().unwrap_or_default();
-            let reason = format!("{who} {verb} {group}/{resource} {namespace}{path}");
+            let reason = format!("{subject} {verb} {group}/{resource} {namespace}{path}");
             Decision { allowed: verb == "get", reason, error: None }
         }
     }

@@ -1,4 +1,4 @@
-//! Points in time and lengths of time.
+//! Timestamp and duration functions.
 
 use super::Function;
 use super::cost::Cost;
@@ -19,7 +19,7 @@ macro_rules! getter {
     };
 }
 
-/// Also defined for lengths of time, where they give the whole length.
+/// Defines a getter that also accepts a duration, for which it returns the total in that unit.
 macro_rules! clock_getter {
     ($name:literal, $get:expr, $whole:expr) => {
         Function::new(
@@ -63,8 +63,8 @@ fn timestamp<'v>(arguments: &[Value<'v>], _: &mut Budget) -> Result<Value<'v>, E
         [Value::Timestamp(time)] => Some(*time),
         [Value::Int(seconds)] => EPOCH.checked_add(SignedDuration::from_secs(*seconds)).ok(),
         [Value::String(text)] => {
-            let unfit = || Error::new("type conversion error from 'string' to 'google.protobuf.Timestamp'");
-            Some(parse_timestamp(text).filter(|_| text.len() > DATE).ok_or_else(unfit)?)
+            let conversion_error = || Error::new("type conversion error from 'string' to 'google.protobuf.Timestamp'");
+            Some(parse_timestamp(text).filter(|_| text.len() > DATE_LEN).ok_or_else(conversion_error)?)
         }
         _ => return Err(Error::NoSuchOverload),
     })
@@ -74,15 +74,15 @@ fn duration<'v>(arguments: &[Value<'v>], _: &mut Budget) -> Result<Value<'v>, Er
     Value::duration(match arguments {
         [Value::Duration(duration)] => Some(*duration),
         [Value::String(text)] => {
-            let unfit = || Error::new("type conversion error from 'string' to 'google.protobuf.Duration'");
-            Some(parse_duration(text).ok_or_else(unfit)?)
+            let conversion_error = || Error::new("type conversion error from 'string' to 'google.protobuf.Duration'");
+            Some(parse_duration(text).ok_or_else(conversion_error)?)
         }
         _ => return Err(Error::NoSuchOverload),
     })
 }
 
 /// The length of a date such as `2024-02-29`.
-const DATE: usize = 10;
+const DATE_LEN: usize = 10;
 
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
@@ -92,10 +92,10 @@ pub(super) fn seconds(time: DateTime) -> i64 {
     since.as_secs() - i64::from(since.subsec_nanos() < 0)
 }
 
-/// Reads an RFC 3339 time, or a date, which is its midnight in UTC.
+/// Parses an RFC 3339 timestamp, or a date as midnight UTC.
 pub(crate) fn parse_timestamp(text: &str) -> Option<DateTime> {
-    let (date, rest) = text.split_at_checked(DATE)?;
-    let date = shaped(date, b"0000-00-00")?.parse::<Date>().ok()?;
+    let (date, rest) = text.split_at_checked(DATE_LEN)?;
+    let date = match_shape(date, b"0000-00-00")?.parse::<Date>().ok()?;
     if rest.is_empty() {
         return Some(date.to_datetime(Time::midnight()));
     }
@@ -103,18 +103,18 @@ pub(crate) fn parse_timestamp(text: &str) -> Option<DateTime> {
     let clock = rest.find(|c: char| !c.is_ascii_digit() && c != ':' && c != '.')?;
     let (clock, offset) = rest.split_at(clock);
     let (whole, fraction) = clock.split_at_checked(8)?;
-    shaped(whole, b"00:00:00")?;
+    match_shape(whole, b"00:00:00")?;
     if !fraction.is_empty() && fraction.strip_prefix('.')?.is_empty() {
         return None;
     }
-    // Nobody reads more than nanoseconds.
+    // Truncate to nanosecond precision.
     let time = clock.get(..clock.len().min(18))?.parse::<Time>().ok()?;
-    let offset = if matches!(offset, "Z" | "z") { 0 } else { offset_seconds(shaped(offset, b"+00:00")?)? };
+    let offset = if matches!(offset, "Z" | "z") { 0 } else { offset_seconds(match_shape(offset, b"+00:00")?)? };
     date.to_datetime(time).checked_sub(SignedDuration::from_secs(offset)).ok()
 }
 
-/// `text` when it has digits where `shape` has them, and the same elsewhere; a plus is any sign.
-fn shaped<'a>(text: &'a str, shape: &[u8]) -> Option<&'a str> {
+/// Returns `text` if it matches `shape`, in which `0` is any digit and `+` is either sign.
+fn match_shape<'a>(text: &'a str, shape: &[u8]) -> Option<&'a str> {
     let fits = |(byte, shape): (u8, &u8)| match shape {
         b'0' => byte.is_ascii_digit(),
         b'+' => matches!(byte, b'+' | b'-'),
@@ -143,7 +143,7 @@ const UNITS: [(&str, i128); 8] = [
     ("h", 3_600_000_000_000),
 ];
 
-/// Reads a length of time as Go writes it: `1h30m`, `-1.5s`, `0`.
+/// Parses a Go duration such as `1h30m`, `-1.5s` or `0`.
 pub fn parse_duration(text: &str) -> Option<SignedDuration> {
     let (sign, mut rest) = match text.as_bytes().first()? {
         b'-' => (-1, &text[1..]),
@@ -167,7 +167,7 @@ pub fn parse_duration(text: &str) -> Option<SignedDuration> {
         let length = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
         let (_, unit) = UNITS.iter().find(|(name, _)| *name == &after[..length])?;
         let whole: i128 = if whole.is_empty() { 0 } else { whole.parse::<u64>().ok()?.into() };
-        // Digits beyond nanoseconds of hours do not count.
+        // Further digits are below nanosecond precision even for hours.
         let fraction = &fraction[..fraction.len().min(18)];
         let part = if fraction.is_empty() { 0 } else { fraction.parse::<i128>().ok()? };
         let scale = 10i128.pow(u32::try_from(fraction.len()).ok()?);
@@ -180,7 +180,7 @@ pub fn parse_duration(text: &str) -> Option<SignedDuration> {
     i64::try_from(sign * nanos).ok().map(SignedDuration::from_nanos)
 }
 
-/// Seconds, with as many decimals as it takes: `5400s`, `0.5s`.
+/// Formats a duration in seconds without trailing zeros: `5400s`, `0.5s`.
 pub(super) fn duration_text(duration: SignedDuration) -> String {
     let sign = if duration.is_negative() { "-" } else { "" };
     let nanos = duration.as_nanos().unsigned_abs();
@@ -191,7 +191,7 @@ pub(super) fn duration_text(duration: SignedDuration) -> String {
     format!("{sign}{seconds}.{}s", format!("{fraction:09}").trim_end_matches('0'))
 }
 
-/// What the clock shows in the zone that the second argument names, or in UTC.
+/// Converts the timestamp to the time zone in the optional second argument.
 fn local(arguments: &[Value<'_>]) -> Result<DateTime, Error> {
     let (time, zone) = match arguments {
         [Value::Timestamp(time)] => return Ok(*time),

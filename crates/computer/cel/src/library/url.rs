@@ -1,4 +1,4 @@
-//! URLs, taken apart as Go's `net/url` does.
+//! URL functions. Parsing follows Go's `net/url`.
 
 use super::Function;
 use super::cost::Cost;
@@ -13,9 +13,9 @@ use std::sync::Arc;
 pub(crate) struct Url {
     source: String,
     scheme: String,
-    /// With the port.
+    /// Includes the port.
     host: String,
-    /// As it was written.
+    /// The raw path, not percent-decoded.
     path: String,
     query: String,
 }
@@ -23,7 +23,7 @@ pub(crate) struct Url {
 impl Url {
     /// Reads a URL that has a scheme or starts with a slash.
     pub(super) fn parse(source: &str) -> Result<Self, Error> {
-        let failed = |why: &str| Error::new(format!("parse {source:?}: {why}"));
+        let failed = |message: &str| Error::new(format!("parse {source:?}: {message}"));
         if source.is_empty() {
             return Err(failed("empty url"));
         }
@@ -56,7 +56,7 @@ impl Url {
             None => ("", rest),
         };
         let host = host.rsplit('@').next().unwrap_or_default();
-        check_host(host).map_err(|why| failed(&why))?;
+        check_host(host).map_err(|message| failed(&message))?;
         if unescape(path, false).is_none() {
             return Err(failed("invalid URL escape"));
         }
@@ -118,12 +118,12 @@ fn check_host(host: &str) -> Result<(), String> {
         return Err(format!("invalid port {port:?} after host"));
     }
     match host.chars().find(|c| c.is_ascii() && !c.is_ascii_alphanumeric() && !"-_.~!$&'()*+,;=:[]<>\"%".contains(*c)) {
-        Some(wrong) => Err(format!("invalid character {:?} in host name", wrong.to_string())),
+        Some(invalid) => Err(format!("invalid character {:?} in host name", invalid.to_string())),
         None => Ok(()),
     }
 }
 
-/// Replaces `%41`, and `+` by a space in a query. None when a percent sign starts no escape.
+/// Percent-decodes `text`, and converts `+` to a space if `query` is set. Returns `None` for an invalid escape.
 fn unescape(text: &str, query: bool) -> Option<Vec<u8>> {
     let mut plain = Vec::with_capacity(text.len());
     let mut bytes = text.bytes();
@@ -153,7 +153,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     Function::new(&["url(string) -> URL"], Cost::Read(1), |arguments, _| match arguments {
         [Value::String(text)] => match Url::parse(text) {
             Ok(url) => Ok(Value::Opaque(Opaque(OpaqueKind::Url(Arc::new(url))))),
-            Err(why) => Err(Error::new(format!("URL parse error during conversion from string: {why}"))),
+            Err(message) => Err(Error::new(format!("URL parse error during conversion from string: {message}"))),
         },
         _ => Err(Error::NoSuchOverload),
     }),

@@ -2,7 +2,7 @@
 
 use crate::issue::Issue;
 
-/// What a token is. Literals are read from its text when the parser gets there.
+/// The type of a token. The parser decodes literal values from the source text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Int,
@@ -16,7 +16,7 @@ pub(super) enum Kind {
     End,
 }
 
-/// A piece of the source.
+/// A token and its byte range in the source.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Token {
     pub(super) kind: Kind,
@@ -24,17 +24,17 @@ pub(super) struct Token {
     pub(super) end: usize,
 }
 
-/// The longest come first.
+/// Sorted for longest match.
 const SYMBOLS: [&str; 25] = [
     "==", "!=", "<=", ">=", "&&", "||", "<", ">", "[", "]", "{", "}", "(", ")", ".", ",", "-", "!", "?", ":", "+", "*",
     "/", "%", "=",
 ];
-const WORDS: [&str; 4] = ["in", "true", "false", "null"];
+const KEYWORDS: [&str; 4] = ["in", "true", "false", "null"];
 
-/// Nobody reads more, and each costs a copy of its line.
+/// Limited because each issue copies its source line.
 const MAX_ISSUES: usize = 10;
 
-/// The tokens of `source`, the last one being the end. What is no token is an issue and is left out.
+/// Tokenizes `source`, ending with `Kind::End`. Unrecognized input is reported in `issues` and skipped.
 pub(super) fn tokens(source: &str, issues: &mut Vec<Issue>) -> Vec<Token> {
     let mut tokens = Vec::new();
     let mut at = 0;
@@ -48,7 +48,7 @@ pub(super) fn tokens(source: &str, issues: &mut Vec<Issue>) -> Vec<Token> {
             tokens.push(Token { kind, start: at, end: at + length });
             at += length;
         } else {
-            // An open string takes the rest of its line along, or of the source.
+            // An unterminated string consumes the rest of the line, or of the source if triple-quoted.
             let length = match first {
                 _ if rest.starts_with("\"\"\"") || rest.starts_with("'''") => rest.len(),
                 '\'' | '"' => rest.find('\n').unwrap_or(rest.len()),
@@ -75,10 +75,10 @@ fn token(rest: &str) -> Option<(Kind, usize)> {
     }
     if first.is_ascii_alphabetic() || first == b'_' {
         let length = rest.bytes().take_while(|b| b.is_ascii_alphanumeric() || *b == b'_').count();
-        let word = WORDS.iter().find(|word| **word == &rest[..length]);
+        let word = KEYWORDS.iter().find(|word| **word == &rest[..length]);
         return Some((word.map_or(Kind::Identifier, |word| Kind::Fixed(word)), length));
     }
-    // A lone `=` is no token.
+    // A single `=` is not a valid token.
     let symbol = SYMBOLS.iter().find(|symbol| rest.starts_with(**symbol)).filter(|symbol| **symbol != "=")?;
     Some((Kind::Fixed(symbol), symbol.len()))
 }

@@ -2,7 +2,7 @@
 
 use std::str::Chars;
 
-/// A value that is written out in the source.
+/// A literal value.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Literal {
     Null,
@@ -14,7 +14,7 @@ pub(crate) enum Literal {
     Bytes(Vec<u8>),
 }
 
-/// Reads an int, of which `negative` says that a minus stands before it.
+/// Parses an integer literal, negating it if `negative` is set.
 pub(super) fn int(text: &str, negative: bool) -> Option<Literal> {
     let magnitude = magnitude(text)?;
     let value = if negative { 0i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() };
@@ -41,13 +41,13 @@ fn magnitude(text: &str) -> Option<u64> {
 ///
 /// # Errors
 ///
-/// Why an escape is none.
+/// Fails on an invalid escape sequence.
 pub(super) fn string(token: &str) -> Result<Literal, &'static str> {
     let (prefix, quoted) = token.split_at(token.find(['\'', '"']).unwrap_or_default());
     let bytes = prefix.contains(['b', 'B']);
     let quotes = if quoted.len() >= 6 && (quoted.starts_with("'''") || quoted.starts_with("\"\"\"")) { 3 } else { 1 };
     let text = quoted.get(quotes..quoted.len().saturating_sub(quotes)).unwrap_or_default();
-    // Line ends are told alike wherever the source was written.
+    // Normalize line endings.
     let text = if text.contains('\r') { text.replace("\r\n", "\n").replace('\r', "\n") } else { text.to_owned() };
     if prefix.contains(['r', 'R']) || !text.contains('\\') {
         return Ok(if bytes { Literal::Bytes(text.into_bytes()) } else { Literal::String(text) });
@@ -71,7 +71,7 @@ enum Unit {
     Byte(u8),
 }
 
-/// Reads what follows a backslash. In bytes, a number is a byte and not a code point.
+/// Decodes an escape sequence. In a bytes literal, a numeric escape is a byte instead of a code point.
 fn escape(chars: &mut Chars<'_>, bytes: bool) -> Result<Unit, &'static str> {
     let numeric = |value: u32| match u8::try_from(value) {
         Ok(byte) if bytes => Ok(Unit::Byte(byte)),

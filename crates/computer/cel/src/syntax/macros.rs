@@ -1,13 +1,13 @@
-//! Calls that are not calls: their arguments are names and expressions over them.
+//! Expands macro calls such as `has`, `all` and `cel.bind`.
 
 use super::parser::{Parsed, Parser, height};
 use super::{Expr, Fold, Kind, Operation};
 
 pub(super) enum Expanded {
     Macro(Kind),
-    /// Several nodes, the uppermost of which this is.
+    /// The root of an expansion into several nodes.
     Nodes(Expr),
-    /// No macro: the target and the arguments are given back.
+    /// Not a macro; holds the original target and arguments.
     Call(Option<Expr>, Vec<Expr>),
 }
 
@@ -15,7 +15,7 @@ pub(super) enum Expanded {
 ///
 /// # Errors
 ///
-/// An argument that must be a name or a selection is none.
+/// Fails if an argument is not the identifier or field selection that the macro requires.
 pub(super) fn expand(
     parser: &Parser<'_>,
     at: usize,
@@ -67,32 +67,36 @@ pub(super) fn expand(
     Ok(Expanded::Macro(Kind::Fold(Box::new(Fold { operation, range: target, variables, filter, body }))))
 }
 
-/// `target.optMap(name, body)`: `target.hasValue() ? optional.of(cel.bind(name, target.value(), body)) : optional.none()`.
-/// The body of `optFlatMap` is optional itself. The target is bound, too, so that it is there and worked out once.
+/// Expands `target.optMap(name, body)` to `target.hasValue() ? optional.of(cel.bind(name, target.value(), body)) :
+/// optional.none()`. `optFlatMap` omits `optional.of`. The target is bound to a variable so that it is evaluated once.
 fn optional(parser: &Parser<'_>, at: usize, target: Expr, function: &str, name: String, body: Expr) -> Parsed {
-    // No name that an expression can have.
+    // Cannot collide with a user's identifier.
     const TARGET: &str = "@target";
     let bind = |name: String, value: Expr, body: Expr| {
-        let below = value.height.max(body.height);
-        parser.node(at, Kind::Bind { name, value: Box::new(value), body: Box::new(body) }, below)
+        let child_height = value.height.max(body.height);
+        parser.node(at, Kind::Bind { name, value: Box::new(value), body: Box::new(body) }, child_height)
     };
     let call = |target: Option<Expr>, function: &str, arguments: Vec<Expr>| {
-        let below = height(&arguments).max(target.as_ref().map_or(0, |target| target.height));
-        parser.node(at, Kind::Call { target: target.map(Box::new), function: function.to_owned(), arguments }, below)
+        let child_height = height(&arguments).max(target.as_ref().map_or(0, |target| target.height));
+        parser.node(
+            at,
+            Kind::Call { target: target.map(Box::new), function: function.to_owned(), arguments },
+            child_height,
+        )
     };
-    let of_target =
+    let call_on_target =
         |function: &str| call(Some(parser.node(at, Kind::Name(TARGET.to_owned()), 0)?), function, Vec::new());
-    let mut mapped = bind(name, of_target("value")?, body)?;
+    let mut mapped = bind(name, call_on_target("value")?, body)?;
     if function == "optMap" {
         mapped = call(None, "optional.of", vec![mapped])?;
     }
-    let parts = [of_target("hasValue")?, mapped, call(None, "optional.none", Vec::new())?];
-    let below = height(&parts);
-    let chosen = parser.node(at, Kind::Conditional(Box::new(parts)), below)?;
+    let parts = [call_on_target("hasValue")?, mapped, call(None, "optional.none", Vec::new())?];
+    let child_height = height(&parts);
+    let chosen = parser.node(at, Kind::Conditional(Box::new(parts)), child_height)?;
     bind(TARGET.to_owned(), target, chosen)
 }
 
-/// The operation, how many names come first, and whether a filter comes before the body.
+/// Returns a macro's operation, its number of loop variables and whether it has a filter.
 fn operation(function: &str, arguments: usize) -> Option<(Operation, usize, bool)> {
     Some(match (function, arguments) {
         ("all", 2 | 3) => (Operation::All, arguments - 1, false),

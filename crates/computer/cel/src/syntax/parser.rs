@@ -1,15 +1,15 @@
-//! The grammar of the language, by recursive descent.
+//! A recursive descent parser for CEL.
 
 use super::lexer::{self, Token, tokens};
 use super::{Expr, Item, Kind, Literal, literal, macros};
 use crate::issue::Issue;
 
-/// How deep an expression may nest. Every walk over a tree recurses, so this bounds the stack.
+/// Maximum nesting depth, which bounds the stack use of every tree traversal.
 const MAX_HEIGHT: usize = 100;
-/// The longest source, in bytes.
+/// Maximum source length, in bytes.
 const MAX_SOURCE: usize = 100_000;
 
-/// Words that the language keeps for itself.
+/// Reserved words.
 const RESERVED: [&str; 17] = [
     "as",
     "break",
@@ -29,7 +29,7 @@ const RESERVED: [&str; 17] = [
     "void",
     "while",
 ];
-/// What may start an operand, as the reference parser tells it.
+/// The tokens that can start an operand, as listed in cel-go's errors.
 const OPERAND: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, \
                        BYTES, IDENTIFIER}";
 
@@ -37,7 +37,7 @@ const OPERAND: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', N
 ///
 /// # Errors
 ///
-/// What is no token, and the first place that does not fit the grammar.
+/// Returns the lexer's errors and the first syntax error.
 pub(crate) fn parse(source: &str) -> Result<Expr, Vec<Issue>> {
     if source.len() > MAX_SOURCE {
         let message = format!("expression code point size exceeds limit: size: {}, limit {MAX_SOURCE}", source.len());
@@ -67,7 +67,7 @@ pub(super) struct Parser<'a> {
     depth: usize,
 }
 
-/// Boxed, because every level of nesting has room for one on the stack.
+/// The error is boxed to keep recursive stack frames small.
 pub(super) type Parsed<T = Expr> = Result<T, Box<Issue>>;
 
 impl Parser<'_> {
@@ -75,12 +75,12 @@ impl Parser<'_> {
         Box::new(Issue::new(self.source, at, message.into()))
     }
 
-    /// A node above others, of which the highest is `below`.
-    pub(super) fn node(&self, at: usize, kind: Kind, below: usize) -> Parsed {
-        if below >= MAX_HEIGHT {
+    /// Creates a node whose tallest child has height `child_height`.
+    pub(super) fn node(&self, at: usize, kind: Kind, child_height: usize) -> Parsed {
+        if child_height >= MAX_HEIGHT {
             return Err(self.too_deep(at));
         }
-        Ok(Expr { kind, at, height: below + 1 })
+        Ok(Expr { kind, at, height: child_height + 1 })
     }
 
     fn too_deep(&self, at: usize) -> Box<Issue> {
@@ -93,7 +93,7 @@ impl Parser<'_> {
 
     fn advance(&mut self) -> Token {
         let token = self.peek();
-        // The end stays.
+        // Never advance past the end token.
         self.next = (self.next + 1).min(self.tokens.len() - 1);
         token
     }
@@ -102,13 +102,13 @@ impl Parser<'_> {
         if token.kind == lexer::Kind::End { "<EOF>" } else { &self.source[token.start..token.end] }
     }
 
-    fn is(&self, symbol: &'static str) -> bool {
+    fn next_is(&self, symbol: &'static str) -> bool {
         self.peek().kind == lexer::Kind::Fixed(symbol)
     }
 
-    /// Whether the next token is `symbol`, which is taken then.
+    /// Consumes the next token if it is `symbol`.
     fn eat(&mut self, symbol: &'static str) -> bool {
-        let found = self.is(symbol);
+        let found = self.next_is(symbol);
         if found {
             self.advance();
         }
@@ -116,29 +116,29 @@ impl Parser<'_> {
     }
 
     fn expect(&mut self, symbol: &'static str) -> Parsed<Token> {
-        if self.is(symbol) {
+        if self.next_is(symbol) {
             return Ok(self.advance());
         }
         Err(self.unexpected(&format!("'{symbol}'"), |kind| kind == lexer::Kind::Fixed(symbol)))
     }
 
-    /// Complains of the next token. One that could just be left out is called extraneous.
-    fn unexpected(&self, wanted: &str, fits: impl Fn(lexer::Kind) -> bool) -> Box<Issue> {
+    /// Reports the next token as `extraneous` if the one after it would match, and as `mismatched` otherwise.
+    fn unexpected(&self, expected: &str, fits: impl Fn(lexer::Kind) -> bool) -> Box<Issue> {
         let token = self.peek();
         let after = self.tokens.get(self.next + 1);
-        let what = if after.is_some_and(|token| fits(token.kind)) { "extraneous" } else { "mismatched" };
-        let message = format!("Syntax error: {what} input '{}' expecting {wanted}", self.text(token));
+        let label = if after.is_some_and(|token| fits(token.kind)) { "extraneous" } else { "mismatched" };
+        let message = format!("Syntax error: {label} input '{}' expecting {expected}", self.text(token));
         self.issue(token.start, message)
     }
 
-    /// Any expression: `condition ? yes : no`, or less.
+    /// Parses an expression, including an optional conditional.
     fn expression(&mut self) -> Parsed {
         if self.depth >= MAX_HEIGHT {
             return Err(self.too_deep(self.peek().start));
         }
         self.depth += 1;
         let condition = self.binary(0)?;
-        let parsed = if self.is("?") { self.conditional(condition) } else { Ok(condition) };
+        let parsed = if self.next_is("?") { self.conditional(condition) } else { Ok(condition) };
         self.depth -= 1;
         parsed
     }
@@ -148,24 +148,26 @@ impl Parser<'_> {
         let yes = self.binary(0)?;
         self.expect(":")?;
         let no = self.expression()?;
-        let below = condition.height.max(yes.height).max(no.height);
-        self.node(at, Kind::Conditional(Box::new([condition, yes, no])), below)
+        let child_height = condition.height.max(yes.height).max(no.height);
+        self.node(at, Kind::Conditional(Box::new([condition, yes, no])), child_height)
     }
 
     /// Operators that bind at least as tightly as `level`.
     fn binary(&mut self, level: u8) -> Parsed {
         let mut left = self.unary()?;
-        while let Some((function, binds)) = operator(self.peek().kind).filter(|(_, binds)| *binds >= level) {
+        while let Some((function, precedence)) =
+            operator(self.peek().kind).filter(|(_, precedence)| *precedence >= level)
+        {
             let at = self.advance().start;
-            let right = self.binary(binds + 1)?;
+            let right = self.binary(precedence + 1)?;
             left = self.operation(at, function, left, right)?;
         }
         Ok(left)
     }
 
-    /// `left function right`. However many terms `||` and `&&` join, they are one node.
+    /// Builds a binary node. Chains of `||` or `&&` are flattened into one node.
     fn operation(&self, at: usize, function: &'static str, mut left: Expr, right: Expr) -> Parsed {
-        let below = left.height.max(right.height);
+        let child_height = left.height.max(right.height);
         let kind = match (function, &mut left.kind) {
             ("_||_", Kind::Or(terms)) | ("_&&_", Kind::And(terms)) if right.height < MAX_HEIGHT => {
                 left.height = left.height.max(right.height + 1);
@@ -176,7 +178,7 @@ impl Parser<'_> {
             ("_&&_", _) => Kind::And(vec![left, right]),
             _ => Kind::Operator { function, arguments: vec![left, right] },
         };
-        self.node(at, kind, below)
+        self.node(at, kind, child_height)
     }
 
     fn unary(&mut self) -> Parsed {
@@ -188,7 +190,7 @@ impl Parser<'_> {
         };
         let mut count = 0;
         // A minus right before a number is part of the number.
-        while self.is(symbol) && !(symbol == "-" && self.is_number(self.next + 1)) {
+        while self.next_is(symbol) && !(symbol == "-" && self.is_number(self.next + 1)) {
             self.advance();
             count += 1;
         }
@@ -196,15 +198,15 @@ impl Parser<'_> {
         if count % 2 == 0 {
             return Ok(operand);
         }
-        let below = operand.height;
-        self.node(first.start, Kind::Operator { function, arguments: vec![operand] }, below)
+        let child_height = operand.height;
+        self.node(first.start, Kind::Operator { function, arguments: vec![operand] }, child_height)
     }
 
     fn is_number(&self, index: usize) -> bool {
         self.tokens.get(index).is_some_and(|token| matches!(token.kind, lexer::Kind::Int | lexer::Kind::Float))
     }
 
-    /// An operand and what is selected from it.
+    /// Parses an operand followed by selections, method calls and indexes.
     fn member(&mut self) -> Parsed {
         let mut operand = self.primary()?;
         loop {
@@ -221,13 +223,13 @@ impl Parser<'_> {
         let at = self.advance().start;
         let optional = self.eat("?");
         let field = self.identifier()?;
-        if !optional && self.is("(") {
+        if !optional && self.next_is("(") {
             let at = self.advance().start;
             let arguments = self.arguments()?;
             return self.call(at, Some(operand), field, arguments);
         }
-        let below = operand.height;
-        self.node(at, Kind::Select { operand: Box::new(operand), field, optional }, below)
+        let child_height = operand.height;
+        self.node(at, Kind::Select { operand: Box::new(operand), field, optional }, child_height)
     }
 
     /// `operand[index]` or `operand[?index]`
@@ -236,8 +238,8 @@ impl Parser<'_> {
         let optional = self.eat("?");
         let index = self.expression()?;
         self.expect("]")?;
-        let below = operand.height.max(index.height);
-        self.node(at, Kind::Index { operand: Box::new(operand), index: Box::new(index), optional }, below)
+        let child_height = operand.height.max(index.height);
+        self.node(at, Kind::Index { operand: Box::new(operand), index: Box::new(index), optional }, child_height)
     }
 
     fn identifier(&mut self) -> Parsed<String> {
@@ -267,16 +269,16 @@ impl Parser<'_> {
     fn list(&mut self) -> Parsed {
         let at = self.advance().start;
         let items = self.items("]", Self::item)?;
-        let below = items.iter().map(|item| item.value.height).max().unwrap_or_default();
-        self.node(at, Kind::List(items), below)
+        let child_height = items.iter().map(|item| item.value.height).max().unwrap_or_default();
+        self.node(at, Kind::List(items), child_height)
     }
 
     fn map(&mut self) -> Parsed {
         let at = self.advance().start;
         let entries = self.items("}", Self::entry)?;
         let heights = entries.iter().map(|(key, item)| key.height.max(item.value.height));
-        let below = heights.max().unwrap_or_default();
-        self.node(at, Kind::Map(entries), below)
+        let child_height = heights.max().unwrap_or_default();
+        self.node(at, Kind::Map(entries), child_height)
     }
 
     fn literal(&mut self) -> Parsed {
@@ -287,7 +289,7 @@ impl Parser<'_> {
         }
         let token = self.peek();
         let text = self.text(token);
-        let (value, what) = match token.kind {
+        let (value, label) = match token.kind {
             lexer::Kind::Fixed("true") => (Some(Literal::Bool(true)), ""),
             lexer::Kind::Fixed("false") => (Some(Literal::Bool(false)), ""),
             lexer::Kind::Fixed("null") => (Some(Literal::Null), ""),
@@ -295,11 +297,11 @@ impl Parser<'_> {
             lexer::Kind::Uint => (literal::uint(text), "uint"),
             lexer::Kind::Float => (literal::double(text, negative), "double"),
             lexer::Kind::String | lexer::Kind::Bytes => {
-                (Some(literal::string(text).map_err(|why| self.issue(token.start, why))?), "")
+                (Some(literal::string(text).map_err(|reason| self.issue(token.start, reason))?), "")
             }
             _ => return Err(self.unexpected(OPERAND, starts_operand)),
         };
-        let value = value.ok_or_else(|| self.issue(first.start, format!("invalid {what} literal")))?;
+        let value = value.ok_or_else(|| self.issue(first.start, format!("invalid {label} literal")))?;
         self.advance();
         self.node(first.start, Kind::Literal(value), 0)
     }
@@ -313,7 +315,7 @@ impl Parser<'_> {
             return Err(self.issue(first, format!("reserved identifier: {name}")));
         }
         let name = if absolute { format!(".{name}") } else { name };
-        if self.is("(") {
+        if self.next_is("(") {
             let at = self.advance().start;
             let arguments = self.arguments()?;
             return self.call(at, None, name, arguments);
@@ -321,13 +323,13 @@ impl Parser<'_> {
         if let Some(name) = self.message_name(&name) {
             let at = self.expect("{")?.start;
             let fields = self.items("}", Self::field)?;
-            let below = fields.iter().map(|(_, item)| item.value.height).max().unwrap_or_default();
-            return self.node(at, Kind::Message { name, fields }, below);
+            let child_height = fields.iter().map(|(_, item)| item.value.height).max().unwrap_or_default();
+            return self.node(at, Kind::Message { name, fields }, child_height);
         }
         self.node(first, Kind::Name(name), 0)
     }
 
-    /// The whole name when `name` goes on as `.b.c {`, and takes it.
+    /// If `name` starts a message literal such as `a.b.c{`, consumes and returns the full type name.
     fn message_name(&mut self, name: &str) -> Option<String> {
         let kind = |index: usize| self.tokens.get(index).map(|token| token.kind);
         let mut next = self.next;
@@ -358,18 +360,18 @@ impl Parser<'_> {
     }
 
     fn call(&self, at: usize, target: Option<Expr>, function: String, arguments: Vec<Expr>) -> Parsed {
-        let below = height(&arguments).max(target.as_ref().map_or(0, |target| target.height));
+        let child_height = height(&arguments).max(target.as_ref().map_or(0, |target| target.height));
         match macros::expand(self, at, target, &function, arguments)? {
-            macros::Expanded::Macro(kind) => self.node(at, kind, below),
+            macros::Expanded::Macro(kind) => self.node(at, kind, child_height),
             macros::Expanded::Nodes(expr) => Ok(expr),
             macros::Expanded::Call(target, arguments) => {
                 let target = target.map(Box::new);
-                self.node(at, Kind::Call { target, function, arguments }, below)
+                self.node(at, Kind::Call { target, function, arguments }, child_height)
             }
         }
     }
 
-    /// Parts up to `close`, the last of which may be followed by a comma.
+    /// Parses comma-separated elements up to `close`, allowing a trailing comma.
     fn items<T>(&mut self, close: &'static str, part: fn(&mut Self) -> Parsed<T>) -> Parsed<Vec<T>> {
         let mut parts = Vec::new();
         while !self.eat(close) {
@@ -414,7 +416,7 @@ fn starts_operand(kind: lexer::Kind) -> bool {
     }
 }
 
-/// The function of a binary operator and how tightly it binds.
+/// Returns the function name and precedence of a binary operator.
 fn operator(kind: lexer::Kind) -> Option<(&'static str, u8)> {
     let lexer::Kind::Fixed(symbol) = kind else { return None };
     Some(match symbol {

@@ -2,17 +2,17 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::testing::told;
+use crate::testing::format_issues;
 use crate::{Budget, Environment, Type, Value};
 use proptest::prelude::*;
 use serde_json::json;
 
 fn issues(source: &str) -> String {
-    told(&parse(source).unwrap_err())
+    format_issues(&parse(source).unwrap_err())
 }
 
 #[test]
-fn tells_mistakes_as_upstream() {
+fn errors_match_upstream() {
     const OPERAND: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, \
                            STRING, BYTES, IDENTIFIER}";
     for (source, want) in [
@@ -58,7 +58,7 @@ fn tells_mistakes_as_upstream() {
 }
 
 #[test]
-fn bounds_nesting() {
+fn limits_nesting() {
     let many = 100_000 / 8;
     let nested = |open: &str, close: &str| format!("{}1{}", open.repeat(many), close.repeat(many));
     for source in [
@@ -80,9 +80,9 @@ fn bounds_nesting() {
     assert!(issues(&"a".repeat(100_001)).contains("expression code point size exceeds limit"));
 }
 
-/// Threads have 2 MiB of stack, and debug builds use the most of it.
+/// Checks that maximum nesting fits in a 2 MiB thread stack, even in a debug build.
 #[test]
-fn what_may_nest_can_be_evaluated() {
+fn maximum_nesting_does_not_overflow_the_stack() {
     let environment = Environment::new().variable("l", Type::list(Type::INT)).variable("d", Type::DYN);
     let nested = |open: &str, middle: &str, close: &str| {
         let depth = (1..100)
@@ -107,7 +107,7 @@ fn what_may_nest_can_be_evaluated() {
         nested("1+", "1", ""),
         nested("[", "1", "]") + " == " + &nested("[", "1", "]"),
     ] {
-        // The comparison is a level more.
+        // The comparison adds a level and may exceed the limit.
         let Ok(program) = environment.compile(&source) else {
             assert!(source.contains("=="), "{source}");
             continue;
@@ -196,7 +196,7 @@ const WORDS: [&str; 74] = [
     "9223372036854775807",
 ];
 
-/// Compiles and runs a text, whatever it is.
+/// Compiles and evaluates `source`, ignoring errors.
 fn run(source: &str) {
     let document = json!({"a": 1, "l": [1, "b", null, {"c": [2.5]}]});
     let environment = Environment::new().variable("self", Type::DYN);
@@ -228,14 +228,14 @@ proptest! {
         run(&words.concat());
     }
 
-    /// Sequences that are expressions more often than not.
+    /// Most of these inputs are valid expressions.
     #[test]
     fn never_panics_on_expressions(source in expression()) {
         run(&source);
     }
 }
 
-/// Random expressions, mostly of fitting types.
+/// Generates expressions that usually type-check.
 fn expression() -> impl Strategy<Value = String> {
     let leaf = proptest::sample::select(vec![
         "0",

@@ -1,27 +1,27 @@
-//! Which type fits where another is wanted, and what stands for the parameters of a signature.
+//! Type assignability and inference of type parameters.
 
 use super::{Kind, Type};
 
-/// Parameters that a signature may have: `A`, `B`, `C`.
+/// Number of type parameters: `A`, `B` and `C`.
 const PARAMETERS: usize = 3;
 
-/// What the parameters of a signature stand for in one call.
+/// The type parameter bindings of one call.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Substitution([Option<Type>; PARAMETERS]);
 
 impl Substitution {
-    /// Whether `have` fits where the signature has `want`. Learns what parameters stand for.
+    /// Whether `have` is assignable to `want`. Binds type parameters as a side effect.
     pub(crate) fn fits(&mut self, want: &Type, have: &Type) -> bool {
         match (&want.kind, &have.kind) {
             (Kind::Parameter(index), _) => {
-                let Some(known) = self.0.get_mut(usize::from(*index)) else { return false };
-                let joined = match known {
-                    Some(known) => join(known, have),
+                let Some(bound) = self.0.get_mut(usize::from(*index)) else { return false };
+                let joined = match bound {
+                    Some(bound) => join(bound, have),
                     None => Some(have.clone()),
                 };
                 let fits = joined.is_some();
                 if fits {
-                    *known = joined;
+                    *bound = joined;
                 }
                 fits
             }
@@ -34,7 +34,7 @@ impl Substitution {
         }
     }
 
-    /// `signature` with the parameters replaced. One that nothing is known of is dyn.
+    /// Substitutes the bindings into `signature`. Unbound parameters become `dyn`.
     pub(crate) fn apply(&self, signature: &Type) -> Type {
         match &signature.kind {
             Kind::Parameter(index) => self.0.get(usize::from(*index)).cloned().flatten().unwrap_or(Type::DYN),
@@ -46,7 +46,7 @@ impl Substitution {
     }
 }
 
-/// The type of what is of one type or the other, when they go together.
+/// Returns the common type of `a` and `b`, or `None` if they are incompatible.
 pub(crate) fn join(a: &Type, b: &Type) -> Option<Type> {
     let size = a.size.or(b.size);
     let kind = match (&a.kind, &b.kind) {
@@ -65,7 +65,7 @@ pub(crate) fn join(a: &Type, b: &Type) -> Option<Type> {
     Some(Type { kind, size })
 }
 
-/// Whether null fits, too.
+/// Whether null is assignable to the type.
 fn nullable(kind: &Kind) -> bool {
     matches!(
         kind,

@@ -1,8 +1,8 @@
-//! Field names as expressions write them: what is no identifier is escaped.
+//! Escapes JSON field names that are not valid CEL identifiers.
 //!
 //! Source: the Kubernetes documentation of validation rules, "Field path determination".
 
-/// Words that are no field names in the language.
+/// Reserved words, which are escaped as `__word__`.
 const KEYWORDS: [&str; 21] = [
     "true",
     "false",
@@ -28,7 +28,7 @@ const KEYWORDS: [&str; 21] = [
 ];
 const ESCAPES: [(&str, &str); 4] = [("__", "__underscores__"), (".", "__dot__"), ("-", "__dash__"), ("/", "__slash__")];
 
-/// The name by which an expression calls the field `name` of an object. None when it cannot.
+/// Returns the CEL identifier for a field, or `None` if the name cannot be escaped.
 #[must_use]
 pub fn escape(name: &str) -> Option<String> {
     if KEYWORDS.contains(&name) {
@@ -54,7 +54,7 @@ pub fn escape(name: &str) -> Option<String> {
     Some(escaped)
 }
 
-/// The field that an expression calls `name`. None when no field is called so.
+/// Returns the field name for a CEL identifier, or `None` if it has an invalid escape.
 #[must_use]
 pub fn unescape(name: &str) -> Option<String> {
     if !name.contains("__") {
@@ -68,7 +68,7 @@ pub fn unescape(name: &str) -> Option<String> {
     let mut plain = String::with_capacity(name.len());
     let mut rest = name;
     while let Some(at) = rest.find("__") {
-        // Of three underscores, the first is one and the others start an escape.
+        // In `___`, the first underscore is literal and the other two start an escape.
         let at = if rest[at + 2..].starts_with('_') { at + 1 } else { at };
         plain.push_str(&rest[..at]);
         let (text, escape) = ESCAPES.iter().find(|(_, escape)| rest[at..].starts_with(escape))?;

@@ -1,9 +1,9 @@
-//! Objects without a schema, which expressions make.
+//! Schemaless object types for object literals.
 
 use super::{Fields, Type};
 use std::sync::Arc;
 
-/// An object that may have any field. What is made for one of its fields is called after the field's path.
+/// An object type that accepts any field. Nested types are named by their field path.
 #[derive(Debug)]
 pub(super) struct Open(pub(super) String);
 

@@ -1,21 +1,20 @@
-//! How large values can be that came in a request: the sizes for schemas that set no limit themselves.
+//! Size bounds derived from the request size limit, for schemas that declare no limit.
 //!
-//! Source: the estimates of Kubernetes, which count the JSON text around a value, too.
+//! The formulas match upstream and account for JSON punctuation.
 
-/// The largest request, in bytes.
-const REQUEST: u64 = 3 << 20;
+const MAX_REQUEST_BYTES: u64 = 3 << 20;
 
-/// The longest text, without its quotes.
-pub const MAX_TEXT: u64 = REQUEST - 2;
+/// Maximum string length, excluding quotes.
+pub const MAX_TEXT: u64 = MAX_REQUEST_BYTES - 2;
 
-/// The most items of a list, each of which takes at least `item` bytes.
+/// Returns the maximum length of a list whose items each take at least `item` bytes.
 #[must_use]
 pub fn max_items(item: u64) -> u64 {
-    (REQUEST - 2) / item.saturating_add(1)
+    (MAX_REQUEST_BYTES - 2) / item.saturating_add(1)
 }
 
-/// The most entries of a map, each value of which takes at least `value` bytes.
+/// Returns the maximum size of a map whose values each take at least `value` bytes.
 #[must_use]
 pub fn max_entries(value: u64) -> u64 {
-    (REQUEST - 2) / value.saturating_add(6)
+    (MAX_REQUEST_BYTES - 2) / value.saturating_add(6)
 }

@@ -1,12 +1,12 @@
-//! Signatures of functions, written as the documentation writes them: `(list(A)).indexOf(A) -> int`.
+//! Parses function signatures such as `(list(A)).indexOf(A) -> int`.
 
 use super::{Kind, Opaque, Type};
 
-/// Which arguments a function takes and what it gives.
+/// The name, parameter types and result type of an overload.
 #[derive(Clone, Debug)]
 pub(crate) struct Signature {
     pub(crate) name: &'static str,
-    /// Whether the first parameter stands before the dot.
+    /// Whether the first parameter is the receiver.
     pub(crate) method: bool,
     pub(crate) parameters: Vec<Type>,
     pub(crate) result: Type,

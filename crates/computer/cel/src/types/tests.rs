@@ -46,22 +46,22 @@ fn reads_signatures() {
     assert_eq!(parameters, ["list(A)", "map(string, A)", "int"]);
     assert_eq!(signature.result.to_string(), "optional_type(A)");
     assert!(!Signature::parse("ip.isCanonical(string) -> bool").unwrap().method);
-    for wrong in ["f(int)", "f(foo) -> int", "f -> int", "(int.f() -> int"] {
-        assert!(Signature::parse(wrong).is_none(), "{wrong}");
+    for invalid in ["f(int)", "f(foo) -> int", "f -> int", "(int.f() -> int"] {
+        assert!(Signature::parse(invalid).is_none(), "{invalid}");
     }
 }
 
 #[test]
 fn joins_types() {
     let object = |name| Type::object(Arc::new(TestFields(name, Vec::new())));
-    let nothing = || Type::list(Type::new(Kind::Nothing));
+    let empty_list = || Type::list(Type::new(Kind::Nothing));
     for (a, b, want) in [
         (Type::INT, Type::INT, Some("int")),
         (Type::INT, Type::STRING, None),
         (Type::INT, Type::DYN, Some("dyn")),
         (Type::INT, Type::NULL, None),
         (Type::TIMESTAMP, Type::NULL, Some("timestamp")),
-        (nothing(), Type::list(Type::STRING), Some("list(string)")),
+        (empty_list(), Type::list(Type::STRING), Some("list(string)")),
         (Type::list(Type::INT), Type::list(Type::STRING), None),
         (object("a"), object("a"), Some("a")),
         (object("a"), object("b"), None),

@@ -8,7 +8,7 @@ use crate::types::Merge;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-/// Whether two values are equal that are part of larger ones. Takes what the comparison costs.
+/// Compares two elements of a collection, charging the full cost.
 pub(crate) fn equal<'a>(a: &Value<'a>, b: &Value<'a>, budget: &mut Budget) -> Result<bool, Error> {
     match (a, b) {
         (Value::String(_) | Value::Bytes(_), _) => budget.traverse(a.size().min(b.size()))?,
@@ -21,7 +21,7 @@ pub(crate) fn equal<'a>(a: &Value<'a>, b: &Value<'a>, budget: &mut Budget) -> Re
     same(a, b, budget)
 }
 
-/// Whether two values are equal. Takes what the comparison of their parts costs.
+/// Compares two values, charging only for their elements. The caller charges for the top level.
 pub(crate) fn same<'a>(a: &Value<'a>, b: &Value<'a>, budget: &mut Budget) -> Result<bool, Error> {
     Ok(match (a, b) {
         (Value::Null, Value::Null) => true,
@@ -90,7 +90,7 @@ fn objects<'a>(a: &Object<'a>, b: &Object<'a>, budget: &mut Budget) -> Result<bo
         return Ok(false);
     }
     for (name, value) in a.fields() {
-        let Some(other) = b.any(name) else { return Ok(false) };
+        let Some(other) = b.get_or_dyn(name) else { return Ok(false) };
         if !equal(&value?, &other?, budget)? {
             return Ok(false);
         }
@@ -98,11 +98,11 @@ fn objects<'a>(a: &Object<'a>, b: &Object<'a>, budget: &mut Budget) -> Result<bo
     Ok(true)
 }
 
-/// Which of two values comes first.
+/// Orders two values.
 ///
 /// # Errors
 ///
-/// They have no order.
+/// Fails for NaN and for types that are not comparable.
 pub(crate) fn order(a: &Value<'_>, b: &Value<'_>) -> Result<Ordering, Error> {
     if let (Value::Double(x), _) | (_, Value::Double(x)) = (a, b)
         && x.is_nan()
@@ -116,7 +116,7 @@ pub(crate) fn order(a: &Value<'_>, b: &Value<'_>) -> Result<Ordering, Error> {
     }
 }
 
-/// The order of values of a fixed size; None when they have none.
+/// Orders fixed-size values, or returns `None` if they are not comparable.
 fn scalar_order(a: &Value<'_>, b: &Value<'_>) -> Option<Ordering> {
     Some(match (a, b) {
         (Value::Bool(a), Value::Bool(b)) => a.cmp(b),

@@ -1,12 +1,12 @@
-//! From JSON to values by type, and back.
+//! Converts between JSON and CEL values.
 
-use super::map::whole;
+use super::map::exact_integer;
 use super::{List, Map, Object, ObjectFields, Text, Value};
 use crate::budget::Budget;
 use crate::error::Error;
 use crate::library;
 use crate::types::{Kind, ListType, MapType, Opaque, Type};
-use apimachinery::quantity::Quantity;
+use api_values::quantity::Quantity;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::Value as Json;
@@ -17,24 +17,24 @@ static ANY_LIST: LazyLock<Arc<ListType>> =
 static ANY_MAP: LazyLock<Arc<MapType>> = LazyLock::new(|| Arc::new(MapType { key: Type::STRING, value: Type::DYN }));
 
 impl<'a> Value<'a> {
-    /// Reads `json` as a value of `type_`. Lists, maps and objects are read when they are looked into.
+    /// Converts `json` to a value of `type_`. The elements of lists, maps and objects are converted lazily.
     ///
     /// # Errors
     ///
-    /// It is not of that type.
+    /// Fails if the JSON does not match the type.
     pub fn from_json(json: &'a Json, type_: &Type) -> Result<Self, Error> {
-        let unfit = || Error::new(format!("invalid data, expected {type_}, got {}", json_type(json)));
+        let mismatch = || Error::new(format!("invalid data, expected {type_}, got {}", json_type(json)));
         Ok(match (&type_.kind, json) {
             (Kind::Optional(_), Json::Null) => Self::Optional(None),
             (_, Json::Null) => Self::Null,
-            (Kind::Dyn | Kind::Nothing | Kind::Parameter(_), _) => any(json),
+            (Kind::Dyn | Kind::Nothing | Kind::Parameter(_), _) => from_dyn_json(json),
             (Kind::Bool, Json::Bool(value)) => Self::Bool(*value),
             (Kind::Int, Json::Number(number)) => {
-                let value = number.as_i64().or_else(|| number.as_f64().and_then(whole));
-                Self::Int(value.ok_or_else(unfit)?)
+                let value = number.as_i64().or_else(|| number.as_f64().and_then(exact_integer));
+                Self::Int(value.ok_or_else(mismatch)?)
             }
-            (Kind::Uint, Json::Number(number)) => Self::Uint(number.as_u64().ok_or_else(unfit)?),
-            (Kind::Double, Json::Number(number)) => Self::Double(number.as_f64().ok_or_else(unfit)?),
+            (Kind::Uint, Json::Number(number)) => Self::Uint(number.as_u64().ok_or_else(mismatch)?),
+            (Kind::Double, Json::Number(number)) => Self::Double(number.as_f64().ok_or_else(mismatch)?),
             (Kind::String, Json::String(text)) => text.as_str().into(),
             (Kind::Bytes, Json::String(text)) => Self::Bytes(
                 BASE64_STANDARD
@@ -49,17 +49,17 @@ impl<'a> Value<'a> {
             (Kind::Duration, Json::String(text)) => Self::duration(Some(
                 library::time::parse_duration(text).ok_or_else(|| Error::new(format!("Invalid duration {text}")))?,
             ))?,
-            (Kind::List(type_), Json::Array(items)) => Self::List(List::of_json(items, type_.clone())),
-            (Kind::Map(type_), Json::Object(fields)) => Self::Map(Map::of_json(fields, type_.clone())),
+            (Kind::List(type_), Json::Array(items)) => Self::List(List::from_json(items, type_.clone())),
+            (Kind::Map(type_), Json::Object(fields)) => Self::Map(Map::from_json(fields, type_.clone())),
             (Kind::Object(type_), Json::Object(fields)) => {
                 Self::Object(Object { type_: type_.clone(), fields: ObjectFields::Json(fields) })
             }
             (Kind::Optional(type_), _) => Self::some(Self::from_json(json, type_)?),
             (Kind::Opaque(Opaque::Quantity), _) => {
-                let quantity = Quantity::from_value(json).map_err(|why| Error::new(why.to_string()))?;
+                let quantity = Quantity::from_value(json).map_err(|message| Error::new(message.to_string()))?;
                 Self::Opaque(super::Opaque::quantity(quantity))
             }
-            _ => return Err(unfit()),
+            _ => return Err(mismatch()),
         })
     }
 
@@ -67,7 +67,7 @@ impl<'a> Value<'a> {
     ///
     /// # Errors
     ///
-    /// The value has no JSON form, or writing it costs more than the budget has.
+    /// Fails if the value has no JSON representation or the budget is exhausted.
     pub fn to_json(&self, budget: &mut Budget) -> Result<Json, Error> {
         budget.traverse(self.size())?;
         Ok(match self {
@@ -113,8 +113,8 @@ impl<'a> Value<'a> {
     }
 }
 
-/// Reads `json` as what it is.
-fn any(json: &Json) -> Value<'_> {
+/// Converts `json` without a schema.
+fn from_dyn_json(json: &Json) -> Value<'_> {
     match json {
         Json::Null => Value::Null,
         Json::Bool(value) => Value::Bool(*value),
@@ -124,8 +124,8 @@ fn any(json: &Json) -> Value<'_> {
             _ => Value::Double(number.as_f64().unwrap_or(f64::NAN)),
         },
         Json::String(text) => Value::String(Text::Borrowed(text)),
-        Json::Array(items) => Value::List(List::of_json(items, ANY_LIST.clone())),
-        Json::Object(fields) => Value::Map(Map::of_json(fields, ANY_MAP.clone())),
+        Json::Array(items) => Value::List(List::from_json(items, ANY_LIST.clone())),
+        Json::Object(fields) => Value::Map(Map::from_json(fields, ANY_MAP.clone())),
     }
 }
 

@@ -8,18 +8,18 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-/// A list, of a document or made by an expression.
+/// A list, either borrowed from a document or built by an expression.
 #[derive(Clone, Debug)]
 pub struct List<'a>(Repr<'a>);
 
 #[derive(Clone, Debug)]
 enum Repr<'a> {
     Json { items: &'a [serde_json::Value], type_: Arc<ListType> },
-    Made(Arc<Made<'a>>),
+    Owned(Arc<Owned<'a>>),
 }
 
 #[derive(Debug)]
-struct Made<'a> {
+struct Owned<'a> {
     items: Vec<Value<'a>>,
     merge: Merge,
 }
@@ -28,10 +28,10 @@ impl<'a> List<'a> {
     /// A list of `items`.
     #[must_use]
     pub fn new(items: Vec<Value<'a>>) -> Self {
-        Self(Repr::Made(Arc::new(Made { items, merge: Merge::Atomic })))
+        Self(Repr::Owned(Arc::new(Owned { items, merge: Merge::Atomic })))
     }
 
-    pub(super) fn of_json(items: &'a [serde_json::Value], type_: Arc<ListType>) -> Self {
+    pub(super) fn from_json(items: &'a [serde_json::Value], type_: Arc<ListType>) -> Self {
         Self(Repr::Json { items, type_ })
     }
 
@@ -40,7 +40,7 @@ impl<'a> List<'a> {
     pub fn len(&self) -> usize {
         match &self.0 {
             Repr::Json { items, .. } => items.len(),
-            Repr::Made(made) => made.items.len(),
+            Repr::Owned(owned) => owned.items.len(),
         }
     }
 
@@ -50,11 +50,11 @@ impl<'a> List<'a> {
         self.len() == 0
     }
 
-    /// The item at `index`, which is an error when the document has something else than its schema says.
+    /// Returns the item at `index`, or an error if it does not match the schema.
     pub fn get(&self, index: usize) -> Option<Result<Value<'a>, Error>> {
         match &self.0 {
             Repr::Json { items, type_ } => Some(Value::from_json(items.get(index)?, &type_.item)),
-            Repr::Made(made) => made.items.get(index).cloned().map(Ok),
+            Repr::Owned(owned) => owned.items.get(index).cloned().map(Ok),
         }
     }
 
@@ -67,11 +67,11 @@ impl<'a> List<'a> {
     pub(super) fn merge(&self) -> &Merge {
         match &self.0 {
             Repr::Json { type_, .. } => &type_.merge,
-            Repr::Made(made) => &made.merge,
+            Repr::Owned(owned) => &owned.merge,
         }
     }
 
-    /// This list and then `other`, merged as this list's type wants it.
+    /// Concatenates two lists according to this list's type.
     pub(crate) fn concat(&self, other: &Self, budget: &mut Budget) -> Result<Self, Error> {
         let merge = self.merge().clone();
         let mut items = Vec::with_capacity(self.len() + other.len());
@@ -79,32 +79,32 @@ impl<'a> List<'a> {
             for item in self.iter().chain(other.iter()) {
                 items.push(item?);
             }
-            return Ok(Self(Repr::Made(Arc::new(Made { items, merge }))));
+            return Ok(Self(Repr::Owned(Arc::new(Owned { items, merge }))));
         }
-        let mut places = BTreeMap::new();
+        let mut positions = BTreeMap::new();
         for item in self.iter().chain(other.iter()) {
             let item = item?;
-            match places.entry(identity(&item, &merge, budget)?) {
-                Entry::Vacant(place) => {
-                    place.insert(items.len());
+            match positions.entry(identity(&item, &merge, budget)?) {
+                Entry::Vacant(entry) => {
+                    entry.insert(items.len());
                     items.push(item);
                 }
-                // Items of a set are their identity.
-                Entry::Occupied(place) => items[*place.get()] = item,
+                // Replace the item with the same key. For a set, this changes nothing.
+                Entry::Occupied(entry) => items[*entry.get()] = item,
             }
         }
-        Ok(Self(Repr::Made(Arc::new(Made { items, merge }))))
+        Ok(Self(Repr::Owned(Arc::new(Owned { items, merge }))))
     }
 }
 
-/// What tells an item of a set or of a list of keyed objects from the others.
+/// Returns the key that identifies an item of a `set` or `map` list.
 pub(super) fn identity(item: &Value<'_>, merge: &Merge, budget: &mut Budget) -> Result<String, Error> {
     budget.charge(1)?;
     let Merge::Map(keys) = merge else { return Ok(item.to_json(budget)?.to_string()) };
     let mut values = Vec::with_capacity(keys.len());
     for key in keys {
         let value = match item {
-            Value::Object(object) => object.any(key),
+            Value::Object(object) => object.get_or_dyn(key),
             Value::Map(map) => map.get(&Key::String(Text::from(key.as_str()))),
             _ => None,
         };

@@ -9,20 +9,20 @@ use std::sync::Arc;
 
 type Json = serde_json::Map<String, serde_json::Value>;
 
-/// A map, of a document or made by an expression.
+/// A map, either borrowed from a document or built by an expression.
 #[derive(Clone, Debug)]
 pub struct Map<'a>(Repr<'a>);
 
 #[derive(Clone, Debug)]
 enum Repr<'a> {
     Json { fields: &'a Json, type_: Arc<MapType> },
-    Made(Arc<Entries<'a>>),
+    Owned(Arc<Entries<'a>>),
 }
 
 /// The entries of a map that an expression made.
 pub(crate) type Entries<'a> = BTreeMap<Key<'a>, Value<'a>>;
 
-/// What may be a key. Numbers are equal by value, whatever their type.
+/// A map key. Numbers compare by value across types.
 #[derive(Clone, Debug)]
 pub(crate) enum Key<'a> {
     Bool(bool),
@@ -32,14 +32,14 @@ pub(crate) enum Key<'a> {
 }
 
 impl<'a> Key<'a> {
-    /// The key by which `value` is found, if it can be one.
+    /// Converts `value` to a key if its type allows it.
     pub(crate) fn of(value: &Value<'a>) -> Option<Self> {
         Some(match value {
             Value::Bool(value) => Self::Bool(*value),
             Value::Int(value) => Self::Int(*value),
             Value::Uint(value) => Self::Uint(*value),
             Value::String(value) => Self::String(value.clone()),
-            Value::Double(value) => Self::Int(whole(*value)?),
+            Value::Double(value) => Self::Int(exact_integer(*value)?),
             _ => return None,
         })
     }
@@ -53,7 +53,7 @@ impl<'a> Key<'a> {
         }
     }
 
-    /// Kind and number, which decide before the text does.
+    /// The primary sort key; strings are then compared by content.
     fn rank(&self) -> (u8, i128) {
         match self {
             Self::Bool(value) => (0, i128::from(*value)),
@@ -71,8 +71,8 @@ impl<'a> Key<'a> {
     }
 }
 
-/// The integer that a double is, if it is one.
-pub(super) fn whole(value: f64) -> Option<i64> {
+/// Converts a double that is an exact integer.
+pub(super) fn exact_integer(value: f64) -> Option<i64> {
     let limit = -(i64::MIN as f64);
     (value.fract() == 0.0 && value >= -limit && value < limit).then_some(value as i64)
 }
@@ -99,10 +99,10 @@ impl Eq for Key<'_> {}
 
 impl<'a> Map<'a> {
     pub(crate) fn new(entries: Entries<'a>) -> Self {
-        Self(Repr::Made(Arc::new(entries)))
+        Self(Repr::Owned(Arc::new(entries)))
     }
 
-    pub(super) fn of_json(fields: &'a Json, type_: Arc<MapType>) -> Self {
+    pub(super) fn from_json(fields: &'a Json, type_: Arc<MapType>) -> Self {
         Self(Repr::Json { fields, type_ })
     }
 
@@ -111,7 +111,7 @@ impl<'a> Map<'a> {
     pub fn len(&self) -> usize {
         match &self.0 {
             Repr::Json { fields, .. } => fields.len(),
-            Repr::Made(entries) => entries.len(),
+            Repr::Owned(entries) => entries.len(),
         }
     }
 
@@ -128,27 +128,27 @@ impl<'a> Map<'a> {
                 Some(Value::from_json(fields.get(&**key)?, &type_.value))
             }
             (Repr::Json { .. }, _) => None,
-            (Repr::Made(entries), _) => entries.get(key).cloned().map(Ok),
+            (Repr::Owned(entries), _) => entries.get(key).cloned().map(Ok),
         }
     }
 
     /// All entries.
     pub(crate) fn entries(&self) -> impl Iterator<Item = (Key<'a>, Result<Value<'a>, Error>)> + '_ {
-        let (json, made) = match &self.0 {
+        let (json, owned) = match &self.0 {
             Repr::Json { fields, type_ } => (Some((*fields, type_)), None),
-            Repr::Made(entries) => (None, Some(entries)),
+            Repr::Owned(entries) => (None, Some(entries)),
         };
         let json = json.into_iter().flat_map(|(fields, type_)| {
             let value = |value| Value::from_json(value, &type_.value);
             fields.iter().map(move |(key, field)| (Key::String(Text::Borrowed(key)), value(field)))
         });
         json.chain(
-            made.into_iter().flat_map(|entries| entries.iter()).map(|(key, value)| (key.clone(), Ok(value.clone()))),
+            owned.into_iter().flat_map(|entries| entries.iter()).map(|(key, value)| (key.clone(), Ok(value.clone()))),
         )
     }
 }
 
-/// An object, whose type says which fields it may have.
+/// An object with typed fields.
 #[derive(Clone, Debug)]
 pub struct Object<'a> {
     pub(crate) type_: Arc<dyn Fields>,
@@ -158,27 +158,27 @@ pub struct Object<'a> {
 #[derive(Clone, Debug)]
 pub(crate) enum ObjectFields<'a> {
     Json(&'a Json),
-    /// By their names in JSON.
-    Made(Arc<BTreeMap<String, Value<'a>>>),
+    /// Keyed by unescaped field name.
+    Owned(Arc<BTreeMap<String, Value<'a>>>),
 }
 
 impl<'a> Object<'a> {
-    /// The field that is called `name` in JSON, if the type knows it and it is set.
+    /// Returns the field with this JSON name if it is declared and set.
     pub fn get(&self, name: &str) -> Option<Result<Value<'a>, Error>> {
         self.type_.field(name).and_then(|type_| self.read(name, &type_))
     }
 
-    /// Every field that is set, those that the type does not know as they are.
+    /// Iterates over all set fields, treating undeclared ones as `dyn`.
     pub(super) fn fields(&self) -> impl Iterator<Item = (&str, Result<Value<'a>, Error>)> {
         let names: Vec<&str> = match &self.fields {
             ObjectFields::Json(fields) => fields.keys().map(String::as_str).collect(),
-            ObjectFields::Made(fields) => fields.keys().map(String::as_str).collect(),
+            ObjectFields::Owned(fields) => fields.keys().map(String::as_str).collect(),
         };
-        names.into_iter().filter_map(|name| Some((name, self.any(name)?)))
+        names.into_iter().filter_map(|name| Some((name, self.get_or_dyn(name)?)))
     }
 
-    /// The field `name`, whether the type knows it or not.
-    pub(super) fn any(&self, name: &str) -> Option<Result<Value<'a>, Error>> {
+    /// Returns a field, treating it as `dyn` if it is undeclared.
+    pub(super) fn get_or_dyn(&self, name: &str) -> Option<Result<Value<'a>, Error>> {
         self.read(name, &self.type_.field(name).unwrap_or(Type::DYN))
     }
 
@@ -186,14 +186,14 @@ impl<'a> Object<'a> {
     pub(crate) fn read(&self, name: &str, type_: &Type) -> Option<Result<Value<'a>, Error>> {
         match &self.fields {
             ObjectFields::Json(fields) => Some(Value::from_json(fields.get(name)?, type_)),
-            ObjectFields::Made(fields) => fields.get(name).cloned().map(Ok),
+            ObjectFields::Owned(fields) => fields.get(name).cloned().map(Ok),
         }
     }
 
     pub(crate) fn len(&self) -> usize {
         match &self.fields {
             ObjectFields::Json(fields) => fields.len(),
-            ObjectFields::Made(fields) => fields.len(),
+            ObjectFields::Owned(fields) => fields.len(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Values that only functions look into.
+//! Library values that are accessed only through functions.
 
 use crate::library::authorizer::{Access, Decision};
 use crate::library::format::NamedFormat;
@@ -7,7 +7,7 @@ use crate::library::pattern::Pattern;
 use crate::library::semver::Semver;
 use crate::library::url::Url;
 use crate::types;
-use apimachinery::quantity::Quantity;
+use api_values::quantity::Quantity;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub(crate) enum Kind<'a> {
     Cidr(Cidr),
     Semver(Arc<Semver>),
     Format(&'static NamedFormat),
-    /// A regular expression that stands in the source, compiled once.
+    /// A precompiled regular expression literal.
     Pattern(Arc<Pattern>),
     Access(Arc<Access<'a>>),
     Decision(Arc<Decision>),
@@ -47,7 +47,7 @@ impl Opaque<'_> {
         }
     }
 
-    /// How large the value counts.
+    /// Returns the size for cost accounting.
     pub(super) fn size(&self) -> usize {
         match &self.0 {
             Kind::Pattern(pattern) => pattern.source().len(),

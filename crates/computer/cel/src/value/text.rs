@@ -7,9 +7,9 @@ use std::sync::Arc;
 /// A string that is cheap to clone.
 #[derive(Clone)]
 pub enum Text<'a> {
-    /// From a document.
+    /// Borrowed from a document.
     Borrowed(&'a str),
-    /// Made by an expression, or part of it.
+    /// A literal or a computed string.
     Shared(Arc<str>),
 }
 
@@ -23,7 +23,7 @@ impl Deref for Text<'_> {
     }
 }
 
-/// A copy, which lives on its own.
+/// Copies the string, so the result does not borrow from it.
 impl From<&str> for Text<'_> {
     fn from(text: &str) -> Self {
         Self::Shared(text.into())

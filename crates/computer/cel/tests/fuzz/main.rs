@@ -1,12 +1,12 @@
-//! Expressions from outside are compiled and evaluated without panics and in time, whatever they are.
+//! Fuzzes compilation and evaluation for panics and excessive run time.
 //!
-//! `FUZZ_SECONDS=600 cargo test --release -p cel --test fuzz` looks longer than a test run does.
+//! For a longer run, use `FUZZ_SECONDS=600 cargo test --release -p cel --test fuzz`.
 
 use cel::{Budget, Environment, Type, Value};
 use serde_json::json;
 use test_support::fuzz;
 
-/// As much as one rule of a custom resource may cost is too slow for as many as are tried here.
+/// Lower than the production limit, so that many inputs can be tried.
 const BUDGET: u64 = 50_000;
 
 #[test]
