@@ -1,1 +1,19 @@
 //! An embedded AT Protocol network: PLC directory, PDS and relay.
+//!
+//! [`LocalNetwork`] runs all three on one [`store::Store`]. See `docs/local-network.md` for methods and limits.
+
+mod db;
+mod error;
+mod event_log;
+mod network;
+mod options;
+mod pds;
+pub mod plc;
+mod relay;
+mod repo;
+mod web;
+
+pub use db::{KEY_PREFIX, SECRET_KEY_PREFIX};
+pub use error::Error;
+pub use network::{Account, LocalNetwork, submit_sign_in_form};
+pub use options::{Listener, Listeners, Options};

@@ -1,0 +1,113 @@
+//! The error type of all three services.
+
+use axum::Json;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use serde_json::json;
+
+pub(crate) type Result<T> = std::result::Result<T, Error>;
+
+/// A failed operation, with the name and status that HTTP clients receive.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct Error {
+    pub(crate) status: StatusCode,
+    name: &'static str,
+    message: String,
+}
+
+impl Error {
+    /// Returns the XRPC error name, such as `RepoNotFound`, or the OAuth error code.
+    pub fn name(&self) -> &'static str {
+        self.name
+    }
+
+    pub(crate) fn new(status: StatusCode, name: &'static str, message: impl ToString) -> Self {
+        Self { status, name, message: message.to_string() }
+    }
+
+    pub(crate) fn bad_request(name: &'static str, message: impl ToString) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, name, message)
+    }
+
+    pub(crate) fn invalid(message: impl ToString) -> Self {
+        Self::bad_request("InvalidRequest", message)
+    }
+
+    pub(crate) fn internal(message: impl ToString) -> Self {
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, "InternalServerError", message)
+    }
+
+    pub(crate) fn unavailable(message: impl ToString) -> Self {
+        Self::new(StatusCode::BAD_GATEWAY, "UpstreamFailure", message)
+    }
+
+    pub(crate) fn repo_not_found(repo: impl std::fmt::Display) -> Self {
+        Self::bad_request("RepoNotFound", format!("this server has no repository of {repo}"))
+    }
+
+    /// Returns the message for an HTTP client. The details of an internal error are logged instead.
+    pub(crate) fn public_message(&self) -> &str {
+        if self.status != StatusCode::INTERNAL_SERVER_ERROR {
+            return &self.message;
+        }
+        tracing::error!(error = self.message, "an atproto request failed");
+        "internal error; see the server's log"
+    }
+}
+
+impl IntoResponse for Error {
+    fn into_response(self) -> Response {
+        // OAuth error codes are in snake case, and XRPC error names in Pascal case.
+        let is_oauth = self.name.contains('_');
+        let mut body = json!({"error": self.name, "message": self.public_message()});
+        if is_oauth {
+            body["error_description"] = body["message"].clone();
+        }
+        let mut response = (self.status, Json(body)).into_response();
+        if is_oauth && self.status == StatusCode::UNAUTHORIZED {
+            let challenge =
+                HeaderValue::from_str(&format!("DPoP error=\"{}\"", self.name)).expect("error codes are ASCII");
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+        }
+        response
+    }
+}
+
+impl From<store::Error> for Error {
+    fn from(error: store::Error) -> Self {
+        Self::internal(error)
+    }
+}
+
+impl From<jacquard_repo::RepoError> for Error {
+    fn from(error: jacquard_repo::RepoError) -> Self {
+        if matches!(error.kind(), jacquard_repo::RepoErrorKind::Storage) {
+            Self::internal(error)
+        } else {
+            Self::invalid(error)
+        }
+    }
+}
+
+impl From<atproto::data::Error> for Error {
+    fn from(error: atproto::data::Error) -> Self {
+        Self::invalid(error)
+    }
+}
+
+impl From<atproto::SyntaxError> for Error {
+    fn from(error: atproto::SyntaxError) -> Self {
+        Self::invalid(error)
+    }
+}
+
+impl From<atproto::ResolveError> for Error {
+    fn from(error: atproto::ResolveError) -> Self {
+        if matches!(error, atproto::ResolveError::Unavailable { .. }) {
+            Self::unavailable(error)
+        } else {
+            Self::invalid(error)
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Runs the relay against a mock PDS that sends invalid events.
+
+use super::*;
+use crate::db::Batch;
+use crate::plc::{Change, DidData, Operation};
+use crate::repo::{Commit, Nodes, RecordOp, tree};
+use crate::{Listener, LocalNetwork, web};
+use atproto::event_stream::{Frame, Subscription};
+use atproto::http::{Request, append_path};
+use atproto::{Curve, SigningKey, Tid, data};
+
+#[tokio::test]
+async fn only_verified_events_are_forwarded() {
+    let network = LocalNetwork::in_memory(Options::for_tests()).await.unwrap();
+    let (http, listener) = (network.resolver().http().clone(), Listener::loopback(0).await.unwrap());
+    let [key, wrong_key] = [Curve::K256; 2].map(SigningKey::generate);
+    let register = async |pds: &Url| {
+        let data = DidData::for_account(&"a.test".parse().unwrap(), pds, &key.public_key(), vec![key.public_key()]);
+        let genesis = Operation::sign(Change::Set(data), None, &key);
+        let url = append_path(network.plc_url(), &format!("/{}", genesis.did()));
+        let response = http.send(Request::post(url, "application/json", json!(genesis).to_string())).await.unwrap();
+        assert_eq!(response.status, 200);
+        genesis.did()
+    };
+    let (did, hosted_elsewhere) = (register(&listener.url).await, register(network.pds_url()).await);
+
+    let (root, empty_tree) = (tree::empty_root(), || [(tree::empty_root(), tree::EMPTY_NODE)].into());
+    let empty_commit = async |commit: &Commit| commit.event(None, Vec::new(), empty_tree()).await.unwrap();
+    let forged = Commit::sign(did.clone(), Tid::now(), root, &wrong_key);
+    let foreign = Commit::sign(hosted_elsewhere, Tid::now(), root, &key);
+    let valid = Commit::sign(did.clone(), Tid::now(), root, &key);
+    // This commit creates a record, but its event lists no operation.
+    let ops = [RecordOp::new("com.example.note/a", None, Some(root))];
+    let update = tree::update(Nodes::in_memory(empty_tree()), root, &ops).await.unwrap();
+    let unproven = Commit::sign(did.clone(), Tid::now(), update.root, &key);
+    let car = unproven.to_car(update.added).await.unwrap();
+    let events = vec![
+        Frame::message("#commit", &json!({"repo": did})).unwrap(),
+        empty_commit(&forged).await,
+        empty_commit(&foreign).await,
+        empty_commit(&valid).await,
+        empty_commit(&valid).await,
+        unproven.event(Some(&valid), Vec::new(), update.proof).await.unwrap(),
+    ];
+
+    let (db, _) = Db::open(Arc::new(store::Memory::new(Default::default()))).await.unwrap();
+    let log = EventLog::new(db, "mock", 100, &Shutdown::new());
+    log.commit(Batch::default(), events).await.unwrap();
+    let mock = Router::new()
+        .route("/xrpc/com.atproto.server.describeServer", get("{}"))
+        .route("/xrpc/com.atproto.sync.getRepo", get(car))
+        .route("/xrpc/com.atproto.sync.subscribeRepos", log.route());
+    web::serve(listener.socket, mock, &Shutdown::new());
+
+    let relay = xrpc::Client::new(http, network.relay_url().clone());
+    let mut firehose = Subscription::open(&relay, &Call::query("com.atproto.sync.subscribeRepos")).await.unwrap();
+    let crawl = Call::procedure("com.atproto.sync.requestCrawl").json(&json!({"hostname": listener.url.authority()}));
+    relay.call::<()>(&crawl).await.unwrap();
+    for (expected_kind, commit) in [("#commit", valid), ("#sync", unproven)] {
+        let frame = tokio::time::timeout(test_support::WAIT_TIMEOUT, firehose.next()).await;
+        let Ok(Ok(Some(Frame::Message { kind, body }))) = frame else { panic!("{frame:?}") };
+        assert_eq!((kind.as_str(), &data::to_json(&body)["rev"]), (expected_kind, &json!(commit.rev)));
+    }
+    let list = Call::query("com.atproto.sync.listReposByCollection").param("collection", "com.example.note");
+    assert_eq!(relay.call::<Value>(&list).await.unwrap(), json!({"repos": [{"did": did}]}));
+}
+
+#[test]
+fn host_names_become_origins() {
+    for (hostname, expected) in [
+        ("PDS.test", Some("https://pds.test/")),
+        ("localhost:81", Some("http://localhost:81/")),
+        ("http://pds.test", Some("http://pds.test/")),
+        ("pds.test/path", None),
+        ("user@pds.test", None),
+        ("", None),
+    ] {
+        assert_eq!(host_url(hostname).as_ref().map(Url::as_str), expected);
+    }
+}

@@ -1,0 +1,110 @@
+//! Tests of tree updates and proofs. Those that read `../shared/oracle` are skipped without it, except in CI.
+
+use super::*;
+use ipld_core::ipld;
+use jacquard_repo::mst::util::{common_prefix_len, layer_for_key};
+use serde_json::Value;
+
+const ORACLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../../shared/oracle/atproto");
+
+fn vectors(name: &str) -> Vec<Value> {
+    if !std::path::Path::new(ORACLE).exists() {
+        assert!(std::env::var("CI").as_deref() != Ok("true"), "{ORACLE} is required in CI");
+        eprintln!("skipped: {ORACLE} is absent");
+        return Vec::new();
+    }
+    serde_json::from_slice(&std::fs::read(format!("{ORACLE}/{name}")).unwrap()).unwrap()
+}
+
+#[derive(Debug, PartialEq)]
+struct Tree {
+    root: Cid,
+    blocks: Blocks,
+}
+
+impl Tree {
+    async fn build(records: impl IntoIterator<Item = (String, Cid)>) -> Self {
+        let mut tree = Self { root: empty_root(), blocks: [(empty_root(), EMPTY_NODE)].into() };
+        let ops: Vec<_> = records.into_iter().map(|(path, cid)| RecordOp::new(&path, None, Some(cid))).collect();
+        tree.commit(&ops).await;
+        tree
+    }
+
+    /// Applies `ops`, checks that the proof suffices to invert them, and returns the proof.
+    async fn commit(&mut self, ops: &[RecordOp]) -> Blocks {
+        let update = update(Nodes::in_memory(self.blocks.clone()), self.root, ops).await.unwrap();
+        assert_eq!(invert(update.proof.clone(), update.root, ops).await, Ok(self.root), "{ops:?}");
+        self.root = update.root;
+        self.blocks.retain(|cid, _| !update.removed.contains(cid));
+        self.blocks.extend(update.added);
+        update.proof
+    }
+}
+
+#[tokio::test]
+async fn commit_proofs_match_the_interop_vectors() {
+    for case in vectors("firehose/commit-proof-fixtures.json") {
+        let cid = |field: &str| case[field].as_str().unwrap().parse::<Cid>().unwrap();
+        let list = |field: &str| serde_json::from_value::<Vec<String>>(case[field].clone()).unwrap().into_iter();
+        let leaf = cid("leafValue");
+        let mut tree = Tree::build(list("keys").map(|path| (path, leaf))).await;
+        assert_eq!(tree.root, cid("rootBeforeCommit"));
+        let mut ops: Vec<_> = list("adds").map(|path| RecordOp::new(&path, None, Some(leaf))).collect();
+        ops.extend(list("dels").map(|path| RecordOp::new(&path, Some(leaf), None)));
+        let proof: BTreeSet<_> = tree.commit(&ops).await.keys().map(Cid::to_string).collect();
+        assert_eq!(
+            (tree.root, proof),
+            (cid("rootAfterCommit"), list("blocksInProof").collect()),
+            "{}",
+            case["comment"]
+        );
+    }
+}
+
+#[test]
+fn key_heights_and_prefixes_match_the_interop_vectors() {
+    for case in vectors("mst/key_heights.json") {
+        assert_eq!(case["height"], layer_for_key(case["key"].as_str().unwrap()));
+    }
+    for case in vectors("mst/common_prefix.json") {
+        assert_eq!(case["len"], common_prefix_len(case["left"].as_str().unwrap(), case["right"].as_str().unwrap()));
+    }
+}
+
+#[tokio::test]
+async fn random_commits_leave_the_same_nodes_as_a_fresh_build() {
+    for key_count in [3, 5, 12, 120] {
+        let (mut tree, mut records) = (Tree::build([]).await, BTreeMap::new());
+        for round in 0..100 {
+            let random = atproto::sha256([key_count, round]);
+            let mut ops = Vec::new();
+            for byte in &random[1..=1 + usize::from(random[0] % 5)] {
+                let path = format!("a.b.c{key_count}/{}", byte % key_count);
+                let prev = records.remove(&path);
+                let cid = (prev.is_none() || *byte > 200).then(|| data::block_cid(&random));
+                ops.push(RecordOp::new(&path, prev, cid));
+                records.extend(cid.map(|cid| (path, cid)));
+            }
+            tree.commit(&ops).await;
+            assert_eq!(tree, Tree::build(records.clone()).await, "{key_count} keys, round {round}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn malformed_and_deep_trees_are_refused() {
+    let mut blocks = Blocks::new();
+    let mut add = |node: data::Ipld| {
+        let block = data::encode(&node).unwrap();
+        let cid = data::block_cid(&block);
+        blocks.insert(cid, block.into());
+        cid
+    };
+    let key = data::Ipld::Bytes(b"a/b".into());
+    let bad_prefix = add(ipld!({"l": null, "e": [{"k": key, "p": 9, "t": null, "v": empty_root()}]}));
+    let deep = (0..100).fold(empty_root(), |child, _| add(ipld!({"l": child, "e": []})));
+    for (root, reason) in [(bad_prefix, "malformed key"), (deep, "too deep")] {
+        let error = invert(blocks.clone(), root, &[RecordOp::new("a/b", None, Some(root))]).await.unwrap_err();
+        assert!(error.to_string().contains(reason), "{error}");
+    }
+}

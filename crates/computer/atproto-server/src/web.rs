@@ -1,0 +1,155 @@
+//! HTTP code that the services share: serving, CORS, extractors and pagination.
+
+use crate::error::{Error, Result};
+use axum::extract::{DefaultBodyLimit, FromRequest, FromRequestParts, Request};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::serve::ListenerExt;
+use axum::{Json, Router};
+use runtime::Shutdown;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::net::TcpListener;
+
+const MAX_BODY_BYTES: usize = 1_000_000;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The result of a handler that returns JSON.
+pub(crate) type JsonResult = Result<Json<Value>>;
+
+/// Serves `router` in a new task until the shutdown.
+pub(crate) fn serve(socket: TcpListener, router: Router, shutdown: &Shutdown) {
+    let health = get(async || Json(json!({"version": env!("CARGO_PKG_VERSION")})));
+    let router = router
+        .route("/_health", health.clone())
+        .route("/xrpc/_health", health)
+        .fallback(unknown_route)
+        .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
+        .layer(middleware::from_fn(with_timeout_and_headers));
+    let socket = socket.tap_io(|stream| {
+        // A failure only adds latency.
+        let _ = stream.set_nodelay(true);
+    });
+    let shutdown = shutdown.clone();
+    runtime::spawn(
+        axum::serve(socket, router).with_graceful_shutdown(async move { shutdown.triggered().await }).into_future(),
+    );
+}
+
+async fn unknown_route(uri: Uri) -> Error {
+    match uri.path().strip_prefix("/xrpc/") {
+        Some(method) => Error::new(
+            StatusCode::NOT_IMPLEMENTED,
+            "MethodNotImplemented",
+            format!("this server does not implement {method}"),
+        ),
+        None => {
+            Error::new(StatusCode::NOT_FOUND, "NotFound", "this is an AT Protocol server; it has no page at this path")
+        }
+    }
+}
+
+/// CORS allows every origin, because no service uses cookies. The default CSP keeps uploaded blobs from running scripts.
+async fn with_timeout_and_headers(request: Request, next: Next) -> Response {
+    let mut response = if request.method() == Method::OPTIONS {
+        StatusCode::NO_CONTENT.into_response()
+    } else {
+        let timed_out = |_| Error::new(StatusCode::REQUEST_TIMEOUT, "Timeout", "the request timed out");
+        tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await.map_err(timed_out).into_response()
+    };
+    for (name, value) in [
+        (header::ACCESS_CONTROL_ALLOW_ORIGIN, "*"),
+        (header::ACCESS_CONTROL_ALLOW_HEADERS, "*, authorization"),
+        (header::ACCESS_CONTROL_EXPOSE_HEADERS, "dpop-nonce, www-authenticate"),
+        (header::CACHE_CONTROL, "no-store"),
+        (header::CONTENT_SECURITY_POLICY, "default-src 'none'; sandbox"),
+        (header::REFERRER_POLICY, "no-referrer"),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ] {
+        response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
+    }
+    response
+}
+
+/// Extracts query parameters, and reports failures as XRPC errors.
+pub(crate) struct Params<T>(pub(crate) T);
+
+impl<T: DeserializeOwned, S: Sync> FromRequestParts<S> for Params<T> {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self> {
+        serde_urlencoded::from_str(parts.uri.query().unwrap_or_default())
+            .map(Self)
+            .map_err(|error| Error::invalid(format!("invalid query parameters: {error}")))
+    }
+}
+
+/// Extracts a JSON body, and reports failures as XRPC errors.
+pub(crate) struct Input<T>(pub(crate) T);
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Input<T> {
+    type Rejection = Error;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self> {
+        match Json::<Value>::from_request(request, state).await {
+            Ok(Json(value)) => serde_json::from_value(value)
+                .map(Self)
+                .map_err(|error| Error::invalid(format!("invalid input: {error}"))),
+            Err(error) if error.status() == StatusCode::PAYLOAD_TOO_LARGE => Err(too_large(MAX_BODY_BYTES)),
+            Err(error) => Err(Error::invalid(error.body_text())),
+        }
+    }
+}
+
+pub(crate) fn too_large(limit: usize) -> Error {
+    Error::new(
+        StatusCode::PAYLOAD_TOO_LARGE,
+        "PayloadTooLarge",
+        format!("the request body must be at most {limit} bytes"),
+    )
+}
+
+#[derive(Deserialize)]
+pub(crate) struct DidParam {
+    pub(crate) did: atproto::Did,
+}
+
+/// The pagination parameters of a list method whose limit is at most `MAX`, and half of that by default.
+#[derive(Deserialize)]
+pub(crate) struct Page<const MAX: usize> {
+    limit: Option<usize>,
+    #[serde(default)]
+    pub(crate) cursor: String,
+}
+
+impl<const MAX: usize> Page<MAX> {
+    pub(crate) fn limit(&self) -> Result<usize> {
+        Some(self.limit.unwrap_or(MAX / 2))
+            .filter(|limit| (1..=MAX).contains(limit))
+            .ok_or_else(|| Error::invalid(format!("limit must be between 1 and {MAX}")))
+    }
+
+    /// Lists `entries` in `field`. If the page is full, its last key becomes the cursor.
+    pub(crate) fn respond<T>(
+        &self,
+        field: &str,
+        entries: &[(String, T)],
+        render: impl Fn(&str, &T) -> Value,
+    ) -> JsonResult {
+        let mut output = json!({field: entries.iter().map(|(key, value)| render(key, value)).collect::<Value>()});
+        if let Some((key, _)) = entries.get(self.limit()? - 1) {
+            output["cursor"] = json!(key);
+        }
+        Ok(Json(output))
+    }
+}
+
+/// Formats a time with millisecond precision, as the AT Protocol recommends.
+pub(crate) fn datetime(time: jiff::Timestamp) -> String {
+    format!("{time:.3}")
+}
