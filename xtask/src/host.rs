@@ -14,6 +14,7 @@ const PACKAGES: &[Package] = &[
     Package { name: "qemu-system-x86", files: &["/usr/bin/qemu-system-x86_64"] },
     Package { name: "e2fsprogs", files: &["/usr/sbin/mke2fs", "/sbin/mke2fs"] },
     Package { name: "make", files: &["/usr/bin/make"] },
+    Package { name: "g++", files: &["/usr/bin/g++"] },
     Package { name: "python3-pip", files: &["/usr/bin/pip3", "/usr/local/bin/pip3"] },
     Package { name: "bubblewrap", files: &["/usr/bin/bwrap"] },
     Package { name: "curl", files: &["/usr/bin/curl"] },

@@ -8,6 +8,7 @@ mod debian;
 mod demo;
 mod dist;
 mod host;
+mod interop;
 mod layers;
 mod licences;
 mod links;

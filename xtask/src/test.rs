@@ -2,7 +2,7 @@
 
 use crate::artifacts::BuildMode;
 use crate::step::{cargo, disable_incremental, step};
-use crate::{artifacts, check, clients, debian, dist, host};
+use crate::{artifacts, check, clients, debian, dist, host, interop};
 use anyhow::{Result, ensure};
 use clap::Args;
 use std::process::Command;
@@ -37,6 +37,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     // Only the last step needs the clients and the node agent. Preparing them in the background uses idle CPU time.
     let prepared = std::thread::spawn(|| {
         clients::fetch(&artifacts::kubectl()?)?;
+        interop::check()?;
         artifacts::agent(&["--quiet"])
     });
     check::run()?;
@@ -74,6 +75,7 @@ pub(crate) fn end_to_end(options: &EndToEndOptions) -> Result<()> {
 }
 
 fn suite(filter: Option<&str>) -> Result<()> {
+    interop::install()?;
     step(
         "end-to-end tests",
         &mut suite_command(filter)?,

@@ -9,6 +9,7 @@ mod clients;
 mod debian_images;
 mod deprecated;
 pub mod idunn;
+pub mod interop;
 mod kubectl;
 mod machines;
 mod package;

@@ -1,6 +1,7 @@
 //! The end-to-end tests, one module per scenario. Run them with `cargo xtask e2e [filter]`.
 
 mod applying;
+mod atproto_interop;
 mod bad_input;
 mod clients;
 mod cluster_settings;

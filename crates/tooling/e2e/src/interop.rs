@@ -1,0 +1,116 @@
+//! Runs the TypeScript scripts of `tests/interop`, and the reference AT Protocol servers from npm.
+
+mod sign_in;
+
+use crate::{Streaming, program};
+use anyhow::{Context, Result, ensure};
+use atproto::{Did, Handle, HandleResolution, HttpClient, HttpOptions, Resolver, ResolverOptions, Secret, Url, xrpc};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+use tempfile::TempDir;
+
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(600);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+
+fn script_command(name: &str, input: &Value) -> Result<Command> {
+    let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/interop");
+    ensure!(package.join("node_modules").exists(), "tests/interop/node_modules is missing; run `cargo xtask e2e`");
+    let mut command = Command::new("node");
+    // The scripts connect only to loopback, which must not go through a proxy.
+    command.current_dir(package).args(["--import", "tsx", name, &input.to_string()]).env("no_proxy", "*");
+    Ok(command)
+}
+
+/// Runs a script such as `verify-repository.ts` with `input` as its argument, and returns its stdout.
+pub fn run_script(name: &str, input: &Value) -> Result<String> {
+    program::run(&mut script_command(name, input)?, b"", SCRIPT_TIMEOUT)?.ok()
+}
+
+/// Starts a script that the test interacts with.
+pub fn start_script(name: &str, input: &Value) -> Result<Streaming> {
+    Streaming::start(&mut script_command(name, input)?)
+}
+
+/// An account on the reference PDS.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ReferenceAccount {
+    /// The DID.
+    pub did: Did,
+    /// The handle.
+    pub handle: Handle,
+    /// The access token of a password session.
+    pub access_jwt: Secret,
+}
+
+/// The reference PLC directory and PDS on loopback. Dropping it kills them and deletes their data.
+#[derive(Debug)]
+pub struct ReferenceNetwork {
+    /// The PLC directory.
+    pub plc_url: Url,
+    /// The PDS, which also resolves handles.
+    pub pds_url: Url,
+    /// The accounts, in the order of their handles in [`Self::start`].
+    pub accounts: Vec<ReferenceAccount>,
+    process: Streaming,
+    _directory: TempDir,
+}
+
+fn http_client() -> HttpClient {
+    HttpClient::new(HttpOptions { timeout: REQUEST_TIMEOUT, ..HttpOptions::loopback() })
+}
+
+impl ReferenceNetwork {
+    /// The password of every account.
+    pub const PASSWORD: &str = "a password for tests";
+
+    /// Starts the servers and creates accounts. The PDS reserves many common words; handles like `account1.test` work.
+    pub fn start(handles: &[&str]) -> Result<Self> {
+        Self::start_with(handles, None)
+    }
+
+    /// Like [`Self::start`], but the PDS registers its accounts in the given PLC directory.
+    pub fn start_with_directory(handles: &[&str], plc_url: &Url) -> Result<Self> {
+        Self::start_with(handles, Some(atproto::http::origin(plc_url)))
+    }
+
+    fn start_with(handles: &[&str], plc_url: Option<String>) -> Result<Self> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct Started {
+            plc_url: Url,
+            pds_url: Url,
+            accounts: Vec<ReferenceAccount>,
+        }
+        let directory = tempfile::tempdir()?;
+        let input =
+            json!({"directory": directory.path(), "handles": handles, "password": Self::PASSWORD, "plcUrl": plc_url});
+        let process = start_script("reference-network.ts", &input)?;
+        let output = process.wait_for_output("network ready", SCRIPT_TIMEOUT)?;
+        let started = output.lines().find_map(|line| serde_json::from_str(line).ok());
+        let Started { plc_url, pds_url, accounts } = started.with_context(|| format!("no addresses in: {output}"))?;
+        Ok(Self { plc_url, pds_url, accounts, process, _directory: directory })
+    }
+
+    /// Creates a resolver for this network.
+    pub fn resolver(&self) -> Resolver {
+        Resolver::new(
+            http_client(),
+            ResolverOptions::new(self.plc_url.clone(), HandleResolution::Service(self.pds_url.clone())),
+        )
+    }
+
+    /// Creates a PDS client that is signed in as `account`.
+    pub fn client(&self, account: &ReferenceAccount) -> xrpc::Client {
+        xrpc::Client::new(http_client(), self.pds_url.clone()).with_bearer(account.access_jwt.clone())
+    }
+
+    /// Tombstones a DID in the PLC directory.
+    pub fn tombstone(&mut self, did: &Did) -> Result<()> {
+        self.process.write_stdin(&format!("tombstone {did}\n"))?;
+        self.process.wait_for_output(&format!("tombstoned {did}"), REQUEST_TIMEOUT).map(drop)
+    }
+}

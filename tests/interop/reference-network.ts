@@ -1,0 +1,88 @@
+// Runs the reference PLC directory and PDS on free loopback ports until stdin closes.
+//
+// Prints their addresses and accounts as one line of JSON, then "network ready".
+// The input line "tombstone DID" tombstones an account and prints "tombstoned DID".
+
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { once } from "node:events";
+import { type AddressInfo, type Server, createServer } from "node:net";
+import { join } from "node:path";
+import { createInterface } from "node:readline";
+import { PDS, envToCfg, envToSecrets } from "@atproto/pds";
+import { Database, PlcServer } from "@did-plc/server";
+import { readInput } from "./input.ts";
+
+interface Input {
+  /** An existing directory for the PDS's files. */
+  directory: string;
+  handles: string[];
+  password: string;
+  /** A PLC directory to use instead of the reference one. */
+  plcUrl?: string | null;
+}
+
+const { directory, handles, password, plcUrl: externalPlcUrl } = readInput<Input>();
+
+/** The servers' own `start` methods would listen on every interface, so they get bound sockets instead. */
+async function bindLoopback(): Promise<{ socket: Server; port: number }> {
+  const socket = createServer().listen(0, "127.0.0.1");
+  await once(socket, "listening");
+  return { socket, port: (socket.address() as AddressInfo).port };
+}
+
+/** Serves an Express app, whose type declarations are not installed. */
+function serve(app: unknown, socket: Server): void {
+  (app as { listen(socket: Server): { keepAliveTimeout: number } }).listen(socket).keepAliveTimeout = 90_000;
+}
+
+async function startPlc(): Promise<string> {
+  const { socket, port } = await bindLoopback();
+  serve(PlcServer.create({ db: Database.mock() }).app, socket);
+  return `http://127.0.0.1:${port}`;
+}
+
+const plcUrl = externalPlcUrl ?? (await startPlc());
+const pdsListener = await bindLoopback();
+const env = {
+  devMode: true,
+  hostname: "localhost",
+  port: pdsListener.port,
+  didPlcUrl: plcUrl,
+  crawlers: [],
+  dataDirectory: directory,
+  blobstoreDiskLocation: join(directory, "blobs"),
+  serviceHandleDomains: [".test"],
+  inviteRequired: false,
+  adminPassword: randomBytes(32).toString("hex"),
+  jwtSecret: randomBytes(32).toString("hex"),
+  plcRotationKeyK256PrivateKeyHex: randomBytes(32).toString("hex"),
+};
+const pds = await PDS.create(envToCfg(env), envToSecrets(env));
+// The PDS would look up the handles of other domains in the public DNS.
+pds.ctx.idResolver.handle.resolve = () => Promise.resolve(undefined);
+await pds.ctx.sequencer.start();
+serve(pds.app, pdsListener.socket);
+const pdsUrl = pds.ctx.cfg.service.publicUrl;
+
+const accounts = [];
+for (const handle of handles) {
+  const response = await fetch(`${pdsUrl}/xrpc/com.atproto.server.createAccount`, {
+    method: "POST",
+    headers: { "content-type": "application/json" },
+    body: JSON.stringify({ handle, password, email: `${handle}@example.com` }),
+  });
+  assert(response.ok, `cannot create ${handle}: ${await response.clone().text()}`);
+  const { did, accessJwt } = (await response.json()) as { did: string; accessJwt: string };
+  accounts.push({ did, handle, accessJwt });
+}
+console.log(JSON.stringify({ plcUrl, pdsUrl, accounts }));
+console.log("network ready");
+
+for await (const line of createInterface({ input: process.stdin })) {
+  const [command, did] = line.split(" ");
+  assert.equal(command, "tombstone");
+  await pds.ctx.plcClient.tombstone(did, pds.ctx.plcRotationKey);
+  console.log(`tombstoned ${did}`);
+}
+process.exit(0);
