@@ -19,7 +19,7 @@ const ALLOWED: [&str; 12] = [
 ];
 
 /// The licences of packages that have a licence file but no `license` field.
-const LICENCE_OVERRIDES: [(&str, &str); 1] = [("rust-criu", "MIT")];
+const LICENCE_OVERRIDES: [(&str, &str); 2] = [("rust-criu", "MIT"), ("tokio-tungstenite-wasm", "MIT")];
 
 /// Checks the licence of every package in the lock file.
 ///
