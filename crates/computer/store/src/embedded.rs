@@ -42,8 +42,10 @@ mod checkpointer;
 mod committer;
 mod evaluate;
 mod file;
+mod header;
 mod journal;
 mod memtable;
+mod offline;
 mod options;
 mod read;
 mod read_cache;
@@ -59,6 +61,7 @@ mod write_lock;
 mod write_txn;
 mod writer;
 
+pub use offline::{Offline, read_label};
 pub use options::Options;
 
 use crate::validate::{Limits, validate};
@@ -97,10 +100,11 @@ impl Embedded {
     /// # Errors
     /// [`Error::Locked`] if the store is already open, in this process or another.
     pub fn open(directory: impl AsRef<Path>, options: Options) -> Result<Self, Error> {
-        let directory = Directory::lock(directory.as_ref())?;
-        directory.check_journal_format()?;
+        Offline::lock(directory, options)?.open()
+    }
+
+    fn open_locked(directory: Directory, options: Options) -> Result<Self, Error> {
         directory.remove_temp()?;
-        directory.check()?;
         let mut journal = directory.open_journal(&options)?;
         let file = recovery::open(&directory, &options, &mut journal)?;
         let state = recovery::prepare(&file)?;

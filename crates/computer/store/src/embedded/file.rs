@@ -1,6 +1,7 @@
 //! The store's directory, its lock file, and the storage backend through which redb accesses the data file.
 
 use super::Options;
+use super::header::{self, HEADER_BYTES};
 use super::journal::{self, Journal};
 use crate::Error;
 use redb::{BackendError, Database, StorageBackend, WriteTransaction};
@@ -81,7 +82,7 @@ impl Directory {
         journal::check_format(&path).map_err(|cause| failure(&format!("cannot open {}", path.display()), &cause))
     }
 
-    /// Removes the temporary file left by an interrupted creation or shrink.
+    /// Removes the temporary file left by an interrupted creation, shrink or rewrite.
     pub(super) fn remove_temp(&self) -> Result<(), Error> {
         match std::fs::remove_file(self.path.join(TEMP_FILE)) {
             Ok(()) => Ok(()),
@@ -103,10 +104,10 @@ impl Directory {
         if data.len() == 0 {
             // Initialize a temporary file and rename it: redb rejects a file whose initialization was interrupted.
             self.remove_temp()?;
-            drop(OpenFile::open(&self.path.join(TEMP_FILE), options.cache_bytes, allocation)?);
+            drop(OpenFile::open(&self.path.join(TEMP_FILE), None, options.cache_bytes, allocation)?);
             self.replace_data()?;
         }
-        let opened = OpenFile::open(&path, options.cache_bytes, allocation)?;
+        let opened = OpenFile::open(&path, read_label(&self.path)?, options.cache_bytes, allocation)?;
         self.sync()?;
         Ok(opened)
     }
@@ -119,9 +120,15 @@ impl Directory {
     }
 
     /// Opens the file that will replace the data file.
-    pub(super) fn open_temp(&self, cache_bytes: usize) -> Result<OpenFile, Error> {
+    pub(super) fn open_temp(&self, cache_bytes: usize, label: Option<&[u8]>) -> Result<OpenFile, Error> {
         self.remove_temp()?;
-        OpenFile::open(&self.path.join(TEMP_FILE), cache_bytes, Allocation::Preallocate)
+        let path = self.path.join(TEMP_FILE);
+        if let Some(label) = label {
+            header::encode(label)
+                .and_then(|header| std::fs::write(&path, header))
+                .map_err(|cause| failure(&format!("cannot write {}", path.display()), &cause))?;
+        }
+        OpenFile::open(&path, label.map(<[u8]>::to_vec), cache_bytes, Allocation::Preallocate)
     }
 
     /// Renames the temporary file over the data file. The caller must have fsynced it.
@@ -135,6 +142,15 @@ impl Directory {
         File::open(&self.path)
             .and_then(|directory| directory.sync_all())
             .map_err(|cause| failure(&format!("cannot fsync {}", self.path.display()), &cause))
+    }
+}
+
+/// Returns the label of the data file in `directory`, if the file exists and has one.
+pub(super) fn read_label(directory: &Path) -> Result<Option<Vec<u8>>, Error> {
+    let path = directory.join(DATA_FILE);
+    match File::open(&path).and_then(|file| header::read_label(&file)) {
+        Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map_err(|cause| failure(&format!("cannot open {}", path.display()), &cause)),
     }
 }
 
@@ -153,6 +169,8 @@ pub(super) enum Allocation {
 /// An open database file.
 pub(super) struct OpenFile {
     pub(super) db: Database,
+    /// The label in the file's header, if the file has a header.
+    pub(super) label: Option<Vec<u8>>,
     file: Arc<Storage>,
     readers: ReaderGuard,
 }
@@ -162,7 +180,7 @@ pub(super) struct OpenFile {
 pub(super) struct ReaderGuard(Arc<()>);
 
 impl OpenFile {
-    fn open(path: &Path, cache_bytes: usize, allocation: Allocation) -> Result<Self, Error> {
+    fn open(path: &Path, label: Option<Vec<u8>>, cache_bytes: usize, allocation: Allocation) -> Result<Self, Error> {
         let file = OpenOptions::new()
             .create(true)
             .truncate(false)
@@ -173,6 +191,7 @@ impl OpenFile {
         let size = file.metadata().map_err(|cause| failure(&format!("cannot stat {}", path.display()), &cause))?;
         let file = Arc::new(Storage {
             file,
+            header_bytes: if label.is_some() { HEADER_BYTES as u64 } else { 0 },
             retired: RwLock::new(false),
             io_bytes: AtomicU64::new(0),
             allow_sparse: AtomicBool::new(allocation == Allocation::AllowSparse),
@@ -182,7 +201,7 @@ impl OpenFile {
             .set_cache_size(cache_bytes)
             .create_with_backend(Backend(file.clone()))
             .map_err(|cause| store_error("cannot open the data file", cause.into()))?;
-        Ok(Self { db, file, readers: ReaderGuard::default() })
+        Ok(Self { db, label, file, readers: ReaderGuard::default() })
     }
 
     /// Writes out the dirty pages left by the last commit. While any exist, redb searches every cache shard for them on
@@ -255,6 +274,8 @@ impl OpenFile {
 #[derive(Debug)]
 struct Storage {
     file: File,
+    /// The offset at which redb's part of the file starts.
+    header_bytes: u64,
     /// Every write holds the read lock, so no write is in flight once this is set.
     retired: RwLock<bool>,
     /// Bytes read and written.
@@ -293,16 +314,17 @@ struct Backend(Arc<Storage>);
 
 impl StorageBackend for Backend {
     fn len(&self) -> Result<u64, io::Error> {
-        Ok(self.0.file.metadata()?.len())
+        Ok(self.0.file.metadata()?.len().saturating_sub(self.0.header_bytes))
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
         self.0.count(out.len());
-        self.0.file.read_exact_at(out, offset)
+        self.0.file.read_exact_at(out, self.0.header_bytes + offset)
     }
 
     /// Preallocates when growing, so that a full disk is detected here instead of in the middle of later writes.
     fn set_len(&self, len: u64) -> Result<(), io::Error> {
+        let len = self.0.header_bytes + len;
         Ok(self.0.modify(|| {
             let old = self.0.file.metadata()?.len();
             if len <= old {
@@ -325,7 +347,7 @@ impl StorageBackend for Backend {
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
         self.0.count(data.len());
-        Ok(self.0.modify(|| self.0.file.write_all_at(data, offset))?)
+        Ok(self.0.modify(|| self.0.file.write_all_at(data, self.0.header_bytes + offset))?)
     }
 }
 

@@ -152,6 +152,10 @@ impl Journal {
         self.file.set_len(0)
     }
 
+    pub(super) fn sync(&self) -> io::Result<()> {
+        self.file.sync_all()
+    }
+
     /// Returns all valid records, oldest first, each as its preceding revision and its transactions. Records from
     /// before the last checkpoint may be included and may have gaps.
     ///

@@ -45,7 +45,7 @@ impl Shrinker {
         // Do not retry at the same size if the copy fails.
         self.threshold_bytes = size;
         let copied = directory
-            .open_temp(COPY_CACHE_BYTES.min(options.cache_bytes))
+            .open_temp(COPY_CACHE_BYTES.min(options.cache_bytes), old.label.as_deref())
             .and_then(|new| copy(&read, &new, &interrupted).map_err(failed));
         drop(read);
         match copied {
@@ -93,7 +93,7 @@ fn copy(from: &ReadTransaction, to: &OpenFile, interrupted: &impl Fn() -> bool) 
     Ok(complete)
 }
 
-fn copy_table<K: Key + 'static, V: Value + 'static>(
+pub(super) fn copy_table<K: Key + 'static, V: Value + 'static>(
     from: &ReadTransaction,
     to: &WriteTransaction,
     table: TableDefinition<'static, K, V>,

@@ -1,0 +1,120 @@
+//! Maintenance of a store that is not serving: rewriting all values into a new data file.
+
+use super::file::{self, Directory, OpenFile, store_error};
+use super::schema::{HISTORY, LIVE, LOG, META, Record, State, decode_live, encode_live, history_cost, live_cost};
+use super::shrink::copy_table;
+use super::{Embedded, Options, recovery};
+use crate::Error;
+use bytes::Bytes;
+use redb::{ReadableDatabase, ReadableTable};
+use std::path::Path;
+
+/// Returns the label that [`Offline::rewrite`] gave the store in `directory`, or `None` if it has none or does not
+/// exist. Changes no file, and works while the store is open.
+///
+/// # Errors
+/// [`Error::Failed`] if the data file is unreadable, damaged or in an unknown format.
+pub fn read_label(directory: impl AsRef<Path>) -> Result<Option<Vec<u8>>, Error> {
+    file::read_label(directory.as_ref())
+}
+
+/// A store that is locked but not open. Dropping it releases the lock.
+#[derive(Debug)]
+pub struct Offline {
+    directory: Directory,
+    options: Options,
+}
+
+impl Offline {
+    /// Locks the store in `directory`, creating both if they do not exist. Changes no file of an existing store.
+    ///
+    /// # Errors
+    /// [`Error::Locked`] if the store is in use, or [`Error::Failed`] if a file is missing or in an unknown format.
+    pub fn lock(directory: impl AsRef<Path>, options: Options) -> Result<Self, Error> {
+        let path = directory.as_ref();
+        let directory = Directory::lock(path)?;
+        directory.check_journal_format()?;
+        file::read_label(path)?;
+        directory.check()?;
+        Ok(Self { directory, options })
+    }
+
+    /// Opens the store without releasing the lock.
+    ///
+    /// # Errors
+    /// [`Error::Failed`] if recovery fails.
+    pub fn open(self) -> Result<Embedded, Error> {
+        Embedded::open_locked(self.directory, self.options)
+    }
+
+    /// Replaces every value, current or historical, with `transform(key, value)`, and sets the store's label. Keys and
+    /// revisions do not change. The label is up to 4,000 opaque bytes that describe the encoding of the values.
+    ///
+    /// The change is atomic: after a crash or an error, the store has either the old values and label or the new ones.
+    /// The data is copied into a new file, so no old value remains in a free page or in the journal.
+    ///
+    /// # Errors
+    /// [`Error::OutOfSpace`] if the disk cannot hold the copy, or the first error of `transform`.
+    pub fn rewrite(
+        &mut self,
+        label: &[u8],
+        mut transform: impl FnMut(&[u8], Bytes) -> Result<Bytes, Error>,
+    ) -> Result<(), Error> {
+        self.directory.remove_temp()?;
+        let mut journal = self.directory.open_journal(&self.options)?;
+        let old = recovery::open(&self.directory, &self.options, &mut journal)?;
+        let state = recovery::prepare(&old)?;
+        // Recovery has truncated the journal. Its old values must not reappear after a power failure.
+        journal.sync().map_err(|cause| failed(redb::Error::Io(cause)))?;
+        let copied = self
+            .directory
+            .open_temp(self.options.cache_bytes, Some(label))
+            .and_then(|new| copy(&old, &new, state, &mut transform));
+        drop(old);
+        match copied {
+            Ok(()) => self.directory.replace_data(),
+            Err(error) => self.directory.remove_temp().and(Err(error)),
+        }
+    }
+}
+
+fn copy(
+    old: &OpenFile,
+    new: &OpenFile,
+    state: State,
+    transform: &mut impl FnMut(&[u8], Bytes) -> Result<Bytes, Error>,
+) -> Result<(), Error> {
+    let from = old.db.begin_read().map_err(failed)?;
+    let to = new.begin_write().map_err(failed)?;
+    let mut state = State { live_bytes: 0, history_bytes: 0, ..state };
+
+    let mut live = to.open_table(LIVE).map_err(failed)?;
+    for item in from.open_table(LIVE).map_err(failed)?.iter().map_err(failed)? {
+        let (key, bytes) = item.map_err(failed)?;
+        let entry = decode_live(Bytes::copy_from_slice(key.value()), bytes.value()).map_err(failed)?;
+        let value = transform(&entry.key, entry.value)?;
+        state.live_bytes += live_cost(&entry.key, &value);
+        live.insert(key.value(), &encode_live(entry.created, entry.modified, &value)[..]).map_err(failed)?;
+    }
+
+    let mut log = to.open_table(LOG).map_err(failed)?;
+    for item in from.open_table(LOG).map_err(failed)?.iter().map_err(failed)? {
+        let (position, bytes) = item.map_err(failed)?;
+        let mut record = Record::decode(bytes.value()).map_err(failed)?;
+        if let Some(previous) = &mut record.previous {
+            previous.value = transform(&previous.key, std::mem::take(&mut previous.value))?;
+        }
+        let bytes = record.encode();
+        state.history_bytes += history_cost(&bytes, &record.key);
+        log.insert(position.value(), &bytes[..]).map_err(failed)?;
+    }
+
+    drop((live, log));
+    copy_table(&from, &to, HISTORY, &|| false).map_err(failed)?;
+    to.open_table(META).map_err(failed)?.insert("", state.encode()).map_err(failed)?;
+    to.commit().map_err(failed)
+}
+
+fn failed(cause: impl Into<redb::Error>) -> Error {
+    store_error("cannot rewrite the data file", cause.into())
+}
