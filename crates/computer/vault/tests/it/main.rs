@@ -1,0 +1,5 @@
+//! Integration tests of the vault and of encryption at rest.
+
+#![allow(clippy::unwrap_used)]
+
+mod conformance;
