@@ -1,5 +1,5 @@
-//! Measures what clusters cost: durable creations per second, resident memory per idle cluster,
-//! and the time until a restarted registry answers.
+//! Measures the cost of logical clusters: durable creations per second, resident memory per idle cluster, and the time
+//! to the first response after a restart.
 //!
 //! `cargo run --release -p apiserver --example registry_bench -- [clusters] [in flight]`
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
@@ -85,16 +85,16 @@ async fn main() {
     for task in tasks {
         task.await.unwrap();
     }
-    let took = start.elapsed().as_secs_f64();
-    let grown = resident_kib().saturating_sub(before);
-    println!("created {clusters} clusters in {took:.2} s: {:.0}/s", clusters as f64 / took);
-    println!("resident memory grew by {grown} KiB: {:.2} KiB per cluster", grown as f64 / clusters as f64);
+    let seconds = start.elapsed().as_secs_f64();
+    let growth_kib = resident_kib().saturating_sub(before);
+    println!("created {clusters} clusters in {seconds:.2} s: {:.0}/s", clusters as f64 / seconds);
+    println!("resident memory grew by {growth_kib} KiB: {:.2} KiB per cluster", growth_kib as f64 / clusters as f64);
 
     drop(registry);
     let start = Instant::now();
     let registry = open(dir.path()).await;
     registry.serve(&request("get", Some("c0")), &HeaderMap::new(), "".into()).await.unwrap();
-    println!("answered {:.3} s after opening again", start.elapsed().as_secs_f64());
+    println!("first response {:.3} s after reopening", start.elapsed().as_secs_f64());
     let start = Instant::now();
     let all = registry.logical_clusters().await.unwrap();
     println!("read {} records in {:.3} s", all.len(), start.elapsed().as_secs_f64());

@@ -1,7 +1,7 @@
 //! Serves one workspace from memory on a free port and writes an administrator's kubeconfig:
 //! `cargo run -p apiserver --example serve -- KUBECONFIG`.
 //!
-//! There are no controllers and no nodes: it is for looking at the API with clients.
+//! It runs no controllers and no nodes. Use it to explore the API with clients such as kubectl.
 
 use apimachinery::builtin::{self, base};
 use apiserver::request::ROOT_CLUSTER;

@@ -1,7 +1,7 @@
-//! Dynamic admission: what the webhooks and policies of a cluster make of its writes.
+//! Dynamic admission: the webhooks and CEL policies of a logical cluster.
 //!
-//! The registry asks twice: when an object is complete and may still change ([`Admission::mutate`]), and when it is
-//! valid ([`Admission::validate`]). Nothing here runs in a cluster that has neither webhooks nor policies.
+//! The registry obtains a [`Reviewer`] for each write and calls it in two phases: mutation after defaulting, and
+//! validation once the object is valid. In a cluster without webhooks or policies, this costs one store read.
 
 mod check;
 mod configuration;
@@ -10,6 +10,8 @@ pub(crate) mod policies;
 mod reinvocation;
 mod request;
 mod review;
+mod reviewer;
+mod scope;
 mod webhooks;
 
 pub(crate) use apimachinery::admission_rules::Operation;
@@ -18,72 +20,107 @@ pub(crate) use configuration::Configuration;
 pub(crate) use permissions::Permissions;
 pub(crate) use reinvocation::Reinvocation;
 pub(crate) use review::Review;
+pub(crate) use reviewer::Reviewer;
+pub(crate) use scope::RequestScope;
 
-use crate::registry::Registry;
+use crate::backends::Dialer;
+use crate::cache::IdleCache;
+use crate::concurrency::executor::FairExecutor;
+use crate::storage::Reader;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use policies::Policies;
 use serde_json::Value;
+use std::sync::Arc;
+use std::time::Duration;
 use webhooks::Webhooks;
 
-/// The group whose objects say how admission works.
+/// The API group of webhook configurations and admission policies.
 pub(crate) const GROUP: &str = "admissionregistration.k8s.io";
 
-/// The webhooks and policies of a cluster, ready to be asked.
+/// Runs dynamic admission for all logical clusters.
+pub(crate) struct AdmissionController {
+    reader: Reader,
+    dialer: Arc<Dialer>,
+    executor: FairExecutor,
+    /// Keyed by `<cluster>@<revision of its admission configuration>`.
+    cache: Arc<IdleCache<Arc<CompiledAdmission>>>,
+    /// Maximum number of validating webhooks called concurrently for one write.
+    parallel_webhooks: usize,
+}
+
+impl AdmissionController {
+    pub(crate) fn new(
+        reader: Reader,
+        dialer: Arc<Dialer>,
+        executor: FairExecutor,
+        cache_capacity: usize,
+        parallel_webhooks: usize,
+    ) -> Self {
+        Self { reader, dialer, executor, cache: Arc::new(IdleCache::new(cache_capacity)), parallel_webhooks }
+    }
+
+    /// Evicts compiled configurations that have been unused for `idle`.
+    pub(crate) fn sweep(&self, idle: Duration) {
+        self.cache.sweep(idle);
+    }
+}
+
+/// The compiled webhooks and policies of one cluster.
 #[derive(Debug)]
-pub(crate) struct Admission {
+pub(crate) struct CompiledAdmission {
     policies: Policies,
     webhooks: Webhooks,
 }
 
-impl Admission {
-    /// Compiles what configures them, which may take long.
+impl CompiledAdmission {
+    /// Compiles a configuration. This can be CPU-heavy.
     ///
     /// # Errors
-    /// When a selector is none, which was refused when it came.
+    /// If a selector is invalid, which validation normally prevents.
     pub(crate) fn compile(configuration: &Configuration) -> Result<Self, ApiError> {
         Ok(Self { policies: Policies::compile(configuration), webhooks: Webhooks::compile(configuration)? })
     }
 
-    /// Whether there is nobody to ask.
     pub(crate) fn is_empty(&self) -> bool {
         self.policies.is_empty() && self.webhooks.is_empty()
     }
 
-    /// Has those change an object that may do so; null where a request has none. Returns what to warn of.
+    /// Runs the mutating policies, then the mutating webhooks, and returns their warnings. `object` is null for a
+    /// delete.
     ///
     /// # Errors
-    /// When one refuses it, or fails and must not.
+    /// If one of them denies the request, or fails with `failurePolicy: Fail`.
     pub(crate) async fn mutate(
         &self,
-        registry: &Registry,
+        controller: &AdmissionController,
         review: &Review<'_>,
         object: &mut Value,
-        again: &mut Reinvocation,
+        reinvocation: &mut Reinvocation,
     ) -> Result<Vec<String>, ApiError> {
-        let mut warnings = self.policies.mutate(registry, review, object, again).await?;
-        warnings.extend(self.webhooks.mutate(registry, review, object, again).await?);
+        let mut warnings = self.policies.mutate(&controller.reader, review, object, reinvocation).await?;
+        warnings.extend(self.webhooks.mutate(controller, review, object, reinvocation).await?);
         Ok(warnings)
     }
 
-    /// Has everybody look at what is about to be done. Returns what to warn of.
+    /// Runs the validating policies, then the validating webhooks, and returns their warnings.
     ///
     /// # Errors
-    /// When one refuses it, or fails and must not.
+    /// If one of them denies the request, or fails with `failurePolicy: Fail`.
     pub(crate) async fn validate(
         &self,
-        registry: &Registry,
+        controller: &AdmissionController,
         review: &Review<'_>,
         object: Option<&Value>,
     ) -> Result<Vec<String>, ApiError> {
-        let mut warnings = self.policies.validate(registry, review, object).await?;
-        warnings.extend(self.webhooks.validate(registry, review, object).await?);
+        let mut warnings = self.policies.validate(&controller.reader, review, object).await?;
+        warnings.extend(self.webhooks.validate(controller, review, object).await?);
         Ok(warnings)
     }
 }
 
-/// Whether writes of a kind are reviewed by nobody: nobody must be able to defend a wrong policy. Webhook
-/// configurations are shown to policies only, which [`apimachinery::admission_rules`] sees to.
+/// Policies and their bindings skip admission, so that a faulty policy can always be removed. Webhook configurations
+/// are subject to policies but not to webhooks; [`apimachinery::admission_rules`] handles that case.
 pub(crate) fn is_exempt(kind: &GroupResource) -> bool {
     kind.group == GROUP && kind.resource.contains("admissionpolic")
 }

@@ -1,4 +1,4 @@
-//! Subresources with a behaviour of their own: log, exec, attach, portforward, token, kubeconfig.
+//! Handler traits for subresources with their own protocol: log, exec, attach, portforward, token and kubeconfig.
 
 use crate::request::RequestContext;
 use apimachinery::status::ApiError;
@@ -14,10 +14,10 @@ use serde_json::Value;
 /// in-process requests have no upgrade and get an error Status from handlers that need one.
 #[async_trait]
 pub trait ConnectHandler: Send + Sync + 'static {
-    /// Answers the request for `object`, as it was when the request arrived.
+    /// Serves the request. `object` is the parent object as it was when the request arrived.
     ///
     /// # Errors
-    /// Becomes a `Status` response.
+    /// The error is sent as a `Status` response.
     async fn connect(
         &self,
         context: &RequestContext,

@@ -1,52 +1,64 @@
 //! An embeddable Kubernetes API server for many logical clusters.
 //!
-//! One generic path serves every kind from its `ResourceDefinition`; there is no handler per
-//! resource. A request goes: parse ([`request`]), authenticate, authorize, then either a
-//! [`connect`] handler (log, exec, token ...) or the [`registry`] (everything else).
+//! Start with [`ServerBuilder`]. One generic code path serves every kind from its `ResourceDefinition`. To extend it,
+//! implement [`registry::Strategy`] for kind-specific write logic, or [`connect::ConnectHandler`] for a subresource
+//! with its own protocol.
+//!
+//! # Layers
+//!
+//! A module imports only from the rows below its own. `cargo xtask check` enforces the order in `layers.toml`.
+//!
+//! | Module | Responsibility |
+//! | --- | --- |
+//! | `server` | TLS, connections, the in-process transport, background tasks and the builder |
+//! | `filters` | Applies authentication, audit, impersonation, flow control and authorization to a request |
+//! | `endpoints` | HTTP handlers: resource verbs, discovery, reviews, streams, proxies and aggregation |
+//! | `registry` | Semantics of create, update, apply, delete and watch, and the per-kind strategies. No HTTP |
+//! | `admission` | Admission webhooks and CEL policies |
+//! | `auth`, `backends` | Authenticators and authorizers; outbound connections to nodes, Services and webhooks |
+//! | `storage` | Keys, encoding, version conversion, the base layer, and the read-only [`registry::Reader`] |
+//! | `concurrency`, `connect`, `expressions`, `http_util`, `pki` | Building blocks that read no API objects |
+//! | `cache`, `codec`, `options`, `request` | Shared types |
+//!
+//! # Life of a request
+//!
+//! For `POST /clusters/demo/api/v1/namespaces/default/services`:
+//!
+//! 1. `server` terminates TLS and passes the request and the client certificate to the filter chain.
+//! 2. `filters` parses the URL into a [`request::RequestInfo`], authenticates the user, starts the audit event, waits
+//!    for a flow control seat and authorizes the request.
+//! 3. `endpoints` resolves the logical cluster and the kind, and decodes the body.
+//! 4. `registry` applies defaults, calls mutating `admission`, validates the object and calls validating `admission`.
+//!    The kind's strategies run between these steps.
+//! 5. `registry` builds one transaction. Strategies add to it: here, the cluster IP allocation and the quota usage.
+//! 6. `storage` commits the transaction. If it conflicts with another write, the registry retries from step 4.
+//! 7. `endpoints` encodes the response, and `filters` completes the audit event and compresses the body.
+//!
+//! Get and list requests go from `endpoints` directly to `storage`.
 
-mod administration;
 mod admission;
-pub mod audit;
-mod authentication;
-mod authorization;
+mod auth;
 mod backends;
-mod beside;
-mod bodies;
-mod builder;
+mod cache;
+mod codec;
+mod concurrency;
 pub mod connect;
-mod connections;
-mod discovery;
-mod expiry;
+mod deprecated;
+mod endpoints;
 mod expressions;
-mod flow;
-mod idle;
-mod keyed_mutex;
-mod linger;
-mod local;
-mod metrics;
-mod nodes;
+mod filters;
+mod http_util;
 mod options;
-mod paths;
 pub mod pki;
 pub mod registry;
 pub mod request;
-mod respond;
-mod reviews;
 mod server;
-mod service;
-pub mod streams;
-mod tls;
-mod token_request;
-mod webhook;
+mod storage;
 
-pub use administration::Administration;
-pub use authentication::oidc::Error as IssuerError;
-pub use builder::{OpenError, ServerBuilder};
-pub use local::LocalTransport;
+pub use auth::authentication::oidc::Error as IssuerError;
+pub use backends::webhook::{Network, NotANetwork};
+pub use endpoints::streams;
+pub use filters::audit;
 pub use options::Options;
-pub use server::Server;
-pub use webhook::{Network, NotANetwork};
-
-/// Group of the controllers in this process: with `system:masters` they read every cluster at
-/// once. No credential from the network is in it.
-pub const GROUP_CONTROLLERS: &str = "system:socialweb:controllers";
+pub use request::GROUP_CONTROLLERS;
+pub use server::{Administration, LocalTransport, OpenError, Server, ServerBuilder};

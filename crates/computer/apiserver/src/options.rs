@@ -1,87 +1,86 @@
-//! Every bound and choice of the server, with the defaults of kube-apiserver where it has one.
+//! Server configuration. The defaults match kube-apiserver where it has an equivalent setting.
 
-use crate::audit;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Limits and names of a [`Server`](crate::Server).
+/// Configuration of a [`Server`](crate::Server).
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Host names in the serving certificate besides the standard ones.
+    /// Additional DNS names for the serving certificate.
     pub serving_names: Vec<String>,
-    /// Addresses in the serving certificate besides the standard ones.
+    /// Additional IP addresses for the serving certificate.
     pub serving_addresses: Vec<IpAddr>,
     /// How long a serving certificate is valid.
     pub serving_lifetime: Duration,
-    /// How long before its end a serving certificate is replaced.
+    /// How long before its expiry the serving certificate is renewed.
     pub serving_renewal: Duration,
-    /// Connections open at once of those who have shown a credential. One user alone gets a third.
+    /// Maximum number of authenticated connections. One user gets at most a third.
     pub max_connections: usize,
-    /// Connections open at once of everybody else; the oldest makes room for a further one.
+    /// Maximum number of unauthenticated connections. At the limit, a new connection evicts an old one.
     pub max_unknown_connections: usize,
-    /// Time for the TLS handshake.
+    /// The timeout of the TLS handshake.
     pub handshake_timeout: Duration,
-    /// Time for a client to send its request head.
+    /// The timeout for receiving the request headers.
     pub header_timeout: Duration,
-    /// Size of a request head, bytes.
+    /// Maximum size of the request headers.
     pub max_header_bytes: u32,
-    /// Size of a request body, bytes.
+    /// Maximum size of a request body.
     pub max_body_bytes: usize,
-    /// Bytes that are read of a request body after nobody wants them, so that its sender gets to read the answer.
+    /// Maximum number of bytes drained from an unread request body, so that the client can receive the response.
     pub max_unwanted_bytes: usize,
-    /// HTTP/2 streams of one connection.
+    /// Maximum number of HTTP/2 streams per connection.
     pub max_concurrent_streams: u32,
-    /// How often an HTTP/2 connection is probed, and how long the answer may take.
+    /// The interval and the timeout of HTTP/2 keep-alive pings.
     pub keep_alive: Duration,
-    /// Requests from the network in progress at once; watches count while they start. One user alone gets a third.
+    /// Maximum number of concurrent network requests. A watch counts only while it starts. One user gets at most a
+    /// third.
     pub max_requests_in_flight: usize,
-    /// Requests from the network that wait for their turn. One user alone gets a third.
+    /// Maximum number of queued network requests. One user gets at most a third.
     pub max_requests_waiting: usize,
     /// Requests from the network that are blocked on their tenant, for example on a webhook. They do not count toward
     /// `max_requests_in_flight`. One user gets at most a third.
     pub max_requests_blocked: usize,
-    /// Requests that a cluster may have in progress at once whatever others ask for. While another one steadily asks for
-    /// less than it does, it gets no more than that; and one that floods the server begins nothing while others have so
-    /// many in progress.
+    /// The lowest concurrency to which a busy cluster is throttled while a less busy cluster is active. In addition,
+    /// the requests of a flooding cluster are delayed while other clusters have this many in flight.
     pub min_requests_in_flight: usize,
-    /// How long a request waits for its turn.
+    /// Maximum time that a request spends in the queue.
     pub max_wait: Duration,
-    /// Watches and streams from the network at once. One user alone gets a third.
+    /// Maximum number of concurrent watches and streams from the network. One user gets at most a third.
     pub max_long_running: usize,
-    /// Time for a request that is neither a watch nor a stream, its wait included. Clients may ask for less.
+    /// The timeout of a request other than a watch or stream, including queueing. Clients can request a shorter one.
     pub request_timeout: Duration,
     /// How long shutdown waits for requests in progress.
     pub shutdown_grace: Duration,
-    /// How long the verdict about a client certificate is kept on its connection.
+    /// How long a connection caches the result of verifying its client certificate.
     pub certificate_recheck: Duration,
-    /// Clusters whose compiled RBAC rules are kept.
+    /// Maximum number of clusters whose compiled RBAC rules are cached.
     pub rbac_cache_clusters: usize,
-    /// How long compiled RBAC rules are kept without use.
+    /// How long unused RBAC rules stay cached.
     pub rbac_cache_idle: Duration,
-    /// Discovery and OpenAPI documents kept.
+    /// Has no effect. The cache of discovery and OpenAPI documents has a fixed capacity.
     pub document_cache_entries: usize,
     /// Bodies of at least this many bytes are compressed for clients that accept it.
     pub gzip_threshold: usize,
-    /// How long an Event is kept after it was last written; zero keeps it for ever.
+    /// How long an Event is retained after its last write. Zero disables expiry.
     pub event_lifetime: Duration,
-    /// Longest lifetime of a ServiceAccount token.
+    /// Maximum lifetime of a ServiceAccount token.
     pub max_token_lifetime: Duration,
     /// Lifetime of a node's certificate.
     pub node_certificate_lifetime: Duration,
-    /// File that names OpenID Connect issuers (`AuthenticationConfiguration`), if there are any.
+    /// An `AuthenticationConfiguration` file that lists OpenID Connect issuers.
     pub authentication_config: Option<PathBuf>,
-    /// How long the keys of an issuer are kept.
+    /// How long the keys of an issuer are cached.
     pub issuer_keys_lifetime: Duration,
-    /// Shortest time between two fetches of an issuer's keys.
+    /// Minimum time between fetches of an issuer's keys.
     pub issuer_keys_pause: Duration,
-    /// Time for one fetch of an issuer's keys.
+    /// The timeout for fetching an issuer's keys.
     pub issuer_keys_timeout: Duration,
-    /// Size of a document of an issuer, bytes.
+    /// Maximum size of an issuer's discovery document or key set.
     pub max_issuer_document_bytes: usize,
-    /// What is written down of requests, if anything.
-    pub audit: Option<audit::Options>,
-    /// Longest lifetime of a credential or join token that [`controller_runtime::LogicalClusters`] hands out.
+    /// The audit log configuration. `None` disables auditing.
+    pub audit: Option<AuditOptions>,
+    /// Maximum lifetime of a credential or join token that [`controller_runtime::LogicalClusters`] issues.
     pub max_credential_lifetime: Duration,
 }
 
@@ -125,6 +124,39 @@ impl Default for Options {
             max_issuer_document_bytes: 1 << 20,
             audit: None,
             max_credential_lifetime: 7 * 24 * HOUR,
+        }
+    }
+}
+
+/// Configuration of the audit log.
+#[derive(Clone, Debug)]
+pub struct AuditOptions {
+    /// The audit policy file (`audit.k8s.io/v1`).
+    pub policy: PathBuf,
+    /// The log file. Each event is one line of JSON.
+    pub log: PathBuf,
+    /// The size at which the log file is rotated.
+    pub max_bytes: u64,
+    /// Maximum number of rotated files to keep.
+    pub max_backups: usize,
+    /// Maximum total size of the events queued for writing.
+    pub queue_bytes: usize,
+    /// How long a request waits for space in the queue. After this timeout, its event is dropped and an error is
+    /// logged.
+    pub patience: Duration,
+}
+
+impl AuditOptions {
+    /// Creates options with the default limits.
+    #[must_use]
+    pub fn new(policy: PathBuf, log: PathBuf) -> Self {
+        Self {
+            policy,
+            log,
+            max_bytes: 100 << 20,
+            max_backups: 10,
+            queue_bytes: 16 << 20,
+            patience: Duration::from_secs(5),
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Keys and certificates: the server's own authority, one client authority per logical cluster,
-//! and the key that signs ServiceAccount and join tokens.
+//! Keys and certificates: the serving CA, one client CA per logical cluster, and the key that signs ServiceAccount and
+//! join tokens.
 //!
-//! Everything is P-256. Private keys live in the store only; their types hide them from `Debug`.
+//! All keys are P-256. Private keys are persisted only in the store, and `Debug` output omits them.
 
 mod authority;
 mod certificate;
@@ -17,32 +17,32 @@ pub use request::{Requested, RequestedKey, requested, requested_key};
 pub use server_keys::ServerKeys;
 pub(crate) use server_keys::SigningKey;
 
-/// Organisation in the name of every client authority; its common name is the logical cluster.
+/// The organization in the subject of every client CA. The common name is the logical cluster.
 pub const CLIENT_AUTHORITY_ORGANISATION: &str = "socialweb-computer client CA";
 
-/// What went wrong with a key or a certificate.
+/// A key or certificate error.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A certificate could not be made or signed.
+    /// A certificate could not be generated or signed.
     #[error("certificate: {0}")]
     Certificate(String),
     /// A certificate request is malformed, wrongly signed, or of an unsupported key type.
     #[error("certificate request: {0}")]
     Request(String),
-    /// Kept key material is damaged.
-    #[error("kept key material {0:?} is damaged: {1}")]
+    /// Stored key material is corrupt.
+    #[error("stored key material {0:?} is corrupt: {1}")]
     Damaged(&'static str, String),
     /// The store failed.
     #[error("key store: {0}")]
     Store(#[from] store::Error),
 }
 
-/// A certificate, PEM.
+/// Encodes a certificate as PEM.
 pub(crate) fn certificate_pem(der: &[u8]) -> String {
     authority::pem("CERTIFICATE", der)
 }
 
-/// A PKCS #8 key, PEM.
+/// Encodes a PKCS #8 key as PEM.
 pub(crate) fn key_pem(der: &[u8]) -> String {
     authority::pem("PRIVATE KEY", der)
 }
@@ -53,11 +53,10 @@ impl From<rcgen::Error> for Error {
     }
 }
 
-/// The client authority of a new logical cluster: valid for twenty years, as it ends with the
-/// cluster and not by time.
+/// Generates the client CA of a logical cluster. It is valid for twenty years, so that it outlasts the cluster.
 ///
 /// # Errors
-/// When the system has no randomness.
+/// If the system's random number generator fails.
 pub fn new_client_authority(cluster: &str) -> Result<Authority, Error> {
     Authority::generate(cluster, CLIENT_AUTHORITY_ORGANISATION, std::time::Duration::from_secs(20 * 365 * 86_400))
 }

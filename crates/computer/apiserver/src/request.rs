@@ -1,18 +1,20 @@
-//! What a request asks for, once parsed: the facts that authentication, authorization and the
-//! registry decide on.
+//! The parsed attributes of a request, which all layers share.
 
+mod annotations;
 mod parse;
+pub(crate) mod query;
 
-pub(crate) use parse::{NodePath, Parsed, parse, percent_decode, proxied, truthy};
+pub use annotations::AuditAnnotations;
+pub(crate) use parse::{NodePath, Parsed, is_truthy, parse, percent_decode, split_proxy_path};
 
-use crate::audit::Notes;
 use apimachinery::auth::UserInfo;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
+use serde_json::{Map, Value, json};
 
-/// The logical cluster of the server's first workspace.
+/// The name of the root workspace. It is also the target of requests whose path and credentials name no cluster.
 pub const ROOT_CLUSTER: &str = "root";
 
 /// The media type of a body, without parameters.
@@ -21,12 +23,12 @@ pub(crate) fn media_type(headers: &HeaderMap) -> String {
     header.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
 }
 
-/// Which logical clusters a request ranges over.
+/// The logical clusters that a request addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClusterScope {
-    /// One, by name.
+    /// One cluster, by name.
     One(String),
-    /// Every one (`/clusters/*`): list and watch only, of stored objects only.
+    /// All clusters (`/clusters/*`). Supports only list and watch, and omits base objects.
     Every,
 }
 
@@ -80,17 +82,35 @@ impl RequestInfo {
     }
 }
 
-/// A request together with who makes it.
+/// A parsed request and its user.
 #[derive(Clone, Debug)]
 pub struct RequestContext {
-    /// What is asked.
+    /// The request's attributes.
     pub info: RequestInfo,
-    /// By whom; already authorized.
+    /// The authenticated or impersonated user.
     pub user: UserInfo,
-    /// Why the user may not create what it applies or updates, should that not be there.
+    /// Set if the user lacks the `create` verb. It is returned if an apply or update would create the object.
     pub create_refusal: Option<ApiError>,
-    /// The only signer whose certificate requests the user may decide about or answer; any, if none is given.
+    /// Restricts approving and signing CSRs to this signer name. `None` allows any signer.
     pub signer: Option<String>,
-    /// What its audit event is to say of it.
-    pub notes: Notes,
+    /// The annotations of the request's audit event.
+    pub notes: AuditAnnotations,
+}
+
+/// The group of in-process controllers, which may list and watch across all clusters. It is removed from every
+/// credential that arrives over the network.
+pub const GROUP_CONTROLLERS: &str = "system:socialweb:controllers";
+
+/// Serializes a user as an `authentication.k8s.io/v1` UserInfo.
+pub(crate) fn user_json(user: &UserInfo) -> Value {
+    let mut value = Map::new();
+    value.insert("username".into(), user.name.clone().into());
+    if !user.uid.is_empty() {
+        value.insert("uid".into(), user.uid.clone().into());
+    }
+    value.insert("groups".into(), json!(user.groups));
+    if !user.extra.is_empty() {
+        value.insert("extra".into(), json!(user.extra));
+    }
+    Value::Object(value)
 }

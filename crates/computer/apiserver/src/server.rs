@@ -1,18 +1,23 @@
-//! The server: in-process transports, and connections over TLS.
+//! Accepts TLS connections and in-process clients, and passes their requests to the filter chain.
 
-use crate::administration::Administration;
-use crate::authentication::Peer;
-use crate::connections::{Connections, Place};
-use crate::expiry;
-use crate::linger;
-use crate::local::LocalTransport;
+mod administration;
+mod builder;
+mod expiry;
+mod linger;
+mod local;
+mod tls;
+
+pub use administration::Administration;
+pub use builder::{OpenError, ServerBuilder};
+pub use local::LocalTransport;
+
+use crate::auth::authentication::Peer;
+use crate::concurrency::connections::{ConnectionSlot, Connections};
+use crate::filters::{Caller, FilterChain};
 use crate::options::Options;
 use crate::pki::ServerKeys;
 use crate::registry::Registry;
-use crate::registry::expire::Expiring;
-use crate::respond;
-use crate::service::{Caller, Service};
-use crate::tls;
+use crate::storage::expire::Expiring;
 use apimachinery::auth::UserInfo;
 use apimachinery::builtin::admission::signers;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -27,15 +32,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
-/// Longest time between two looks at what ends by time: the serving certificate, cached rules.
-const HOUSEKEEPING: Duration = Duration::from_secs(60);
-/// Pause after a failed accept, such as with no file descriptor left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Maximum time between cache sweeps and checks of the serving certificate's expiry.
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(60);
+/// The delay after a failed accept, for example when file descriptors have run out.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// A Kubernetes API server for many logical clusters. Clones are the same server.
+/// A Kubernetes API server for many logical clusters. Clones share the same state.
 #[derive(Clone)]
 pub struct Server {
-    service: Arc<Service>,
+    filters: Arc<FilterChain>,
     keys: Arc<ServerKeys>,
     administration: Administration,
 }
@@ -47,38 +52,38 @@ impl std::fmt::Debug for Server {
 }
 
 impl Server {
-    pub(crate) fn new(service: Arc<Service>, keys: Arc<ServerKeys>, administration: Administration) -> Self {
-        Self { service, keys, administration }
+    pub(crate) fn new(filters: Arc<FilterChain>, keys: Arc<ServerKeys>, administration: Administration) -> Self {
+        Self { filters, keys, administration }
     }
 
     /// A transport for clients in this process that act as `user`.
     #[must_use]
     pub fn local(&self, user: UserInfo) -> LocalTransport {
-        LocalTransport::new(Arc::clone(&self.service), user)
+        LocalTransport::new(Arc::clone(&self.filters), user)
     }
 
-    /// The objects of every cluster.
+    /// The registry, for direct access to the objects of all clusters.
     #[must_use]
     pub fn registry(&self) -> Registry {
-        self.service.registry.clone()
+        self.filters.endpoints.registry.clone()
     }
 
-    /// Administration of the logical clusters.
+    /// A handle to manage logical clusters and issue credentials.
     #[must_use]
     pub fn administration(&self) -> Administration {
         self.administration.clone()
     }
 
-    /// Serves connections until `shutdown`; requests in progress then have the options' grace.
+    /// Serves connections until `shutdown`, then waits up to [`Options::shutdown_grace`] for requests in flight.
     ///
     /// # Errors
-    /// When TLS cannot be set up.
+    /// If TLS cannot be set up.
     pub async fn serve(&self, listener: TcpListener, shutdown: Shutdown) -> Result<(), rustls::Error> {
         let acceptor = TlsAcceptor::from(Arc::new(tls::config(Arc::clone(&self.keys))?));
-        let options = &self.service.options;
-        let places = Connections::new(options.max_connections, options.max_unknown_connections);
+        let options = &self.filters.options;
+        let slots = Connections::new(options.max_connections, options.max_unknown_connections);
         let mut connections: JoinSet<()> = JoinSet::new();
-        let mut housekeeping = tokio::time::interval(HOUSEKEEPING.min(options.rbac_cache_idle));
+        let mut housekeeping = tokio::time::interval(HOUSEKEEPING_INTERVAL.min(options.rbac_cache_idle));
         housekeeping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let accepted = tokio::select! {
@@ -92,56 +97,55 @@ impl Server {
             };
             match accepted {
                 Ok((stream, address)) => {
-                    // An answer of several packets would wait for the client's delayed acknowledgement.
+                    // With Nagle's algorithm, a response of several packets would wait for the client's delayed ACK.
                     if let Err(error) = stream.set_nodelay(true) {
-                        tracing::debug!(%address, error = error_chain(&error), "a connection will be slow");
+                        tracing::debug!(%address, error = error_chain(&error), "failed to set TCP_NODELAY");
                     }
                     let connection = Connection {
-                        service: Arc::clone(&self.service),
+                        filters: Arc::clone(&self.filters),
                         acceptor: acceptor.clone(),
                         address,
-                        place: Arc::new(places.enter(address.ip())),
+                        slot: Arc::new(slots.register(address.ip())),
                         shutdown: shutdown.clone(),
                     };
                     connections.spawn(connection.run(stream));
                 }
                 Err(error) => {
                     tracing::warn!(error = error_chain(&error), "a connection could not be accepted");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
-        self.service.stopping.trigger();
+        self.filters.stopping.trigger();
         drop(listener);
         let drained = async { while connections.join_next().await.is_some() {} };
         if tokio::time::timeout(options.shutdown_grace, drained).await.is_err() {
             tracing::debug!(connections = connections.len(), "connections did not end in time");
             connections.shutdown().await;
         }
-        if let Some(auditor) = &self.service.auditor {
+        if let Some(auditor) = &self.filters.auditor {
             auditor.flush().await;
         }
         Ok(())
     }
 
-    /// Lets Events, and certificate requests that nobody needs any more, expire in every cluster until `shutdown`.
-    /// To be run once per store.
+    /// Deletes expired Events and CertificateSigningRequests in all clusters until `shutdown`. Run one per store.
     pub async fn expire_events(&self, shutdown: &Shutdown) {
-        let registry = &self.service.registry;
-        let lifetime = self.service.options.event_lifetime;
+        let registry = &self.filters.endpoints.registry;
+        let lifetime = self.filters.options.event_lifetime;
         let events = async {
             if !lifetime.is_zero() {
                 expiry::run(registry, Expiring::Events, lifetime, &SystemClock, shutdown).await;
             }
         };
-        let requests = expiry::run(registry, Expiring::Requests, signers::KEPT, &SystemClock, shutdown);
+        let requests = expiry::run(registry, Expiring::CertificateRequests, signers::KEPT, &SystemClock, shutdown);
         tokio::join!(events, requests);
     }
 
     async fn housekeeping(&self) {
-        self.service.authorizer.sweep().await;
-        self.service.registry.sweep();
-        self.service.catalog.sweep();
+        self.filters.authorizer.sweep().await;
+        self.filters.endpoints.registry.sweep();
+        self.filters.endpoints.catalog.sweep();
         if let Err(error) = self.keys.renew_if_due().await {
             tracing::warn!(error = error_chain(&error), "the serving certificate could not be replaced");
         }
@@ -150,27 +154,27 @@ impl Server {
 
 /// One connection from the network.
 struct Connection {
-    service: Arc<Service>,
+    filters: Arc<FilterChain>,
     acceptor: TlsAcceptor,
     address: SocketAddr,
-    place: Arc<Place>,
+    slot: Arc<ConnectionSlot>,
     shutdown: Shutdown,
 }
 
 impl Connection {
     async fn run(self, stream: TcpStream) {
-        let place = Arc::clone(&self.place);
+        let slot = Arc::clone(&self.slot);
         tokio::select! {
             () = self.serve(stream) => {}
-            () = place.lost() => {}
+            () = slot.evicted() => {}
         }
     }
 
     async fn serve(self, stream: TcpStream) {
-        let Self { service, acceptor, address, place, shutdown } = self;
-        // The place goes with the stream, also when a tunnel takes the stream over.
-        let stream = tls::Placed::new(stream, Arc::clone(&place));
-        let options: &Options = &service.options;
+        let Self { filters, acceptor, address, slot, shutdown } = self;
+        // Tie the slot to the stream, so that it stays held after a protocol upgrade.
+        let stream = tls::SlotStream::new(stream, Arc::clone(&slot));
+        let options: &Options = &filters.options;
         let handshake = tokio::time::timeout(options.handshake_timeout, acceptor.accept(stream));
         let tls = match shutdown.unless_triggered(handshake).await {
             Some(Ok(Ok(tls))) => tls,
@@ -182,15 +186,15 @@ impl Connection {
         };
         let certificate =
             tls.get_ref().1.peer_certificates().and_then(|chain| chain.first()).map(|c| c.clone().into_owned());
-        let peer = Arc::new(Peer::new(address.ip(), certificate, place));
+        let peer = Arc::new(Peer::new(address.ip(), certificate, slot));
         let builder = builder(options);
-        let linger = linger::Bounds { bytes: options.max_unwanted_bytes, time: options.request_timeout };
+        let linger = linger::DrainLimits { bytes: options.max_unwanted_bytes, time: options.request_timeout };
         let handler = hyper::service::service_fn(|request: http::Request<hyper::body::Incoming>| {
-            let (service, peer) = (Arc::clone(&service), Arc::clone(&peer));
-            // Boxed, because hyper moves it several times before it begins.
+            let (filters, peer) = (Arc::clone(&filters), Arc::clone(&peer));
+            // Boxed, because hyper moves this large future several times before polling it.
             Box::pin(async move {
-                let request = respond::incoming(request, linger);
-                Ok::<_, Infallible>(service.answer(Caller::Network(&peer), request).await)
+                let request = linger::incoming(request, linger);
+                Ok::<_, Infallible>(filters.serve(Caller::Network(&peer), request).await)
             })
         });
         let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(tls), handler));
@@ -202,7 +206,7 @@ impl Connection {
             }
         };
         if let Err(error) = ended {
-            tracing::debug!(%address, error = error.to_string(), "a connection broke");
+            tracing::debug!(%address, error = error.to_string(), "connection error");
         }
     }
 }

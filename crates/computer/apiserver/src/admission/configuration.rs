@@ -1,7 +1,7 @@
-//! The objects that say how admission works in a cluster, as they were read together.
+//! Loads the objects that configure admission in a cluster.
 
 use super::GROUP;
-use crate::registry::{LogicalClusterRecord, Registry};
+use crate::storage::{LogicalClusterRecord, Reader};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use serde_json::Value;
@@ -23,30 +23,25 @@ const ALL: [&str; 6] = [
     MUTATING_WEBHOOKS,
 ];
 
-/// Everything that configures the admission of a cluster.
+/// A cluster's webhook configurations, policies and bindings, by resource.
 #[derive(Debug, Default)]
 pub(crate) struct Configuration(HashMap<&'static str, Vec<Value>>);
 
 impl Configuration {
-    /// Reads that of a cluster.
-    ///
-    /// # Errors
-    /// When the store fails.
-    pub(crate) async fn read(registry: &Registry, record: &LogicalClusterRecord) -> Result<Self, ApiError> {
+    pub(crate) async fn read(reader: &Reader, record: &LogicalClusterRecord) -> Result<Self, ApiError> {
         let mut all = HashMap::new();
         for resource in ALL {
             let kind = GroupResource { group: GROUP.into(), resource: resource.into() };
-            all.insert(resource, registry.all(record, &kind, None).await?);
+            all.insert(resource, reader.list_in(record, &kind, None).await?);
         }
         Ok(Self(all))
     }
 
-    /// The objects of one kind.
-    pub(super) fn of(&self, resource: &str) -> &[Value] {
+    pub(super) fn objects(&self, resource: &str) -> &[Value] {
         self.0.get(resource).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// Its size as JSON.
+    /// The total size of the objects as JSON.
     pub(crate) fn bytes(&self) -> usize {
         self.0.values().flatten().map(|object| object.to_string().len()).sum()
     }

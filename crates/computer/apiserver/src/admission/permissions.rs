@@ -1,14 +1,14 @@
-//! What users may do, as expressions of policies and webhooks ask it.
+//! Implements the `authorizer` variable of CEL admission expressions.
 
 use super::Review;
-use crate::authorization::rbac::Rules;
-use crate::authorization::{Attributes, node, read_rules};
-use crate::registry::Registry;
+use crate::auth::authorization::rbac::Rules;
+use crate::auth::authorization::{Attributes, node, read_rules};
+use crate::storage::Reader;
 use apimachinery::auth::{GROUP_AUTHENTICATED, GROUP_MASTERS, UserInfo};
 use apimachinery::status::ApiError;
 use cel::{Authorizer, Check, Decision};
 
-/// The rules of a cluster, and who is asked about if nobody else is.
+/// The RBAC rules of a cluster. Checks apply to `user` unless they name a ServiceAccount.
 #[derive(Debug)]
 pub(crate) struct Permissions<'a> {
     user: &'a UserInfo,
@@ -16,15 +16,12 @@ pub(crate) struct Permissions<'a> {
 }
 
 impl<'a> Permissions<'a> {
-    /// Reads those of a write's cluster.
-    ///
-    /// # Errors
-    /// When the store fails.
-    pub(crate) async fn read(registry: &Registry, review: &Review<'a>) -> Result<Self, ApiError> {
-        Ok(Self { user: review.user, rules: read_rules(registry, &review.record.name).await? })
+    /// Reads the rules of the request's cluster.
+    pub(crate) async fn read(reader: &Reader, review: &Review<'a>) -> Result<Self, ApiError> {
+        Ok(Self { user: review.user, rules: read_rules(reader, &review.record.name).await? })
     }
 
-    /// For expressions that do not ask.
+    /// An empty rule set, for expressions that do not use `authorizer`.
     pub(crate) fn none(review: &Review<'a>) -> Self {
         Self { user: review.user, rules: Rules::default() }
     }
@@ -42,7 +39,7 @@ impl Authorizer for Permissions<'_> {
             ..UserInfo::default()
         });
         let user = account.as_ref().unwrap_or(self.user);
-        let asked = Attributes {
+        let attributes = Attributes {
             verb: check.verb.clone(),
             path: check.path.clone(),
             group: check.group.clone(),
@@ -52,10 +49,10 @@ impl Authorizer for Permissions<'_> {
             namespace: check.namespace.clone(),
             name: check.name.clone(),
         };
-        // What a node may do because of its Pods is not looked up: an expression does not wait.
+        // CEL evaluation is synchronous, so node permissions that require a Pod lookup are not granted here.
         let as_node =
-            || node::node_of(user).is_some_and(|node| node::decide(node, &asked, None) == node::Verdict::Allow);
-        let allowed = user.in_group(GROUP_MASTERS) || as_node() || self.rules.allow(user, &asked);
+            || node::node_name(user).is_some_and(|node| node::decide(node, &attributes, None) == node::Decision::Allow);
+        let allowed = user.in_group(GROUP_MASTERS) || as_node() || self.rules.allow(user, &attributes);
         Decision { allowed, ..Decision::default() }
     }
 }

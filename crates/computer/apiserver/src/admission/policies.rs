@@ -1,38 +1,38 @@
-//! Policies of a cluster, written in CEL: they are read and compiled together, and judge or change its writes.
+//! ValidatingAdmissionPolicies and MutatingAdmissionPolicies.
 
+mod annotations;
+mod denial;
 mod invocation;
 mod mutation;
-mod notes;
 mod params;
 mod policy;
-mod refusal;
 #[cfg(test)]
 mod tests;
 mod types;
 mod validation;
 
-pub(crate) use types::note_types;
+pub(crate) use types::type_check_policy;
 
 use super::configuration::{
     Configuration, MUTATING_BINDINGS, MUTATING_POLICIES, VALIDATING_BINDINGS, VALIDATING_POLICIES,
 };
 use super::{Reinvocation, Review};
 use crate::expressions::Inputs;
-use crate::registry::Registry;
+use crate::storage::Reader;
+use annotations::PolicyAnnotations;
 use apimachinery::builtin::components;
 use apimachinery::definition::GroupVersionKind;
 use apimachinery::schema::Schema;
 use apimachinery::status::ApiError;
-use invocation::{Invocation, Subject};
+use denial::Denial;
+use invocation::{Invocation, PolicyContext};
 use mutation::Mutations;
-use notes::Noted;
-use policy::{Binding, Body, Policy, binds};
-use refusal::Refusal;
+use policy::{Binding, Policy, PolicyBody, binds};
 use serde_json::Value;
 use std::sync::Arc;
-use validation::{Validations, Verdict, Violation};
+use validation::{PolicyResult, Validations, Violation};
 
-/// The policies of a cluster that something binds, by name.
+/// The policies of a cluster that have at least one binding, sorted by name.
 #[derive(Debug, Default)]
 pub(crate) struct Policies {
     validating: Vec<Policy<Validations>>,
@@ -40,173 +40,175 @@ pub(crate) struct Policies {
 }
 
 impl Policies {
-    /// Compiles those of a cluster; kept until its configuration changes.
     pub(crate) fn compile(configuration: &Configuration) -> Self {
         Self {
-            validating: bound(configuration.of(VALIDATING_POLICIES), configuration.of(VALIDATING_BINDINGS)),
-            mutating: bound(configuration.of(MUTATING_POLICIES), configuration.of(MUTATING_BINDINGS)),
+            validating: compile_bound(
+                configuration.objects(VALIDATING_POLICIES),
+                configuration.objects(VALIDATING_BINDINGS),
+            ),
+            mutating: compile_bound(configuration.objects(MUTATING_POLICIES), configuration.objects(MUTATING_BINDINGS)),
         }
     }
 
-    /// Whether there are none.
     pub(crate) fn is_empty(&self) -> bool {
         self.validating.is_empty() && self.mutating.is_empty()
     }
 
-    /// Changes an object as the policies say; null where a request has none. Returns what to warn of.
+    /// Applies the mutating policies to `object`, which is null for a delete. Returns warnings.
     ///
     /// # Errors
-    /// When one fails that must not.
+    /// If a policy with `failurePolicy: Fail` cannot be evaluated.
     pub(crate) async fn mutate(
         &self,
-        registry: &Registry,
+        reader: &Reader,
         review: &Review<'_>,
         object: &mut Value,
-        again: &mut Reinvocation,
+        reinvocation: &mut Reinvocation,
     ) -> Result<Vec<String>, ApiError> {
         if self.mutating.is_empty() || object.is_null() {
             return Ok(Vec::new());
         }
-        let subject = Subject::new(registry, review);
-        // Whose turn it is depends on the object as it came.
-        let mut turns = Vec::new();
+        let context = PolicyContext::new(reader, review);
+        // Policies are matched against the object as it was before any of them ran.
+        let mut invocations = Vec::new();
         for policy in &self.mutating {
-            let of_policy = subject.invocations(policy, Some(object)).await?;
-            turns.extend(of_policy.into_iter().map(|turn| (policy, turn)));
+            let matched = context.invocations(policy, Some(object)).await?;
+            invocations.extend(matched.into_iter().map(|invocation| (policy, invocation)));
         }
-        let mut refusals = Vec::new();
-        for (policy, turn) in turns {
-            let failures = match turn {
-                Ok(turn) => change(&subject, policy, &turn, object, again).await?,
-                Err(wrong) => vec![wrong],
+        let mut denials = Vec::new();
+        for (policy, invocation) in invocations {
+            let failures = match invocation {
+                Ok(invocation) => apply_mutations(&context, policy, &invocation, object, reinvocation).await?,
+                Err(error) => vec![error],
             };
-            refusals.extend(failures.into_iter().filter(|_| policy.strict));
+            denials.extend(failures.into_iter().filter(|_| policy.fails_closed));
         }
-        refusal::of_mutations(review, object, &refusals)?;
+        denial::check_mutations(review, object, &denials)?;
         Ok(Vec::new())
     }
 
-    /// Judges what is about to be done. Returns what to warn of.
+    /// Evaluates the validating policies. Returns warnings.
     ///
     /// # Errors
-    /// When one denies it, or fails and must not.
+    /// If a policy denies the request, or cannot be evaluated and has `failurePolicy: Fail`.
     pub(crate) async fn validate(
         &self,
-        registry: &Registry,
+        reader: &Reader,
         review: &Review<'_>,
         object: Option<&Value>,
     ) -> Result<Vec<String>, ApiError> {
         if self.validating.is_empty() {
             return Ok(Vec::new());
         }
-        let subject = Subject::new(registry, review);
-        let (mut refusals, mut warnings, mut noted) = (Vec::new(), Vec::new(), Noted::default());
+        let context = PolicyContext::new(reader, review);
+        let (mut denials, mut warnings, mut annotations) = (Vec::new(), Vec::new(), PolicyAnnotations::default());
         for policy in &self.validating {
-            for turn in subject.invocations(policy, object).await? {
-                match turn {
-                    Ok(turn) => {
-                        let shown = subject.show(&turn, object).await?;
-                        let verdict = policy.judge(subject.inputs(policy, &turn, &shown).await?);
-                        let (denied, warned) = act(policy, turn.binding, verdict, &mut noted);
-                        refusals.extend(denied);
+            for invocation in context.invocations(policy, object).await? {
+                match invocation {
+                    Ok(invocation) => {
+                        let versioned = context.convert(&invocation, object).await?;
+                        let outcome = policy.evaluate(context.inputs(policy, &invocation, &versioned).await?);
+                        let (denied, warned) = apply_actions(policy, invocation.binding, outcome, &mut annotations);
+                        denials.extend(denied);
                         warnings.extend(warned);
                     }
-                    Err(wrong) => refusals.extend(Some(wrong).filter(|_| policy.strict)),
+                    Err(error) => denials.extend(Some(error).filter(|_| policy.fails_closed)),
                 }
             }
         }
-        noted.add_to(review.notes);
-        refusal::of_validations(review, object, &refusals)?;
+        annotations.add_to(review.annotations);
+        denial::check_validations(review, object, &denials)?;
         Ok(warnings)
     }
 }
 
-/// Compiles the policies of a kind that are bound.
-fn bound<T: Body>(policies: &[Value], bindings: &[Value]) -> Vec<Policy<T>> {
+/// Compiles the policies that have a binding.
+fn compile_bound<T: PolicyBody>(policies: &[Value], bindings: &[Value]) -> Vec<Policy<T>> {
     let is_bound = |policy: &&Value| bindings.iter().any(|binding| binds(binding, policy));
     policies.iter().filter(is_bound).map(|policy| Policy::read(policy, bindings)).collect()
 }
 
-/// Has a policy change an object; returns what went wrong.
-async fn change(
-    subject: &Subject<'_>,
+/// Applies the mutations of one policy to `object`, and returns their failures.
+async fn apply_mutations(
+    context: &PolicyContext<'_>,
     policy: &Policy<Mutations>,
-    turn: &Invocation<'_>,
+    invocation: &Invocation<'_>,
     object: &mut Value,
-    again: &mut Reinvocation,
-) -> Result<Vec<Refusal>, ApiError> {
-    let metadata = &turn.params["metadata"];
-    let who = format!("policy/{}/{}/{}/{}", policy.name, turn.binding.name, metadata["namespace"], metadata["name"]);
-    if !again.asks(&who) {
+    reinvocation: &mut Reinvocation,
+) -> Result<Vec<Denial>, ApiError> {
+    let metadata = &invocation.params["metadata"];
+    let plugin =
+        format!("policy/{}/{}/{}/{}", policy.name, invocation.binding.name, metadata["namespace"], metadata["name"]);
+    if !reinvocation.should_run(&plugin) {
         return Ok(Vec::new());
     }
-    let refuse = |why: &str| policy.refuse(Some(turn.binding), why, Some("Invalid".into()));
-    let (kind, written) = (subject.kind(turn), subject.review.gvk(Some(object)));
-    // Such as a Scale, which completes itself no further.
-    let other = written != subject.review.kind.gvk;
-    let Some(schema) = (if other { component(&written) } else { Some(kind.managed_schema()) }) else {
+    let deny = |why: &str| policy.deny(Some(invocation.binding), why, Some("Invalid".into()));
+    let (kind, written) = (context.kind(invocation), context.review.gvk(Some(object)));
+    // A subresource may use another kind, such as Scale. The resource's defaults do not apply to it.
+    let is_subresource_kind = written != context.review.kind.gvk;
+    let Some(schema) = (if is_subresource_kind { component(&written) } else { Some(kind.managed_schema()) }) else {
         return Ok(Vec::new());
     };
-    let shown = subject.show(turn, Some(object)).await?;
-    let inputs = subject.inputs(policy, turn, &shown).await?;
-    match policy.concerns(inputs) {
+    let versioned = context.convert(invocation, Some(object)).await?;
+    let inputs = context.inputs(policy, invocation, &versioned).await?;
+    match policy.matches_conditions(inputs) {
         Ok(true) => {}
         Ok(false) => return Ok(Vec::new()),
-        Err(why) => return Ok(vec![refuse(&why)]),
+        Err(why) => return Ok(vec![deny(&why)]),
     }
-    let (mut current, mut failures) = (shown.object.clone().into_owned(), Vec::new());
-    for step in &policy.body.steps {
-        match policy.take(step, Inputs { object: &current, ..inputs }, schema) {
+    let (mut current, mut failures) = (versioned.object.clone().into_owned(), Vec::new());
+    for mutation in &policy.body.mutations {
+        match policy.apply(mutation, Inputs { object: &current, ..inputs }, schema) {
             Ok(mut changed) => {
-                if !other {
-                    kind.complete(&mut changed);
+                if !is_subresource_kind {
+                    kind.apply_defaults(&mut changed);
                 }
                 current = changed;
             }
-            Err(why) => failures.push(refuse(&why)),
+            Err(why) => failures.push(deny(&why)),
         }
     }
-    let changed = current != *shown.object;
-    drop(shown);
+    let changed = current != *versioned.object;
+    drop(versioned);
     if changed {
-        *object = subject.take_back(turn, current).await?;
+        *object = context.convert_back(invocation, current).await?;
     }
-    again.asked(&who, changed, policy.body.again);
+    reinvocation.record_run(&plugin, changed, policy.body.reinvoke_if_needed);
     Ok(failures)
 }
 
-/// The schema of a built-in kind that subresources take.
+/// Looks up the schema of a built-in subresource kind.
 fn component(gvk: &GroupVersionKind) -> Option<&'static Arc<Schema>> {
     let group = gvk.group.split('.').next().filter(|group| !group.is_empty()).unwrap_or("core");
     components().get(&format!("io.k8s.api.{group}.{}.{}", gvk.version, gvk.kind))
 }
 
-/// Does with a verdict what a binding says: returns refusals and warnings.
-fn act(
+/// Applies a binding's `validationActions` to the result of a policy. Returns denials and warnings.
+fn apply_actions(
     policy: &Policy<Validations>,
     binding: &Binding,
-    verdict: Verdict,
-    noted: &mut Noted,
-) -> (Vec<Refusal>, Vec<String>) {
-    let (name, bound) = (&policy.name, &binding.name);
-    let (mut refusals, mut warnings) = (Vec::new(), Vec::new());
-    for violation in verdict.violations {
+    outcome: PolicyResult,
+    annotations: &mut PolicyAnnotations,
+) -> (Vec<Denial>, Vec<String>) {
+    let (name, binding_name) = (&policy.name, &binding.name);
+    let (mut denials, mut warnings) = (Vec::new(), Vec::new());
+    for violation in outcome.violations {
         if binding.audits {
-            noted.failure(name, binding, &violation);
+            annotations.failure(name, binding, &violation);
         }
         let Violation { message, reason, .. } = violation;
         if binding.warns {
             warnings.push(format!(
-                "Validation failed for ValidatingAdmissionPolicy '{name}' with binding '{bound}': {message}"
+                "Validation failed for ValidatingAdmissionPolicy '{name}' with binding '{binding_name}': {message}"
             ));
         }
         if binding.denies {
-            refusals.push(policy.refuse(Some(binding), &message, reason));
+            denials.push(policy.deny(Some(binding), &message, reason));
         }
     }
-    for (key, value) in verdict.annotations {
-        noted.annotation(name, &key, value);
+    for (key, value) in outcome.annotations {
+        annotations.annotation(name, &key, value);
     }
-    refusals.extend(verdict.errors.iter().map(|why| policy.refuse(Some(binding), why, None)));
-    (refusals, warnings)
+    denials.extend(outcome.errors.iter().map(|why| policy.deny(Some(binding), why, None)));
+    (denials, warnings)
 }

@@ -1,85 +1,85 @@
-//! Who is asked a second time because the object changed after the first.
+//! Implements `reinvocationPolicy: IfNeeded` for mutating webhooks and policies, both called plugins here.
 
 use serde_json::Value;
 use std::collections::HashSet;
 
-/// Two rounds of those that may change an object: everybody, and then whoever wants to know of later changes.
+/// Tracks the two rounds of mutation. All plugins run in the first round. The second round reruns the `IfNeeded`
+/// plugins after which the object changed.
 #[derive(Debug, Default)]
 pub(crate) struct Reinvocation {
     second: bool,
     changed: bool,
-    /// Who was asked since the last change, and wants to know of the next.
-    waiting: HashSet<String>,
-    again: HashSet<String>,
-    left: Value,
+    /// The `IfNeeded` plugins that have run since the last change.
+    candidates: HashSet<String>,
+    to_reinvoke: HashSet<String>,
+    after_first_round: Value,
 }
 
 impl Reinvocation {
-    /// Which round it is, from 0.
+    /// The current round: 0 or 1.
     pub(crate) fn round(&self) -> usize {
         self.second.into()
     }
 
-    /// Whether to ask `who` in this round.
-    pub(crate) fn asks(&self, who: &str) -> bool {
-        !self.second || self.again.contains(who)
+    /// Whether `plugin` runs in the current round.
+    pub(crate) fn should_run(&self, plugin: &str) -> bool {
+        !self.second || self.to_reinvoke.contains(plugin)
     }
 
-    /// Notes that `who` was asked, whether that changed the object, and whether it wants to know of later changes.
-    pub(crate) fn asked(&mut self, who: &str, changed: bool, if_needed: bool) {
+    /// Records that `plugin` ran, whether it changed the object, and whether its policy is `IfNeeded`.
+    pub(crate) fn record_run(&mut self, plugin: &str, changed: bool, if_needed: bool) {
         if changed {
             self.changed = true;
-            self.again.extend(self.waiting.drain());
+            self.to_reinvoke.extend(self.candidates.drain());
         }
         if if_needed {
-            self.waiting.insert(who.to_owned());
+            self.candidates.insert(plugin.to_owned());
         }
     }
 
-    /// Ends the first round with what it has made; returns whether there is a second one.
+    /// Ends the first round. Returns whether a second round is needed.
     pub(crate) fn end_first(&mut self, object: &Value) -> bool {
         if self.changed {
-            self.left = object.clone();
+            self.after_first_round = object.clone();
         }
         self.changed
     }
 
-    /// Begins the second round with what others made of the object in between.
+    /// Starts the second round. Built-in defaulting may have changed `object` between the rounds.
     pub(crate) fn begin_second(&mut self, object: &Value) {
         self.second = true;
-        if self.left != *object {
-            self.again.extend(self.waiting.drain());
+        if self.after_first_round != *object {
+            self.to_reinvoke.extend(self.candidates.drain());
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    //! Who is asked twice.
 
     use super::*;
     use serde_json::json;
 
-    /// The second round after a first one of `a`, which wants to know, `b`, and `c`, which wants to know.
+    /// Runs the plugins `a`, `b` and `c`, of which `a` and `c` are `IfNeeded`. Returns those that run a second time.
     fn second(changing: &str, between: &Value) -> Vec<&'static str> {
         let mut rounds = Reinvocation::default();
-        for who in ["a", "b", "c"] {
-            assert!(rounds.asks(who));
-            rounds.asked(who, who == changing, who != "b");
+        for plugin in ["a", "b", "c"] {
+            assert!(rounds.should_run(plugin));
+            rounds.record_run(plugin, plugin == changing, plugin != "b");
         }
         if !rounds.end_first(&json!(1)) {
             return Vec::new();
         }
         rounds.begin_second(between);
-        ["a", "b", "c"].into_iter().filter(|who| rounds.asks(who)).collect()
+        ["a", "b", "c"].into_iter().filter(|plugin| rounds.should_run(plugin)).collect()
     }
 
     #[test]
-    fn who_wants_to_know_is_asked_again_after_changes_of_others() {
+    fn if_needed_plugins_run_again_after_later_changes() {
         assert_eq!(second("", &json!(1)), [""; 0], "nothing changed");
         assert_eq!(second("a", &json!(1)), [""; 0], "its own change");
         assert_eq!(second("b", &json!(1)), ["a"]);
         assert_eq!(second("c", &json!(1)), ["a"]);
-        assert_eq!(second("a", &json!(2)), ["a", "c"], "the server itself completed it anew");
+        assert_eq!(second("a", &json!(2)), ["a", "c"], "defaulting changed the object between the rounds");
     }
 }

@@ -1,20 +1,20 @@
-//! The AdmissionRequest of a write, as webhooks and expressions see it.
+//! Builds the AdmissionRequest that webhooks and CEL expressions receive.
 
 use super::Review;
 use apimachinery::definition::{GroupVersionKind, ResourceDefinition};
 use serde_json::{Map, Value, json};
 
 impl Review<'_> {
-    /// The request without uid and objects. `object` is what will be, and `shown` the version that it is shown in.
-    pub(crate) fn request(&self, object: Option<&Value>, shown: &ResourceDefinition) -> Value {
-        let written = self.gvk(object);
-        // A subresource that speaks a kind of its own has no other versions.
-        let kind = if written == self.kind.gvk { &shown.gvk } else { &written };
+    /// The request without `uid`, `object` and `oldObject`. `matched_kind` is the version that the recipient matched.
+    pub(crate) fn request(&self, object: Option<&Value>, matched_kind: &ResourceDefinition) -> Value {
+        let request_kind = self.gvk(object);
+        // A subresource with its own kind, such as Scale, is not converted.
+        let kind = if request_kind == self.kind.gvk { &matched_kind.gvk } else { &request_kind };
         let mut request = json!({
-            "kind": kind_of(kind),
-            "resource": resource_of(shown),
-            "requestKind": kind_of(&written),
-            "requestResource": resource_of(self.kind),
+            "kind": kind_json(kind),
+            "resource": resource_json(matched_kind),
+            "requestKind": kind_json(&request_kind),
+            "requestResource": resource_json(self.kind),
             "operation": self.operation.as_str(),
             "userInfo": self.user_info(),
             "dryRun": self.dry_run,
@@ -32,9 +32,9 @@ impl Review<'_> {
         request
     }
 
-    /// The namespace of the request. That of a Namespace is itself.
+    /// The namespace of the request. For a Namespace object, this is its name.
     pub(crate) fn namespace_name(&self) -> &str {
-        if self.is_of_namespace() {
+        if self.is_for_namespace() {
             return self.name;
         }
         self.namespace.and_then(|namespace| namespace["metadata"]["name"].as_str()).unwrap_or_default()
@@ -57,11 +57,11 @@ impl Review<'_> {
     }
 }
 
-fn kind_of(kind: &GroupVersionKind) -> Value {
+fn kind_json(kind: &GroupVersionKind) -> Value {
     json!({"group": kind.group, "version": kind.version, "kind": kind.kind})
 }
 
-fn resource_of(definition: &ResourceDefinition) -> Value {
+fn resource_json(definition: &ResourceDefinition) -> Value {
     let (kind, plural) = (&definition.gvk, &definition.names.plural);
     json!({"group": kind.group, "version": kind.version, "resource": plural})
 }

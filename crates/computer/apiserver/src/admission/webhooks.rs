@@ -1,24 +1,24 @@
-//! Webhooks of a cluster: those that change objects one after the other, and those that judge them at once.
+//! Admission webhooks. Mutating webhooks are called sequentially, and validating webhooks concurrently.
 
+mod annotations;
 mod configuration;
 mod exchange;
-mod notes;
 #[cfg(test)]
 mod tests;
 
-use super::{Configuration, Permissions, Reinvocation, Review};
-use crate::expressions::{Composed, Expression, Inputs, Scene};
-use crate::registry::{Kind, Registry};
+use super::{AdmissionController, Configuration, Permissions, Reinvocation, Review};
+use crate::expressions::{Activation, Expression, Inputs, PolicyVariables};
+use crate::storage::Kind;
+use annotations::WebhookAuditor;
 use apimachinery::definition::GroupResource;
 use apimachinery::patch::json_patch;
 use apimachinery::status::ApiError;
-use configuration::{Role, Webhook};
-use exchange::Verdict;
+use configuration::{Webhook, WebhookType};
+use exchange::WebhookResponse;
 use futures_util::{StreamExt as _, stream};
-use notes::Turn;
 use serde_json::Value;
 
-/// The webhooks of a cluster, in the order of their configurations' names.
+/// The webhooks of a cluster, sorted by the name of their configuration.
 #[derive(Debug, Default)]
 pub(crate) struct Webhooks {
     mutating: Vec<Webhook>,
@@ -26,78 +26,76 @@ pub(crate) struct Webhooks {
 }
 
 impl Webhooks {
-    /// Compiles those of a cluster; kept until its configuration changes.
-    ///
-    /// # Errors
-    /// When a selector is none, which was refused when it came.
+    /// Fails if a selector is invalid, which validation normally prevents.
     pub(crate) fn compile(configuration: &Configuration) -> Result<Self, ApiError> {
-        let all = |role: Role| -> Result<Vec<Webhook>, ApiError> {
-            let each = configuration.of(role.resource()).iter().map(|configuration| Webhook::all(role, configuration));
+        let all = |webhook_type: WebhookType| -> Result<Vec<Webhook>, ApiError> {
+            let each = configuration
+                .objects(webhook_type.resource())
+                .iter()
+                .map(|configuration| Webhook::all(webhook_type, configuration));
             Ok(each.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect())
         };
-        Ok(Self { mutating: all(Role::Mutating)?, validating: all(Role::Validating)? })
+        Ok(Self { mutating: all(WebhookType::Mutating)?, validating: all(WebhookType::Validating)? })
     }
 
-    /// Whether there are none.
     pub(crate) fn is_empty(&self) -> bool {
         self.mutating.is_empty() && self.validating.is_empty()
     }
 
-    /// Has webhooks change an object, each what the one before has made of it; null where a request has none.
-    /// Returns what to warn of.
+    /// Calls the mutating webhooks and applies their patches to `object`, which is null for a delete. Returns warnings.
     ///
     /// # Errors
-    /// When one refuses it, or fails and must not.
+    /// If a webhook denies the request, or fails with `failurePolicy: Fail`.
     pub(crate) async fn mutate(
         &self,
-        registry: &Registry,
+        controller: &AdmissionController,
         review: &Review<'_>,
         object: &mut Value,
-        again: &mut Reinvocation,
+        reinvocation: &mut Reinvocation,
     ) -> Result<Vec<String>, ApiError> {
         let mut warnings = Vec::new();
         for (index, webhook) in self.mutating.iter().enumerate() {
-            if !again.asks(&webhook.id) {
+            if !reinvocation.should_run(&webhook.id) {
                 continue;
             }
             let given = Some(&*object).filter(|object| !object.is_null());
-            let Some(shown) = webhook.wants(review, given) else { continue };
-            let turn = Turn { notes: review.notes, webhook, round: again.round(), index };
-            let question = Question { registry, review, webhook, shown, turn };
-            let Some(verdict) = question.ask(given).await? else { continue };
+            let Some(matched_kind) = webhook.matched_kind(review, given) else { continue };
+            let auditor =
+                WebhookAuditor { annotations: review.annotations, webhook, round: reinvocation.round(), index };
+            let call = WebhookCall { controller, review, webhook, matched_kind, auditor };
+            let Some(verdict) = call.call(given).await? else { continue };
             warnings.extend(verdict.warnings);
-            let (mut changed, patch) = (false, Some(&*verdict.patch).filter(|patch| !is_nothing(patch)));
+            let (mut changed, patch) = (false, Some(&*verdict.patch).filter(|patch| !is_empty_patch(patch)));
             if let Some(patch) = patch {
-                let patched = question.patch(given, patch).await?;
+                let patched = call.patch(given, patch).await?;
                 changed = patched != *object;
                 *object = patched;
             }
-            turn.change(changed, patch);
-            again.asked(&webhook.id, changed, webhook.again_if_needed);
+            auditor.record_mutation(changed, patch);
+            reinvocation.record_run(&webhook.id, changed, webhook.reinvoke_if_needed);
         }
         Ok(warnings)
     }
 
-    /// Has webhooks judge what is about to be done. Returns what to warn of.
+    /// Calls the validating webhooks. Returns warnings.
     ///
     /// # Errors
-    /// When one refuses it, or fails and must not.
+    /// If a webhook denies the request, or fails with `failurePolicy: Fail`.
     pub(crate) async fn validate(
         &self,
-        registry: &Registry,
+        controller: &AdmissionController,
         review: &Review<'_>,
         object: Option<&Value>,
     ) -> Result<Vec<String>, ApiError> {
-        let mut questions = Vec::new();
+        let mut calls = Vec::new();
         for (index, webhook) in self.validating.iter().enumerate() {
-            if let Some(shown) = webhook.wants(review, object) {
-                let turn = Turn { notes: review.notes, webhook, round: 0, index };
-                questions.push(Question { registry, review, webhook, shown, turn });
+            if let Some(matched_kind) = webhook.matched_kind(review, object) {
+                let auditor = WebhookAuditor { annotations: review.annotations, webhook, round: 0, index };
+                calls.push(WebhookCall { controller, review, webhook, matched_kind, auditor });
             }
         }
-        let answers: Vec<_> = questions.iter().map(|question| question.ask(object)).collect();
-        let verdicts: Vec<_> =
-            stream::iter(answers).buffered(registry.options().parallel_webhooks.max(1)).collect().await;
+        let responses: Vec<_> = calls.iter().map(|call| call.call(object)).collect();
+        let verdicts: Vec<_> = stream::iter(responses).buffered(controller.parallel_webhooks.max(1)).collect().await;
         let mut warnings = Vec::new();
         for verdict in verdicts {
             warnings.extend(verdict?.into_iter().flat_map(|verdict| verdict.warnings));
@@ -106,43 +104,44 @@ impl Webhooks {
     }
 }
 
-/// What one webhook is asked about one write.
-struct Question<'a> {
-    registry: &'a Registry,
+/// One call to an admission webhook.
+struct WebhookCall<'a> {
+    controller: &'a AdmissionController,
     review: &'a Review<'a>,
     webhook: &'a Webhook,
-    /// The version of the kind that the webhook wants to see.
-    shown: &'a Kind,
-    turn: Turn<'a>,
+    /// The version of the resource that the webhook matched.
+    matched_kind: &'a Kind,
+    auditor: WebhookAuditor<'a>,
 }
 
-impl Question<'_> {
-    /// Asks; `None` when the webhook's conditions do not hold, or there is no answer and that does not matter.
-    async fn ask(&self, object: Option<&Value>) -> Result<Option<Verdict>, ApiError> {
+impl WebhookCall<'_> {
+    /// Calls the webhook. Returns `None` if its match conditions are not met, or if it fails with `failurePolicy:
+    /// Ignore`.
+    async fn call(&self, object: Option<&Value>) -> Result<Option<WebhookResponse>, ApiError> {
         let Self { webhook, review, .. } = *self;
         let name = &webhook.name;
-        let request = review.request(object, self.shown);
-        let (object, old) = (self.show(object).await?, self.show(review.old).await?);
+        let request = review.request(object, self.matched_kind);
+        let (object, old) = (self.convert(object).await?, self.convert(review.old).await?);
         if !self.conditions_hold(&request, object.as_ref(), old.as_ref()).await? {
             return Ok(None);
         }
-        if review.dry_run && !webhook.knows_dry_run {
+        if review.dry_run && !webhook.supports_dry_run {
             return Err(ApiError::bad_request(format!("admission webhook {name:?} does not support dry run")));
         }
         match self.exchange(request, object, old).await {
             Ok(verdict) => {
-                self.turn.annotations(&verdict.annotations);
-                verdict.refusal.map_or(Ok(()), Err)?;
-                Ok(Some(Verdict { refusal: None, ..verdict }))
+                self.auditor.record_annotations(&verdict.annotations);
+                verdict.denial.map_or(Ok(()), Err)?;
+                Ok(Some(WebhookResponse { denial: None, ..verdict }))
             }
             Err(why) if webhook.ignores_failures => {
                 tracing::warn!(
                     cluster = review.record.name,
                     webhook = name,
                     why,
-                    "an admission webhook failed, which its policy ignores"
+                    "ignoring failed admission webhook because of its failurePolicy"
                 );
-                self.turn.failed_open();
+                self.auditor.record_failed_open();
                 Ok(None)
             }
             Err(why) => Err(ApiError::internal(format!("failed calling webhook {name:?}: {why}"))),
@@ -155,12 +154,16 @@ impl Question<'_> {
         object: Option<&Value>,
         old: Option<&Value>,
     ) -> Result<bool, ApiError> {
-        let Self { registry, review, webhook, .. } = *self;
+        let Self { controller, review, webhook, .. } = *self;
         if webhook.conditions.expressions().next().is_none() {
             return Ok(true);
         }
-        let asks = webhook.conditions.expressions().any(Expression::asks_for_permissions);
-        let permissions = if asks { Permissions::read(registry, review).await? } else { Permissions::none(review) };
+        let uses_authorizer = webhook.conditions.expressions().any(Expression::uses_authorizer);
+        let permissions = if uses_authorizer {
+            Permissions::read(&controller.reader, review).await?
+        } else {
+            Permissions::none(review)
+        };
         let inputs = Inputs {
             object: object.unwrap_or(&Value::Null),
             old: old.unwrap_or(&Value::Null),
@@ -169,7 +172,7 @@ impl Question<'_> {
             params: &Value::Null,
             authorizer: &permissions,
         };
-        match webhook.conditions.hold(&mut Scene::new(inputs, &Composed::default())) {
+        match webhook.conditions.matches(&mut Activation::new(inputs, &PolicyVariables::default())) {
             Err(_) if webhook.ignores_failures => Ok(false),
             Err(why) => {
                 let GroupResource { group, resource } = review.kind.resource();
@@ -179,56 +182,70 @@ impl Question<'_> {
         }
     }
 
-    async fn exchange(&self, request: Value, object: Option<Value>, old: Option<Value>) -> Result<Verdict, String> {
-        let Self { registry, review, webhook, .. } = *self;
+    async fn exchange(
+        &self,
+        request: Value,
+        object: Option<Value>,
+        old: Option<Value>,
+    ) -> Result<WebhookResponse, String> {
+        let Self { controller, review, webhook, .. } = *self;
         let version = webhook.version.ok_or("webhook does not accept known AdmissionReview versions (v1, v1beta1)")?;
         let uid = uuid::Uuid::new_v4().to_string();
-        let question = exchange::question(version, &uid, request, object, old);
-        let answer = webhook.client.call(registry, review.record, question, webhook.timeout).await;
-        let answer = answer.map_err(|why| format!("failed to call webhook: {why}"))?;
-        let verdict = exchange::verdict(&webhook.name, version, &uid, webhook.role == Role::Mutating, &answer);
+        let review_request = exchange::review_request(version, &uid, request, object, old);
+        let body = webhook
+            .client
+            .call(&controller.dialer, &controller.reader, review.record, review_request, webhook.timeout)
+            .await;
+        let body = body.map_err(|why| format!("failed to call webhook: {why}"))?;
+        let verdict = exchange::parse_response(
+            &webhook.name,
+            version,
+            &uid,
+            webhook.webhook_type == WebhookType::Mutating,
+            &body,
+        );
         verdict.map_err(|why| format!("received invalid webhook response: {why}"))
     }
 
-    /// Whether what is written is an object of the kind, and not something else that its path takes.
-    fn is_of_kind(&self, object: &Value) -> bool {
+    /// Whether `object` has the resource's own kind, rather than that of a subresource such as Scale.
+    fn has_resource_kind(&self, object: &Value) -> bool {
         self.review.gvk(Some(object)) == self.review.kind.gvk
     }
 
-    /// An object as the webhook wants to see it.
-    async fn show(&self, object: Option<&Value>) -> Result<Option<Value>, ApiError> {
-        let Self { registry, review, shown, .. } = *self;
+    /// Converts an object to the version that the webhook matched.
+    async fn convert(&self, object: Option<&Value>) -> Result<Option<Value>, ApiError> {
+        let Self { controller, review, matched_kind, .. } = *self;
         match object {
-            Some(object) if shown.gvk != review.kind.gvk && self.is_of_kind(object) => {
-                registry.in_version(review.record, review.kind, shown, object).await.map(Some)
+            Some(object) if matched_kind.gvk != review.kind.gvk && self.has_resource_kind(object) => {
+                controller.reader.convert_version(review.record, review.kind, matched_kind, object).await.map(Some)
             }
             object => Ok(object.cloned()),
         }
     }
 
-    /// An object with the webhook's patch.
+    /// Applies the webhook's patch, and converts the result back to the request's version.
     async fn patch(&self, object: Option<&Value>, patch: &[u8]) -> Result<Value, ApiError> {
-        let Self { registry, review, webhook, shown, .. } = *self;
+        let Self { controller, review, webhook, matched_kind, .. } = *self;
         let Some(before) = object.filter(|_| review.operation != super::Operation::Connect) else {
             return Err(ApiError::internal(format!(
                 "admission webhook {:?} attempted to modify the object, which is not supported for this operation",
                 webhook.name
             )));
         };
-        let shown_before = self.show(object).await?.unwrap_or_default();
-        let patched = json_patch(&shown_before, patch).map_err(|error| ApiError::internal(error.message))?;
-        if !self.is_of_kind(before) {
+        let converted = self.convert(object).await?.unwrap_or_default();
+        let patched = json_patch(&converted, patch).map_err(|error| ApiError::internal(error.message))?;
+        if !self.has_resource_kind(before) {
             return Ok(patched);
         }
-        let patched = shown.readmit(patched).map_err(ApiError::internal)?;
-        if shown.gvk == review.kind.gvk {
+        let patched = matched_kind.decode_mutated(patched).map_err(ApiError::internal)?;
+        if matched_kind.gvk == review.kind.gvk {
             return Ok(patched);
         }
-        registry.in_version(review.record, shown, review.kind, &patched).await
+        controller.reader.convert_version(review.record, matched_kind, review.kind, &patched).await
     }
 }
 
 /// Whether a patch has no operations.
-fn is_nothing(patch: &[u8]) -> bool {
+fn is_empty_patch(patch: &[u8]) -> bool {
     matches!(patch.trim_ascii(), b"" | b"[]" | b"null")
 }

@@ -1,6 +1,6 @@
-//! One request over a connection of its own, and its answer back, streaming or upgraded.
+//! Forwards one HTTP request over a dedicated connection, with support for streaming and protocol upgrades.
 
-use super::headers;
+use crate::http_util::headers;
 use apimachinery::status::ApiError;
 use bytes::Bytes;
 use controller_runtime::{Body, BoxError};
@@ -14,40 +14,39 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-/// Bytes copied at once.
-const PIECE: usize = 16 * 1024;
+const COPY_BUFFER_BYTES: usize = 16 * 1024;
 
-/// A backend that cannot be reached, in Kubernetes' words.
-pub(super) fn unreachable(why: impl std::fmt::Display) -> ApiError {
+/// The error for an unreachable backend. The message matches kube-apiserver.
+pub(crate) fn unreachable(why: impl std::fmt::Display) -> ApiError {
     ApiError::unavailable(format!("error trying to reach service: {why}"))
 }
 
-/// Sends a request and hands its answer on. If both ends agree on another protocol, they speak it until one
-/// ends it or nothing was said for as long as `idle`.
-pub(super) async fn forward(
+/// Sends a request and returns the response. After a protocol upgrade, copies data in both directions until the
+/// connection closes or has no traffic for `idle`.
+pub(crate) async fn forward(
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     mut request: Request<Body>,
     idle: Duration,
 ) -> Result<Response<Body>, ApiError> {
-    headers::end_to_end(request.headers_mut());
+    headers::remove_hop_by_hop(request.headers_mut());
     let client = headers::upgrade(request.headers()).map(|_| hyper::upgrade::on(&mut request));
     let failed = |error: hyper::Error| unreachable(runtime::error_chain(&error));
     let (mut sender, connection) = http1::handshake(TokioIo::new(connection)).await.map_err(failed)?;
-    // It ends with the answer, or with the interest in it.
+    // The task exits when the response is complete or dropped.
     runtime::spawn(connection.with_upgrades());
     let mut response = sender.send_request(request).await.map_err(failed)?;
-    headers::end_to_end(response.headers_mut());
+    headers::remove_hop_by_hop(response.headers_mut());
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let client = client.ok_or_else(|| unreachable("it switched protocols without being asked"))?;
+        let client = client.ok_or_else(|| unreachable("the backend switched protocols without an upgrade request"))?;
         let backend = hyper::upgrade::on(&mut response);
         runtime::spawn(async move {
             if let Err(error) = join(client, backend, idle).await {
-                tracing::debug!(error = runtime::error_chain(&*error), "an upgraded connection broke");
+                tracing::debug!(error = runtime::error_chain(&*error), "upgraded connection failed");
             }
         });
         return Ok(response.map(|_| Empty::<Bytes>::new().map_err(|never| match never {}).boxed_unsync()));
     }
-    // As a stream, the body has no size that would make others take it for one in memory.
+    // Hide the body's size, because the filters assume that a body of known size is already in memory.
     Ok(response.map(|body| StreamBody::new(BodyStream::new(body.map_err(BoxError::from))).boxed_unsync()))
 }
 
@@ -59,7 +58,7 @@ async fn join(client: OnUpgrade, backend: OnUpgrade, idle: Duration) -> Result<(
     let both = async {
         tokio::try_join!(copy(from_client, to_backend, &moved), copy(from_backend, to_client, &moved)).map(|_| ())
     };
-    let silence = async {
+    let idle_timeout = async {
         let mut before = 0;
         loop {
             tokio::time::sleep(idle).await;
@@ -72,12 +71,12 @@ async fn join(client: OnUpgrade, backend: OnUpgrade, idle: Duration) -> Result<(
     };
     tokio::select! {
         end = both => Ok(end?),
-        () = silence => Err("idle for too long".into()),
+        () = idle_timeout => Err("idle for too long".into()),
     }
 }
 
 async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, moved: &AtomicU64) -> io::Result<()> {
-    let mut buffer = vec![0; PIECE];
+    let mut buffer = vec![0; COPY_BUFFER_BYTES];
     loop {
         let read = from.read(&mut buffer).await?;
         if read == 0 {

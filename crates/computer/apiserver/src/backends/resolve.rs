@@ -1,10 +1,10 @@
-//! From a Service, its EndpointSlices, a Pod or a Node to addresses. Pure.
+//! Extracts addresses and ports from Services, EndpointSlices, Pods and Nodes.
 
 use apimachinery::status::ApiError;
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
 
-/// A port of a Service, as a caller says it.
+/// A Service port, by number or by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Port<'a> {
     Number(u16),
@@ -13,17 +13,16 @@ pub(crate) enum Port<'a> {
 }
 
 impl<'a> Port<'a> {
-    /// A number if it is one.
     pub(crate) fn parse(text: &'a str) -> Self {
         text.parse().map_or(Self::Name(text), Self::Number)
     }
 }
 
-/// A ready endpoint with the Pod that it says it is.
+/// A ready endpoint and the name of its target Pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Endpoint<'a> {
-    pub(super) address: SocketAddr,
-    pub(super) pod: &'a str,
+pub(crate) struct Endpoint<'a> {
+    pub(crate) address: SocketAddr,
+    pub(crate) pod: &'a str,
 }
 
 fn list<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
@@ -34,8 +33,8 @@ fn text<'a>(value: &'a Value, field: &str) -> &'a str {
     value[field].as_str().unwrap_or_default()
 }
 
-/// What a port is called in the Service's EndpointSlices.
-pub(super) fn port_name<'a>(service: &'a Value, name: &str, port: Port<'a>) -> Result<&'a str, ApiError> {
+/// The name that a Service port has in the Service's EndpointSlices.
+pub(crate) fn port_name<'a>(service: &'a Value, name: &str, port: Port<'a>) -> Result<&'a str, ApiError> {
     let number = match port {
         Port::Name(name) => return Ok(name),
         Port::Number(number) => number,
@@ -46,8 +45,8 @@ pub(super) fn port_name<'a>(service: &'a Value, name: &str, port: Port<'a>) -> R
     Ok(text(declared, "name"))
 }
 
-/// The ready Pods behind a port, by the Service's slices.
-pub(super) fn endpoints<'a>(slices: &'a [Value], port: &str) -> Vec<Endpoint<'a>> {
+/// The ready Pod endpoints for a named port.
+pub(crate) fn endpoints<'a>(slices: &'a [Value], port: &str) -> Vec<Endpoint<'a>> {
     let mut found = Vec::new();
     for slice in slices {
         let number =
@@ -55,7 +54,7 @@ pub(super) fn endpoints<'a>(slices: &'a [Value], port: &str) -> Vec<Endpoint<'a>
         let Some(number) = number else { continue };
         for endpoint in list(slice, "endpoints") {
             let target = &endpoint["targetRef"];
-            // Not to know is to be ready.
+            // An unset condition means ready.
             let ready = endpoint["conditions"]["ready"].as_bool() != Some(false);
             let address =
                 list(endpoint, "addresses").next().and_then(|address| address.as_str()?.parse::<IpAddr>().ok());
@@ -75,27 +74,27 @@ fn number(value: &Value, field: &str) -> Option<u16> {
 }
 
 /// The first port that a Pod's containers declare.
-pub(super) fn first_port(pod: &Value) -> Option<u16> {
+pub(crate) fn first_port(pod: &Value) -> Option<u16> {
     let mut containers = list(&pod["spec"], "containers");
     containers.find_map(|container| list(container, "ports").next()).and_then(|port| number(port, "containerPort"))
 }
 
 /// The addresses of a Pod.
-pub(super) fn addresses(pod: &Value) -> impl Iterator<Item = IpAddr> {
+pub(crate) fn addresses(pod: &Value) -> impl Iterator<Item = IpAddr> {
     let status = &pod["status"];
     let all = list(status, "podIPs").map(|known| &known["ip"]);
-    // `podIP` is the first of them, and alone in a status that was written without them.
+    // Fall back to `podIP` if the status has no `podIPs`.
     let first = status["podIPs"].is_null().then_some(&status["podIP"]);
     all.chain(first).filter_map(|address| address.as_str()?.parse().ok())
 }
 
 /// The node of a Pod.
-pub(super) fn node(pod: &Value) -> Option<&str> {
+pub(crate) fn node(pod: &Value) -> Option<&str> {
     pod["spec"]["nodeName"].as_str().filter(|node| !node.is_empty())
 }
 
-/// The address of a node within its cluster.
-pub(super) fn node_address(node: &Value) -> Option<IpAddr> {
+/// The `InternalIP` of a node.
+pub(crate) fn node_address(node: &Value) -> Option<IpAddr> {
     list(&node["status"], "addresses").find(|address| text(address, "type") == "InternalIP")?["address"]
         .as_str()?
         .parse()

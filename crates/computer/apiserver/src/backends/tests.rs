@@ -1,24 +1,24 @@
-//! From what is stored to addresses.
+//! Tests address resolution for Services, Pods and Nodes.
 
 use super::is_unicast;
 use super::resolve::{Port, addresses, endpoints, first_port, node, node_address, port_name};
 use serde_json::{Value, json};
 
 #[test]
-fn ports_of_services_have_names_in_their_slices() {
+fn service_ports_resolve_to_endpoint_slice_port_names() {
     let service = json!({"spec": {"ports": [{"port": 80}, {"port": 443, "name": "https"}]}});
-    for (asked, expected) in
+    for (requested, expected) in
         [("80", Ok("")), ("443", Ok("https")), ("https", Ok("https")), ("", Ok("")), ("81", Err(()))]
     {
-        let found = port_name(&service, "s", Port::parse(asked));
-        assert_eq!(found.as_deref().map_err(|_| ()), expected, "{asked}");
+        let found = port_name(&service, "s", Port::parse(requested));
+        assert_eq!(found.as_deref().map_err(|_| ()), expected, "{requested}");
     }
     let error = port_name(&service, "s", Port::Number(81)).unwrap_err();
     assert_eq!((error.code, error.message.as_str()), (503, "no service port 81 found for service \"s\""));
 }
 
 #[test]
-fn only_ready_pods_are_called() {
+fn only_ready_pods_are_endpoints() {
     let endpoint = |address: &str, pod: &str, ready: Value| json!({"addresses": [address], "conditions": {"ready": ready}, "targetRef": {"kind": "Pod", "name": pod}});
     let slices = [
         json!({
@@ -43,7 +43,7 @@ fn only_ready_pods_are_called() {
 }
 
 #[test]
-fn pods_and_nodes_say_where_they_are() {
+fn reads_pod_and_node_addresses() {
     let pod = json!({
         "spec": {"nodeName": "n", "containers": [{"name": "a"}, {"name": "b", "ports": [{"containerPort": 8080}]}]},
         "status": {"podIP": "10.1.0.1", "podIPs": [{"ip": "10.1.0.1"}, {"ip": "fd00::1"}]},
@@ -60,7 +60,7 @@ fn pods_and_nodes_say_where_they_are() {
 }
 
 #[test]
-fn some_addresses_are_nobodys() {
+fn only_routable_unicast_addresses_are_allowed() {
     for (address, expected) in [
         ("10.1.0.1", true),
         ("fd00::1", true),

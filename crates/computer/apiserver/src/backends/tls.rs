@@ -1,6 +1,6 @@
-//! TLS to what runs in a cluster: whom to believe, and who we are.
+//! The TLS client for backends: server verification and client certificates.
 
-use crate::streams::Connection;
+use super::tunnel::Connection;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
@@ -11,84 +11,84 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_rustls::client::TlsStream;
 
-/// Whose certificates are accepted.
+/// How a server certificate is verified.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Trust<'a> {
-    /// Anybody's: what a proxy calls is named by its address only.
-    Anybody,
-    /// Those signed by, or the same as, one of these (PEM).
+    /// Skips verification. Used for proxy targets, which have only an IP address, and for `insecureSkipTLSVerify`.
+    SkipVerification,
+    /// Accepts a certificate that is in this PEM bundle or is signed by one that is.
     Bundle(&'a [u8]),
 }
 
 /// A certificate chain and its key.
 pub(crate) type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-/// Why there is no TLS.
+/// A failure to establish a TLS connection.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TlsError {
     #[error("the certificate bundle holds no certificate")]
     Bundle,
     #[error("tls: {0}")]
-    Refused(#[from] Error),
+    Tls(#[from] Error),
     #[error("tls: {0}")]
-    Broken(#[from] std::io::Error),
+    Io(#[from] std::io::Error),
     #[error("net/http: TLS handshake timeout")]
     Timeout,
 }
 
-/// Makes a connection safe. `name` is what the certificate must be for.
+/// Performs the TLS handshake. `name` is the expected server name.
 pub(crate) async fn secure(
     connection: Connection,
     name: ServerName<'static>,
     trust: Trust<'_>,
     identity: Option<Identity>,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<TlsStream<Connection>, TlsError> {
     let config = config(trust, identity)?;
     let handshake = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, connection);
-    Ok(tokio::time::timeout(limit, handshake).await.map_err(|_| TlsError::Timeout)??)
+    Ok(tokio::time::timeout(timeout, handshake).await.map_err(|_| TlsError::Timeout)??)
 }
 
 fn config(trust: Trust<'_>, identity: Option<Identity>) -> Result<ClientConfig, TlsError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let known = match trust {
-        Trust::Anybody => None,
-        Trust::Bundle(pem) => Some(Known::read(pem, &provider)?),
+    let ca_bundle = match trust {
+        Trust::SkipVerification => None,
+        Trust::Bundle(pem) => Some(CaBundle::read(pem, &provider)?),
     };
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Verifier { provider, known }));
+        .with_custom_certificate_verifier(Arc::new(Verifier { provider, ca_bundle }));
     Ok(match identity {
         Some((chain, key)) => builder.with_client_auth_cert(chain, key)?,
         None => builder.with_no_client_auth(),
     })
 }
 
-/// Certificates that are believed, and what their authorities have signed.
+/// The certificates of a CA bundle, and a chain verifier that uses them as roots.
 #[derive(Debug)]
-pub(crate) struct Known {
+pub(crate) struct CaBundle {
     pub(crate) certificates: Vec<CertificateDer<'static>>,
-    pub(crate) signed: Arc<WebPkiServerVerifier>,
+    pub(crate) chain_verifier: Arc<WebPkiServerVerifier>,
 }
 
-impl Known {
+impl CaBundle {
     fn read(pem: &[u8], provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
         let certificates: Vec<CertificateDer<'static>> =
             CertificateDer::pem_slice_iter(pem).filter_map(Result::ok).collect();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates.iter().cloned());
-        let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
-        Ok(Self { certificates, signed: signed.build().map_err(|_| TlsError::Bundle)? })
+        let chain_verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
+        Ok(Self { certificates, chain_verifier: chain_verifier.build().map_err(|_| TlsError::Bundle)? })
     }
 }
 
-/// Judges the certificates of servers that a cluster names: those of proxies, aggregated APIs and webhooks.
+/// Verifies the certificates of proxy targets, aggregated API servers and webhooks.
 #[derive(Debug)]
 pub(crate) struct Verifier {
     pub(crate) provider: Arc<CryptoProvider>,
-    /// Without it, anybody is believed.
-    pub(crate) known: Option<Known>,
+    /// `None` accepts any certificate.
+    pub(crate) ca_bundle: Option<CaBundle>,
 }
 
 impl ServerCertVerifier for Verifier {
@@ -100,14 +100,14 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(known) = &self.known else { return Ok(ServerCertVerified::assertion()) };
-        if known.certificates.contains(end_entity) {
-            // A self-signed certificate that is its own bundle, which a path to an authority is not for.
+        let Some(ca_bundle) = &self.ca_bundle else { return Ok(ServerCertVerified::assertion()) };
+        if ca_bundle.certificates.contains(end_entity) {
+            // The bundle contains the server certificate itself, so there is no chain to verify.
             let parsed = rustls::server::ParsedCertificate::try_from(end_entity)?;
             rustls::client::verify_server_name(&parsed, server_name)?;
-            return in_time(end_entity, now).map(|()| ServerCertVerified::assertion());
+            return check_validity(end_entity, now).map(|()| ServerCertVerified::assertion());
         }
-        known.signed.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+        ca_bundle.chain_verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
     }
 
     fn verify_tls12_signature(
@@ -135,7 +135,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-fn in_time(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
+fn check_validity(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
     use rustls::CertificateError::{BadEncoding, Expired, NotValidYet};
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|_| BadEncoding)?;
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);

@@ -1,13 +1,13 @@
-//! Match conditions: whether a webhook or a policy is about a write after all.
+//! The `matchConditions` of admission webhooks and policies.
 
-use super::compiler::{Compiler, Expression, Failure, Purpose, Scene};
+use super::compiler::{Activation, Compiler, Expression, Failure, Purpose};
 use cel::{Budget, Type};
 use serde_json::Value;
 
-/// What the conditions of one webhook or policy may cost together.
-const BUDGET: u64 = 2_500_000;
+/// The cost budget that all conditions of one webhook or policy share.
+const COST_BUDGET: u64 = 2_500_000;
 
-/// The `matchConditions` of a webhook or a policy.
+/// Compiled match conditions.
 #[derive(Debug, Default)]
 pub(crate) struct Conditions(Vec<Expression>);
 
@@ -24,15 +24,15 @@ impl Conditions {
         self.0.iter()
     }
 
-    /// Whether a write meets all of them. One that it does not meet decides, whatever became of the others.
+    /// Whether all conditions are true. A false condition takes precedence over errors in the others.
     ///
     /// # Errors
-    /// What went wrong, in the words of a Kubernetes API server.
-    pub(crate) fn hold(&self, scene: &mut Scene<'_, '_>) -> Result<bool, String> {
-        let mut budget = Budget::new(BUDGET);
+    /// The evaluation errors, formatted as in kube-apiserver.
+    pub(crate) fn matches(&self, activation: &mut Activation<'_, '_>) -> Result<bool, String> {
+        let mut budget = Budget::new(COST_BUDGET);
         let mut errors: Vec<String> = Vec::new();
         for condition in &self.0 {
-            match scene.evaluate(condition, &mut budget) {
+            match activation.evaluate(condition, &mut budget) {
                 Ok(value) if value.as_bool() == Some(false) => return Ok(false),
                 Ok(_) => {}
                 Err(Failure::Budget) => return Err(Failure::Budget.to_string()),

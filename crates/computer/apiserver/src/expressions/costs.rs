@@ -1,59 +1,58 @@
-//! What the rules of a schema may cost when a definition brings them. Pure.
+//! Limits on the estimated cost of a CRD's validation rules.
 //!
-//! Source: the limits that the Kubernetes documentation of CustomResourceDefinitions names under "Validation rules", in
-//! upstream's words.
+//! The limits and messages match Kubernetes; see "Validation rules" in its CustomResourceDefinition documentation.
 
-/// What one expression may be estimated to cost, for all values of an object that it looks at.
-const MAX_OF_ONE: u64 = 10_000_000;
-/// What all expressions of a schema may be estimated to cost together.
-const MAX_OF_ALL: u64 = 100_000_000;
-/// Expressions that are named when all together cost too much.
-const MAX_NAMED: usize = 4;
-/// One that costs less is no reason for that.
-const LEAST_NAMED: u64 = MAX_OF_ALL / 100;
+/// Maximum estimated cost of one expression, summed over all values to which it applies.
+const MAX_RULE_COST: u64 = 10_000_000;
+/// Maximum estimated cost of all expressions in a schema.
+const MAX_SCHEMA_COST: u64 = 100_000_000;
+/// Maximum number of expressions that are reported when the schema exceeds its limit.
+const MAX_REPORTED: usize = 4;
+/// Cheaper expressions are not reported as contributors.
+const MIN_REPORTED_COST: u64 = MAX_SCHEMA_COST / 100;
 
-/// What the expressions of a schema are estimated to cost.
+/// Accumulates the estimated costs of a schema's expressions.
 #[derive(Debug, Default)]
 pub(super) struct Costs {
     total: u64,
-    /// What cost most, and where it is written.
-    dearest: Vec<(u64, String)>,
+    /// The cost and path of the most expensive expressions.
+    most_expensive: Vec<(u64, String)>,
 }
 
 impl Costs {
-    /// Adds an expression; returns why it costs too much, if it does.
-    pub(super) fn add(&mut self, what: &str, path: &str, cost: u64) -> Option<String> {
+    /// Adds an expression. Returns an error message if it exceeds the per-rule limit.
+    pub(super) fn add(&mut self, subject: &str, path: &str, cost: u64) -> Option<String> {
         self.total = self.total.saturating_add(cost);
-        if cost >= LEAST_NAMED {
-            self.dearest.push((cost, path.to_owned()));
-            self.dearest.sort_by_key(|(cost, _)| std::cmp::Reverse(*cost));
-            self.dearest.truncate(MAX_NAMED);
+        if cost >= MIN_REPORTED_COST {
+            self.most_expensive.push((cost, path.to_owned()));
+            self.most_expensive.sort_by_key(|(cost, _)| std::cmp::Reverse(*cost));
+            self.most_expensive.truncate(MAX_REPORTED);
         }
-        (cost > MAX_OF_ONE).then(|| exceeds(&format!("estimated {what} cost"), cost, MAX_OF_ONE))
+        (cost > MAX_RULE_COST).then(|| exceeds(&format!("estimated {subject} cost"), cost, MAX_RULE_COST))
     }
 
-    /// What is wrong with all of them together: where, below the schema, and why.
-    pub(super) fn too_much(self) -> Vec<(String, String)> {
-        if self.total <= MAX_OF_ALL {
+    /// Returns `(path, message)` pairs if the total exceeds the limit. An empty path means the whole schema.
+    pub(super) fn total_errors(self) -> Vec<(String, String)> {
+        if self.total <= MAX_SCHEMA_COST {
             return Vec::new();
         }
         let share = "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
         let total = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
-        let named = self.dearest.into_iter().map(|(_, path)| (path, share.to_owned()));
-        named.chain([(String::new(), exceeds(total, self.total, MAX_OF_ALL))]).collect()
+        let named = self.most_expensive.into_iter().map(|(_, path)| (path, share.to_owned()));
+        named.chain([(String::new(), exceeds(total, self.total, MAX_SCHEMA_COST))]).collect()
     }
 }
 
-fn exceeds(what: &str, cost: u64, most: u64) -> String {
-    // How much it is exactly matters only when it is close.
-    let factor = cost as f64 / most as f64;
+fn exceeds(subject: &str, cost: u64, max: u64) -> String {
+    // Show more digits when the cost is close to the limit.
+    let factor = cost as f64 / max as f64;
     let factor = match factor {
         _ if factor > 100.0 => "more than 100x".to_owned(),
         _ if factor < 1.5 => format!("{factor:.6}x"),
         _ => format!("{factor:.1}x"),
     };
     format!(
-        "{what} exceeds budget by factor of {factor} (try simplifying the rule, or adding maxItems, maxProperties, and \
+        "{subject} exceeds budget by factor of {factor} (try simplifying the rule, or adding maxItems, maxProperties, and \
          maxLength where arrays, maps, and strings are declared)"
     )
 }

@@ -1,15 +1,15 @@
-//! What the expressions of admission read of one write.
+//! The values of the CEL variables for one admission request.
 
 use super::request;
 use cel::{Authorizer, Budget, Check, Error, Type, Value as Cel, Variables};
 use serde_json::Value;
 
-/// A write and what is around it; null stands for what there is not.
+/// The inputs of admission expressions. Absent values are null.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Inputs<'v> {
-    /// What is to be stored.
+    /// The new object.
     pub(crate) object: &'v Value,
-    /// What is stored.
+    /// The stored object.
     pub(crate) old: &'v Value,
     /// The AdmissionRequest, without the objects.
     pub(crate) request: &'v Value,
@@ -17,7 +17,7 @@ pub(crate) struct Inputs<'v> {
     pub(crate) namespace: &'v Value,
     /// The parameters of a policy.
     pub(crate) params: &'v Value,
-    /// Whom to ask what somebody may do.
+    /// Answers the checks of the `authorizer` variable.
     pub(crate) authorizer: &'v dyn Authorizer,
 }
 
@@ -37,7 +37,7 @@ impl<'v> Variables<'v> for Inputs<'v> {
 }
 
 impl Inputs<'_> {
-    /// The write itself as a question, but for the verb.
+    /// An authorization check for the request's resource, with the verb left empty.
     fn check(&self) -> Check {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let (request, resource) = (self.request, &self.request["requestResource"]);

@@ -1,18 +1,18 @@
-//! What expressions of admission may read: the write, its Namespace, parameters and permissions.
+//! The CEL type declarations for admission expressions.
 //!
-//! Source: the variables that the Kubernetes documentation of ValidatingAdmissionPolicy names.
+//! The variables are those in the Kubernetes documentation of ValidatingAdmissionPolicy.
 
 use cel::{Environment, Fields, Type};
 use std::sync::{Arc, LazyLock};
 
-/// Fields that are always the same.
+/// An object type with a fixed set of fields.
 #[derive(Debug)]
-struct Table {
+struct StructType {
     name: &'static str,
     fields: Vec<(&'static str, Type)>,
 }
 
-impl Fields for Table {
+impl Fields for StructType {
     fn name(&self) -> &str {
         self.name
     }
@@ -22,18 +22,18 @@ impl Fields for Table {
     }
 }
 
-fn table<const N: usize>(name: &'static str, fields: [(&'static str, Type); N]) -> Type {
-    Type::object(Arc::new(Table { name, fields: fields.into() }))
+fn struct_type<const N: usize>(name: &'static str, fields: [(&'static str, Type); N]) -> Type {
+    Type::object(Arc::new(StructType { name, fields: fields.into() }))
 }
 
-fn texts<const N: usize>(name: &'static str, fields: [&'static str; N]) -> Type {
-    table(name, fields.map(|field| (field, Type::STRING)))
+fn string_struct<const N: usize>(name: &'static str, fields: [&'static str; N]) -> Type {
+    struct_type(name, fields.map(|field| (field, Type::STRING)))
 }
 
-/// Part of an AdmissionRequest: the objects are variables of their own.
+/// The type of `request`: an AdmissionRequest without the objects, which are separate variables.
 pub(super) static REQUEST: LazyLock<Type> = LazyLock::new(|| {
-    let kind = texts("kubernetes.GroupVersionKind", ["group", "version", "kind"]);
-    let resource = texts("kubernetes.GroupVersionResource", ["group", "version", "resource"]);
+    let kind = string_struct("kubernetes.GroupVersionKind", ["group", "version", "kind"]);
+    let resource = string_struct("kubernetes.GroupVersionResource", ["group", "version", "resource"]);
     let user = [
         ("username", Type::STRING),
         ("uid", Type::STRING),
@@ -50,14 +50,14 @@ pub(super) static REQUEST: LazyLock<Type> = LazyLock::new(|| {
         ("name", Type::STRING),
         ("namespace", Type::STRING),
         ("operation", Type::STRING),
-        ("userInfo", table("kubernetes.UserInfo", user)),
+        ("userInfo", struct_type("kubernetes.UserInfo", user)),
         ("dryRun", Type::BOOL),
         ("options", Type::DYN),
     ];
-    table("kubernetes.AdmissionRequest", fields)
+    struct_type("kubernetes.AdmissionRequest", fields)
 });
 
-/// A Namespace, without what is no business of policies.
+/// The type of `namespaceObject`: the subset of a Namespace that policies can read.
 pub(super) static NAMESPACE: LazyLock<Type> = LazyLock::new(|| {
     let metadata = [
         ("name", Type::STRING),
@@ -79,35 +79,35 @@ pub(super) static NAMESPACE: LazyLock<Type> = LazyLock::new(|| {
         ("message", Type::STRING),
         ("reason", Type::STRING),
     ];
-    let condition = table("kubernetes.NamespaceCondition", condition);
+    let condition = struct_type("kubernetes.NamespaceCondition", condition);
     let fields = [
-        ("metadata", table("kubernetes.NamespaceMetadata", metadata)),
-        ("spec", table("kubernetes.NamespaceSpec", [("finalizers", Type::list(Type::STRING))])),
+        ("metadata", struct_type("kubernetes.NamespaceMetadata", metadata)),
+        ("spec", struct_type("kubernetes.NamespaceSpec", [("finalizers", Type::list(Type::STRING))])),
         (
             "status",
-            table("kubernetes.NamespaceStatus", [("conditions", Type::list(condition)), ("phase", Type::STRING)]),
+            struct_type("kubernetes.NamespaceStatus", [("conditions", Type::list(condition)), ("phase", Type::STRING)]),
         ),
     ];
-    table("kubernetes.Namespace", fields)
+    struct_type("kubernetes.Namespace", fields)
 });
 
-/// What `variables` is besides the variables.
-pub(super) static NO_VARIABLES: LazyLock<Type> = LazyLock::new(|| table("kubernetes.variables", []));
+/// The type of `variables` itself. Each variable is declared separately under its qualified name.
+pub(super) static NO_VARIABLES: LazyLock<Type> = LazyLock::new(|| struct_type("kubernetes.variables", []));
 
-/// A step of a JSON patch.
+/// A JSON Patch operation.
 static PATCH: LazyLock<Type> = LazyLock::new(|| {
     let fields = [("op", Type::STRING), ("path", Type::STRING), ("from", Type::STRING), ("value", Type::DYN)];
-    table("JSONPatch", fields)
+    struct_type("JSONPatch", fields)
 });
 
-/// Which variables and types there are besides those that are always there.
+/// The declarations that differ between admission environments.
 #[derive(Clone, Debug)]
 pub(crate) struct Scope {
     /// The type of `object` and `oldObject`.
     pub(crate) object: Type,
     /// The type of `params`, if there are any.
     pub(crate) params: Option<Type>,
-    /// Whether the cluster's authorization can be asked.
+    /// Whether `authorizer` is available.
     pub(crate) authorizer: bool,
 }
 
@@ -118,7 +118,7 @@ impl Default for Scope {
 }
 
 impl Scope {
-    /// Where expressions of admission are compiled.
+    /// Builds the CEL environment.
     pub(super) fn environment(&self) -> Environment {
         let mut environment = Environment::new()
             .variable("object", self.object.clone())
@@ -137,13 +137,13 @@ impl Scope {
     }
 }
 
-/// What an expression of an apply configuration gives.
+/// The result type of an `applyConfiguration` expression.
 pub(crate) static CONFIGURATION: LazyLock<Type> = LazyLock::new(|| Type::open_object("Object"));
 
-/// What an expression of a JSON patch gives.
+/// The result type of a `jsonPatch` expression.
 pub(crate) static PATCHES: LazyLock<Type> = LazyLock::new(|| Type::list(PATCH.clone()));
 
-/// The types that patches are made of.
+/// Adds the types that mutations construct.
 pub(super) fn with_patches(environment: Environment) -> Environment {
     environment.object("Object", CONFIGURATION.clone()).object("JSONPatch", PATCH.clone())
 }

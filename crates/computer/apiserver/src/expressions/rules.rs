@@ -1,32 +1,32 @@
-//! The rules of a schema (`x-kubernetes-validations`): compiled once for a kind, evaluated on every write.
+//! CRD validation rules (`x-kubernetes-validations`). They are compiled once per kind and evaluated on every write.
 
 use super::costs::Costs;
-use super::types::{most_values, type_at, type_of};
-use super::wording;
+use super::rule_fields;
+use super::types::{max_cardinality, type_at, type_of};
 use apimachinery::schema::{ListType, Rule, Schema};
 use apimachinery::status::{FieldError, FieldErrorKind};
 use cel::{Budget, Environment, Error, Program, Type, Value as Cel, Variables};
 use serde_json::Value;
 use std::sync::Arc;
 
-/// What all rules of an object may cost together, as upstream.
-const BUDGET: u64 = 10_000_000;
-/// What is said when they cost more; the others are not evaluated then.
-const TOO_DEAR: &str = "validation failed due to running out of cost budget, no further validation rules will be run";
-/// The longest message that an expression makes, bytes.
-const MAX_MESSAGE: usize = 5 << 10;
+/// The runtime cost budget for all rules on one object, as in kube-apiserver.
+const COST_BUDGET: u64 = 10_000_000;
+const BUDGET_EXCEEDED: &str =
+    "validation failed due to running out of cost budget, no further validation rules will be run";
+/// Maximum length of the result of a `messageExpression`.
+const MAX_MESSAGE_BYTES: usize = 5 << 10;
 
-/// The rules of a node and of what is below it; a node without either is left out.
+/// The compiled rules of a schema node and its descendants. Subtrees without rules are omitted.
 #[derive(Debug, Default)]
 pub(crate) struct SchemaRules {
     rules: Vec<Compiled>,
     type_: Option<Type>,
-    /// What the schema calls the type, which violations show instead of the value.
+    /// The OpenAPI type. Errors show it instead of the value.
     type_name: String,
     fields: Vec<(String, SchemaRules)>,
     values: Option<Box<SchemaRules>>,
     items: Option<Box<SchemaRules>>,
-    /// The schema of a list, which says what its items were.
+    /// The schema of a list node, used to correlate new items with old ones.
     list: Option<Arc<Schema>>,
 }
 
@@ -37,124 +37,131 @@ struct Compiled {
     message: Option<Program>,
 }
 
-/// What a value was.
+/// The previous value of a node during an update.
 #[derive(Clone, Copy)]
-struct Past<'a> {
+struct OldValue<'a> {
     old: Option<&'a Value>,
-    /// Whether rules are told: an item that only its place tells apart may be another one.
-    is_told: bool,
+    /// Whether rules can read it as `oldSelf`. False inside lists without keys, where items cannot be correlated.
+    is_correlated: bool,
 }
 
-/// What is found out about the rules of a schema while they are compiled.
+/// The errors and estimated costs collected while a schema is compiled.
 #[derive(Default)]
-struct Findings {
-    mistakes: Vec<FieldError>,
+struct Diagnostics {
+    errors: Vec<FieldError>,
     costs: Costs,
 }
 
-/// A node of a schema.
-struct Place {
-    /// What tells its type apart.
+/// The position of a node in a schema.
+struct SchemaLocation {
+    /// The unique name of its CEL type.
     name: String,
-    /// What users are told.
+    /// The field path for error messages.
     path: String,
     is_root: bool,
-    /// The most values of it that an object has, where every list and map around it says how large it can be.
-    times: Option<u64>,
-    /// The list around it, if there is one whose items are not known by their keys: nobody can tell what they were.
+    /// Maximum number of values that one object can have at this node. `None` if an enclosing list or map is unbounded.
+    cardinality: Option<u64>,
+    /// The path of the outermost enclosing list without keys, if any. `oldSelf` is not allowed inside it.
     list: Option<String>,
 }
 
-impl Place {
+impl SchemaLocation {
     fn root(path: String) -> Self {
-        Self { name: "object".into(), path, is_root: true, times: Some(1), list: None }
+        Self { name: "object".into(), path, is_root: true, cardinality: Some(1), list: None }
     }
 
-    /// A node below, of which each value of this one has at most so many.
-    fn below(&self, name: &str, path: &str, most: Option<u64>) -> Self {
+    /// A child node that occurs at most `max` times per value of this node.
+    fn child(&self, name: &str, path: &str, max: Option<u64>) -> Self {
         Self {
             name: format!("{}.{name}", self.name),
             path: format!("{}.{path}", self.path),
             is_root: false,
-            times: self.times.zip(most).map(|(times, most)| times.saturating_mul(most)),
+            cardinality: self.cardinality.zip(max).map(|(cardinality, max)| cardinality.saturating_mul(max)),
             list: self.list.clone(),
         }
     }
 }
 
 impl SchemaRules {
-    /// Compiles the rules of a schema. One that cannot be compiled is left out: its definition was refused
-    /// when it came, or is older than the check.
-    pub(crate) fn of(schema: &Arc<Schema>) -> Self {
-        Self::compile(schema, &Place::root(String::new()), &mut Findings::default()).unwrap_or_default()
+    /// Compiles the rules of a schema, skipping invalid ones. Those occur only in CRDs stored before they were
+    /// validated.
+    pub(crate) fn new(schema: &Arc<Schema>) -> Self {
+        Self::compile(schema, &SchemaLocation::root(String::new()), &mut Diagnostics::default()).unwrap_or_default()
     }
 
-    fn compile(schema: &Arc<Schema>, place: &Place, found: &mut Findings) -> Option<Self> {
+    fn compile(schema: &Arc<Schema>, location: &SchemaLocation, found: &mut Diagnostics) -> Option<Self> {
         let mut node = Self::default();
         let constraints = schema.constraints.as_deref();
         let rules = constraints.map(|constraints| constraints.rules.as_slice()).unwrap_or_default();
         if !rules.is_empty() {
-            let type_ = if place.is_root { type_of(schema) } else { type_at(schema, &place.name, false) };
-            let times = place.times.unwrap_or_else(|| most_values(schema));
+            let type_ = if location.is_root { type_of(schema) } else { type_at(schema, &location.name, false) };
+            let cardinality = location.cardinality.unwrap_or_else(|| max_cardinality(schema));
             for (index, rule) in rules.iter().enumerate() {
-                let at = format!("{}.x-kubernetes-validations[{index}]", place.path);
-                found.mistakes.extend(wording::check(rule, schema, &at));
-                node.rules.extend(compile(rule, &type_, times, (&at, place.list.as_deref()), found));
+                let at = format!("{}.x-kubernetes-validations[{index}]", location.path);
+                found.errors.extend(rule_fields::check(rule, schema, &at));
+                node.rules.extend(compile(rule, &type_, cardinality, (&at, location.list.as_deref()), found));
             }
             node.type_ = Some(type_);
             node.type_name.clone_from(&schema.type_);
         }
-        for (field, below) in &schema.properties {
-            let place = place.below(field, &format!("properties[{field}]"), Some(1));
-            node.fields.extend(Self::compile(below, &place, found).map(|below| (field.clone(), below)));
+        for (field, child) in &schema.properties {
+            let location = location.child(field, &format!("properties[{field}]"), Some(1));
+            node.fields.extend(Self::compile(child, &location, found).map(|child| (field.clone(), child)));
         }
         if let Some(values) = &schema.additional_properties {
-            let most = constraints.and_then(|constraints| constraints.max_properties);
-            let place = place.below("@values", "additionalProperties", most);
-            node.values = Self::compile(values, &place, found).map(Box::new);
+            let max = constraints.and_then(|constraints| constraints.max_properties);
+            let location = location.child("@values", "additionalProperties", max);
+            node.values = Self::compile(values, &location, found).map(Box::new);
         }
         if let Some(items) = &schema.items {
-            let most = constraints.and_then(|constraints| constraints.max_items);
-            let mut below = place.below("@items", "items", most);
+            let max = constraints.and_then(|constraints| constraints.max_items);
+            let mut child = location.child("@items", "items", max);
             if schema.list_type != Some(ListType::Map) {
-                below.list.get_or_insert_with(|| place.path.clone());
+                child.list.get_or_insert_with(|| location.path.clone());
             }
-            node.items = Self::compile(items, &below, found).map(Box::new);
+            node.items = Self::compile(items, &child, found).map(Box::new);
             node.list = Some(Arc::clone(schema));
         }
         let empty = node.rules.is_empty() && node.fields.is_empty() && node.values.is_none() && node.items.is_none();
         (!empty).then_some(node)
     }
 
-    /// Every violation by an object that is valid otherwise.
+    /// Evaluates the rules on an object that has passed schema validation.
     pub(crate) fn check(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        self.check_node(new, Past { old, is_told: true }, "", &mut Budget::new(BUDGET), &mut errors);
+        self.check_node(new, OldValue { old, is_correlated: true }, "", &mut Budget::new(COST_BUDGET), &mut errors);
         errors
     }
 
-    fn check_node(&self, new: &Value, past: Past<'_>, path: &str, budget: &mut Budget, errors: &mut Vec<FieldError>) {
+    fn check_node(
+        &self,
+        new: &Value,
+        previous: OldValue<'_>,
+        path: &str,
+        budget: &mut Budget,
+        errors: &mut Vec<FieldError>,
+    ) {
         if new.is_null() {
-            // Whether it may be null is for a rule around it to say.
+            // Rules do not run on null. A rule on the parent can forbid it.
             return;
         }
         if let Some(type_) = &self.type_ {
             let value = match Cel::from_json(new, type_) {
                 Ok(value) => value,
-                // It was of another type when it was written.
-                Err(_) if past.old == Some(new) => return,
+                // The value is unchanged and was stored under an earlier schema with another type.
+                Err(_) if previous.old == Some(new) => return,
                 Err(error) => return errors.push(violation(path, &self.type_name, error.to_string())),
             };
-            let old = past.old.filter(|old| past.is_told && !old.is_null());
+            let old = previous.old.filter(|old| previous.is_correlated && !old.is_null());
             let before = old.and_then(|old| Cel::from_json(old, type_).ok());
             for compiled in &self.rules {
-                if errors.last().is_some_and(|last| last.detail == TOO_DEAR) {
+                if errors.last().is_some_and(|last| last.detail == BUDGET_EXCEEDED) {
                     return;
                 }
-                let looks_back = compiled.program.reads("oldSelf");
-                // What did not change was fine, or is not this write's fault.
-                if (looks_back && old.is_none() && !compiled.rule.optional_old_self)
-                    || (!looks_back && past.old == Some(new))
+                let is_transition_rule = compiled.program.reads("oldSelf");
+                // Skip transition rules without an old value, and other rules on unchanged values (ratcheting).
+                if (is_transition_rule && old.is_none() && !compiled.rule.optional_old_self)
+                    || (!is_transition_rule && previous.old == Some(new))
                 {
                     continue;
                 }
@@ -165,23 +172,23 @@ impl SchemaRules {
             Value::Object(fields) => {
                 for (name, rules) in &self.fields {
                     if let Some(value) = fields.get(name) {
-                        rules.check_node(value, past.field(name), &join(path, name), budget, errors);
+                        rules.check_node(value, previous.field(name), &join(path, name), budget, errors);
                     }
                 }
                 if let Some(rules) = &self.values {
                     for (name, value) in fields {
                         let at = format!("{path}[{name}]");
-                        rules.check_node(value, past.field(name), &at, budget, errors);
+                        rules.check_node(value, previous.field(name), &at, budget, errors);
                     }
                 }
             }
             Value::Array(items) => {
                 let (Some(rules), Some(list)) = (&self.items, &self.list) else { return };
-                let before = list.items_before(items, past.old);
-                let is_told = past.is_told && list.list_type == Some(ListType::Map);
+                let before = list.items_before(items, previous.old);
+                let is_correlated = previous.is_correlated && list.list_type == Some(ListType::Map);
                 for (index, item) in items.iter().enumerate() {
-                    let past = Past { old: before.of(index, item), is_told };
-                    rules.check_node(item, past, &format!("{path}[{index}]"), budget, errors);
+                    let previous = OldValue { old: before.of(index, item), is_correlated };
+                    rules.check_node(item, previous, &format!("{path}[{index}]"), budget, errors);
                 }
             }
             _ => {}
@@ -189,7 +196,7 @@ impl SchemaRules {
     }
 }
 
-impl<'a> Past<'a> {
+impl<'a> OldValue<'a> {
     fn field(self, name: &str) -> Self {
         Self { old: self.old.and_then(|old| old.get(name)), ..self }
     }
@@ -215,7 +222,7 @@ impl Compiled {
             Ok(result) if result.as_bool() == Some(true) => return None,
             Ok(_) => {}
             Err(Error::CostLimit) => {
-                return Some(violation(path, type_name, TOO_DEAR.into()));
+                return Some(violation(path, type_name, BUDGET_EXCEEDED.into()));
             }
             Err(error) => {
                 let rule = if message.is_empty() { text } else { message };
@@ -232,9 +239,9 @@ impl Compiled {
     }
 
     fn message<'v>(&self, variables: &dyn Variables<'v>, budget: &mut Budget) -> String {
-        let made = self.message.as_ref().and_then(|program| program.evaluate(variables, budget).ok());
-        let made = made.as_ref().and_then(Cel::as_str).map(str::trim);
-        match made.filter(|text| !text.is_empty() && text.len() <= MAX_MESSAGE && !text.contains('\n')) {
+        let result = self.message.as_ref().and_then(|program| program.evaluate(variables, budget).ok());
+        let result = result.as_ref().and_then(Cel::as_str).map(str::trim);
+        match result.filter(|text| !text.is_empty() && text.len() <= MAX_MESSAGE_BYTES && !text.contains('\n')) {
             Some(text) => text.to_owned(),
             None if !self.rule.message.is_empty() => self.rule.message.trim().to_owned(),
             None => format!("failed rule: {}", self.rule.rule.trim()),
@@ -242,63 +249,62 @@ impl Compiled {
     }
 }
 
-/// What is told of a value: its type stands for it, which may be large.
+/// Builds a field error. It shows the type instead of the value, which may be large.
 fn violation(path: &str, type_name: &str, detail: String) -> FieldError {
     let field = if path.is_empty() { "<nil>" } else { path.trim_start_matches('.') };
     FieldError { kind: FieldErrorKind::Invalid, field: field.to_owned(), value: Some(type_name.into()), detail }
 }
 
-/// Compiles a rule for values of a type, of which an object has at most so many. It is at a path, maybe in a list whose
-/// items nobody knows again.
+/// Compiles the rule at `path`. `cardinality` and `list` have the same meaning as in [`SchemaLocation`].
 fn compile(
     rule: &Rule,
     type_: &Type,
-    times: u64,
+    cardinality: u64,
     (path, list): (&str, Option<&str>),
-    found: &mut Findings,
+    found: &mut Diagnostics,
 ) -> Option<Compiled> {
     if rule.rule.trim().is_empty() {
         return None;
     }
     let old = if rule.optional_old_self { Type::optional(type_.clone()) } else { type_.clone() };
     let environment = Environment::new().variable("self", type_.clone()).variable("oldSelf", old);
-    let mut compile = |field: &str, source: &str, wanted: &Type, times: u64| {
+    let mut compile = |field: &str, source: &str, expected: &Type, cardinality: u64| {
         let path = format!("{path}.{field}");
-        let mut refuse = |kind: FieldErrorKind, detail: String| {
+        let mut reject = |kind: FieldErrorKind, detail: String| {
             let value = (kind == FieldErrorKind::Invalid).then(|| source.into());
-            found.mistakes.push(FieldError { kind, field: path.clone(), value, detail });
+            found.errors.push(FieldError { kind, field: path.clone(), value, detail });
         };
-        let (what, before) = if field == "rule" { ("cel expression", "") } else { (field, "messageExpression ") };
+        let (subject, before) = if field == "rule" { ("cel expression", "") } else { (field, "messageExpression ") };
         let program = match environment.compile(source) {
             Ok(program) => program,
             Err(issues) => {
                 let issues: Vec<String> = issues.iter().map(ToString::to_string).collect();
-                refuse(FieldErrorKind::Invalid, format!("{before}compilation failed: {}", issues.join("\n")));
+                reject(FieldErrorKind::Invalid, format!("{before}compilation failed: {}", issues.join("\n")));
                 return None;
             }
         };
-        if program.output_type() != wanted && *program.output_type() != Type::DYN {
-            refuse(FieldErrorKind::Invalid, format!("{what} must evaluate to a {wanted}"));
+        if program.output_type() != expected && *program.output_type() != Type::DYN {
+            reject(FieldErrorKind::Invalid, format!("{subject} must evaluate to a {expected}"));
             return None;
         }
         if let Some(list) = list.filter(|_| field == "rule" && program.reads("oldSelf")) {
             let why = "oldSelf cannot be used on the uncorrelatable portion of the schema within";
-            refuse(FieldErrorKind::Invalid, format!("{why} {list}"));
+            reject(FieldErrorKind::Invalid, format!("{why} {list}"));
         }
-        // What costs too much is refused when it comes, and held to where it is stored already.
-        let cost = program.estimate().max.saturating_mul(times);
+        // An expensive rule is rejected in a new CRD, but is still enforced in a CRD that is already stored.
+        let cost = program.estimate().max.saturating_mul(cardinality);
         if let Some(why) = found.costs.add(field, &path, cost) {
-            refuse(FieldErrorKind::Forbidden, why);
+            reject(FieldErrorKind::Forbidden, why);
         }
         Some(program)
     };
-    let program = compile("rule", &rule.rule, &Type::BOOL, times)?;
+    let program = compile("rule", &rule.rule, &Type::BOOL, cardinality)?;
     let message = match rule.message_expression.trim() {
         "" => None,
         _ => compile("messageExpression", &rule.message_expression, &Type::STRING, 1),
     };
     if rule.optional_old_self && !program.reads("oldSelf") {
-        found.mistakes.push(FieldError {
+        found.errors.push(FieldError {
             kind: FieldErrorKind::Invalid,
             field: format!("{path}.optionalOldSelf"),
             value: Some(true.into()),
@@ -308,30 +314,30 @@ fn compile(
     Some(Compiled { rule: rule.clone(), program, message })
 }
 
-/// Every mistake in the rules that a CustomResourceDefinition brings. What was there before goes on.
-pub(crate) fn check_definition(definition: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    let mut errors = mistakes(definition);
+/// Validates the rules of a CRD, ignoring errors that the `old` CRD already had.
+pub(crate) fn check_crd_rules(definition: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    let mut errors = rule_errors(definition);
     if let Some(old) = old.filter(|_| !errors.is_empty()) {
-        let before = mistakes(old);
+        let before = rule_errors(old);
         errors.retain(|error| !before.contains(error));
     }
     errors
 }
 
-fn mistakes(definition: &Value) -> Vec<FieldError> {
+fn rule_errors(definition: &Value) -> Vec<FieldError> {
     let versions = definition["spec"]["versions"].as_array().into_iter().flatten();
     let mut errors = Vec::new();
     for (index, version) in versions.enumerate() {
         let schema = &version["schema"]["openAPIV3Schema"];
-        // Most have no rules: their schemas are not read a second time.
+        // Most schemas have no rules, so avoid parsing them again.
         if !schema.to_string().contains("x-kubernetes-validations") {
             continue;
         }
         let path = format!("spec.versions[{index}].schema.openAPIV3Schema");
-        let mut found = Findings::default();
-        SchemaRules::compile(&Arc::new(Schema::from_props(schema)), &Place::root(path.clone()), &mut found);
-        errors.extend(found.mistakes);
-        errors.extend(found.costs.too_much().into_iter().map(|(at, detail)| FieldError {
+        let mut found = Diagnostics::default();
+        SchemaRules::compile(&Arc::new(Schema::from_props(schema)), &SchemaLocation::root(path.clone()), &mut found);
+        errors.extend(found.errors);
+        errors.extend(found.costs.total_errors().into_iter().map(|(at, detail)| FieldError {
             kind: FieldErrorKind::Forbidden,
             field: if at.is_empty() { path.clone() } else { at },
             value: None,

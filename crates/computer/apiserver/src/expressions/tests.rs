@@ -1,3 +1,5 @@
+//! Tests the compilation and evaluation of CRD validation rules.
+
 use super::*;
 use apimachinery::schema::Schema;
 use serde_json::{Value, json};
@@ -32,41 +34,44 @@ fn schema() -> Value {
     })
 }
 
-fn said(new: Value, old: Option<Value>) -> Vec<String> {
+fn validate(new: Value, old: Option<Value>) -> Vec<String> {
     let object = |spec: Value| json!({"metadata": {"name": "x"}, "spec": spec});
-    let rules = SchemaRules::of(&Arc::new(Schema::from_props(&schema())));
+    let rules = SchemaRules::new(&Arc::new(Schema::from_props(&schema())));
     rules.check(&object(new), old.map(object).as_ref()).iter().map(ToString::to_string).collect()
 }
 
 #[test]
-fn rules_hold_where_they_are_written() {
-    assert_eq!(said(json!({"min": 1, "max": 2, "name": "abc"}), None), [""; 0]);
-    assert_eq!(said(json!({"min": 3, "max": 2}), None), ["spec.min: Invalid value: \"object\": min 3 is too much"]);
+fn errors_are_reported_at_the_path_of_the_rule() {
+    assert_eq!(validate(json!({"min": 1, "max": 2, "name": "abc"}), None), [""; 0]);
+    assert_eq!(validate(json!({"min": 3, "max": 2}), None), ["spec.min: Invalid value: \"object\": min 3 is too much"]);
     assert_eq!(
-        said(json!({"min": 1, "max": 2, "name": "b"}), None),
+        validate(json!({"min": 1, "max": 2, "name": "b"}), None),
         ["spec.name: Invalid value: \"string\": failed rule: self.startsWith('a')"]
     );
-    let rules = SchemaRules::of(&Arc::new(Schema::from_props(&schema())));
+    let rules = SchemaRules::new(&Arc::new(Schema::from_props(&schema())));
     let named = rules.check(&json!({"metadata": {"name": "never"}}), None);
     assert_eq!(named[0].to_string(), "<nil>: Invalid value: \"object\": not that name");
 }
 
 #[test]
-fn rules_look_back() {
+fn transition_rules_read_old_self() {
     let old = || Some(json!({"min": 1, "max": 5, "name": "a", "ports": [{"port": 1, "protocol": "TCP"}]}));
-    assert_eq!(said(json!({"min": 1, "max": 4}), old()), ["spec: Forbidden: it only grows"]);
-    assert_eq!(said(json!({"min": 1, "max": 5, "name": "ab"}), old()), ["spec.name: Invalid value: \"string\": once"]);
+    assert_eq!(validate(json!({"min": 1, "max": 4}), old()), ["spec: Forbidden: it only grows"]);
+    assert_eq!(
+        validate(json!({"min": 1, "max": 5, "name": "ab"}), old()),
+        ["spec.name: Invalid value: \"string\": once"]
+    );
     let ports = json!([{"port": 2, "protocol": "UDP"}, {"port": 1, "protocol": "UDP"}]);
     assert_eq!(
-        said(json!({"min": 1, "max": 5, "ports": ports}), old()),
+        validate(json!({"min": 1, "max": 5, "ports": ports}), old()),
         ["spec.ports[1]: Invalid value: \"object\": protocols stay"],
-        "an item is known by its keys"
+        "items are correlated by their keys"
     );
 }
 
-/// A rule that came later does not hold for what did not change since.
+/// A rule that is added later does not reject values that have not changed.
 #[test]
-fn rules_are_for_what_changed() {
+fn rules_skip_unchanged_values() {
     let short = json!({"type": "string", "maxLength": 9, "x-kubernetes-validations": [{"rule": "self.size() < 3"}]});
     let list = |type_: Option<&str>| {
         let mut list = json!({"type": "array", "maxItems": 9, "items": short});
@@ -82,12 +87,12 @@ fn rules_are_for_what_changed() {
             "items": {"type": "object", "properties": {"k": {"type": "string"}, "v": short}},
         },
     }});
-    let rules = SchemaRules::of(&Arc::new(Schema::from_props(&schema)));
+    let rules = SchemaRules::new(&Arc::new(Schema::from_props(&schema)));
     let old = json!({
         "one": "long", "number": 1, "plain": ["long", "b"], "whole": ["long", "b"],
         "keyed": [{"k": "a", "v": "long"}, {"k": "b", "v": "long"}],
     });
-    for (field, value, refused) in [
+    for (field, value, rejected) in [
         ("other", json!(1), None),
         ("maybe", json!(null), None),
         ("one", json!("longer"), Some("one")),
@@ -99,17 +104,17 @@ fn rules_are_for_what_changed() {
         let mut new = old.clone();
         new[field] = value;
         let fields: Vec<String> = rules.check(&new, Some(&old)).into_iter().map(|error| error.field).collect();
-        assert_eq!(fields, refused.into_iter().collect::<Vec<_>>(), "{new}");
+        assert_eq!(fields, rejected.into_iter().collect::<Vec<_>>(), "{new}");
     }
 }
 
 #[test]
-fn mistakes_are_found_when_a_definition_comes() {
+fn invalid_rules_are_rejected_in_a_crd() {
     let with = |rule: Value| {
         let mut schema = schema();
         schema["properties"]["spec"]["x-kubernetes-validations"] = json!([rule]);
         let definition = json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": schema}}]}});
-        check_definition(&definition, None).iter().map(ToString::to_string).collect::<Vec<_>>()
+        check_crd_rules(&definition, None).iter().map(ToString::to_string).collect::<Vec<_>>()
     };
     assert_eq!(with(json!({"rule": "self.min > 0"})), [""; 0]);
     for (rule, expected) in [
@@ -144,7 +149,7 @@ fn mistakes_are_found_when_a_definition_comes() {
         "x-kubernetes-validations": [{"rule": "self.a.all(x, self.a.all(y, x != y || x.contains(y)))"}],
     });
     let definition = json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": large}}]}});
-    let found = check_definition(&definition, None)[0].to_string();
+    let found = check_crd_rules(&definition, None)[0].to_string();
     assert!(
         found.contains("x-kubernetes-validations[0].rule: Forbidden: estimated rule cost exceeds budget"),
         "{found}"
@@ -152,19 +157,19 @@ fn mistakes_are_found_when_a_definition_comes() {
 }
 
 #[test]
-fn rules_cost_as_often_as_there_are_values() {
-    let found = |most: Option<u64>, rules: usize| {
+fn estimated_cost_scales_with_cardinality() {
+    let found = |max: Option<u64>, rules: usize| {
         let rule = json!({"rule": "self > 0"});
         let items = json!({"type": "integer", "x-kubernetes-validations": vec![rule; rules]});
         let mut list = json!({"type": "array", "items": items});
-        if let Some(most) = most {
-            list["maxItems"] = most.into();
+        if let Some(max) = max {
+            list["maxItems"] = max.into();
         }
         let schema = json!({"type": "object", "properties": {"a": list}});
         let definition = json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": schema}}]}});
-        check_definition(&definition, None).iter().map(ToString::to_string).collect::<Vec<_>>()
+        check_crd_rules(&definition, None).iter().map(ToString::to_string).collect::<Vec<_>>()
     };
-    assert_eq!(found(Some(1000), 1000), [""; 0], "cheap ones may be many");
+    assert_eq!(found(Some(1000), 1000), [""; 0], "many cheap rules are allowed");
     assert_eq!(found(None, 1), [""; 0]);
     let all = found(None, 100);
     let schema = "spec.versions[0].schema.openAPIV3Schema";
@@ -175,9 +180,9 @@ fn rules_cost_as_often_as_there_are_values() {
     assert!(all.len() == 5 && all[4].starts_with(&format!("{schema}: {total} by factor of ")), "{all:?}");
 }
 
-/// Nobody can tell which item of a list was which, unless it has keys.
+/// Old and new list items can be correlated only if the list has keys.
 #[test]
-fn items_without_keys_have_no_past() {
+fn old_self_is_rejected_in_lists_without_keys() {
     let found = |of_list: Value| {
         let rule = json!([{"rule": "self == oldSelf"}]);
         let field = json!({"type": "string", "maxLength": 5, "x-kubernetes-validations": rule});
@@ -186,8 +191,8 @@ fn items_without_keys_have_no_past() {
         list.as_object_mut().unwrap().extend(of_list.as_object().unwrap().clone());
         let schema = json!({"type": "object", "properties": {"a": list}});
         let definition = json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": schema}}]}});
-        assert_eq!(check_definition(&definition, Some(&definition)), [], "what is stored already goes on");
-        check_definition(&definition, None).iter().map(ToString::to_string).collect::<Vec<_>>()
+        assert_eq!(check_crd_rules(&definition, Some(&definition)), [], "errors that the old CRD had are ignored");
+        check_crd_rules(&definition, None).iter().map(ToString::to_string).collect::<Vec<_>>()
     };
     let keyed = json!({"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"]});
     assert_eq!(found(keyed), [""; 0]);
@@ -198,12 +203,12 @@ fn items_without_keys_have_no_past() {
 }
 
 #[test]
-fn violations_say_what_upstreams_do() {
+fn error_messages_match_kubernetes() {
     let found = |rule: Value| {
         let fields = json!({"a": {"type": "integer"}});
         let schema = json!({"type": "object", "properties": fields, "x-kubernetes-validations": [rule]});
         let schema = json!({"type": "object", "properties": {"spec": schema}});
-        let rules = SchemaRules::of(&Arc::new(Schema::from_props(&schema)));
+        let rules = SchemaRules::new(&Arc::new(Schema::from_props(&schema)));
         rules.check(&json!({"spec": {"a": 0}}), None)[0].to_string()
     };
     for (rule, expected) in [
@@ -223,11 +228,11 @@ fn violations_say_what_upstreams_do() {
 }
 
 #[test]
-fn rules_that_cost_too_much_are_told_once() {
+fn an_exhausted_budget_is_reported_once() {
     let rule = json!({"rule": "self.l.all(x, !self.s.contains('bb'))"});
     let fields = json!({"s": {"type": "string"}, "l": {"type": "array", "items": {"type": "integer"}}});
     let schema = json!({"type": "object", "properties": fields, "x-kubernetes-validations": [rule, rule, rule]});
-    let rules = SchemaRules::of(&Arc::new(Schema::from_props(&schema)));
+    let rules = SchemaRules::new(&Arc::new(Schema::from_props(&schema)));
     let found = rules.check(&json!({"s": "a".repeat(1 << 20), "l": vec![0; 200]}), None);
     assert!(found.len() == 1 && found[0].detail.contains("running out of cost budget"), "{found:?}");
 }

@@ -1,20 +1,18 @@
-//! What the nodes of a schema are to an expression.
+//! Maps OpenAPI schemas to CEL types.
 //!
-//! Source: the type mapping of "Validation rules" in the Kubernetes documentation of
-//! CustomResourceDefinitions.
+//! The mapping follows "Validation rules" in the Kubernetes documentation of CustomResourceDefinitions.
 
-use crate::registry::Kind;
 use apimachinery::schema::{ListType, Schema};
 use cel::{Fields, Merge, Type, request};
 use std::sync::Arc;
 
-/// An object of a schema. Its fields are looked up when an expression names them.
+/// The CEL type of an object schema. Field types are resolved lazily.
 #[derive(Debug)]
 struct Node {
     schema: Arc<Schema>,
-    /// The path from the root, which tells types apart.
+    /// The path from the root, which serves as the unique type name.
     name: String,
-    /// Whether it is an object of its own, with metadata.
+    /// Whether this is the root or an embedded resource, which has `apiVersion`, `kind` and `metadata`.
     resource: bool,
 }
 
@@ -28,8 +26,8 @@ impl Fields for Node {
         if self.resource {
             match name {
                 "apiVersion" | "kind" => return Some(Type::STRING.at_most(request::MAX_TEXT)),
-                // Of custom kinds nothing else of it is known when their schemas are written.
-                "metadata" if !self.knows_metadata() => return Some(Type::object(Arc::new(Metadata))),
+                // CRD schemas do not describe metadata, so only its name fields are available.
+                "metadata" if !self.describes_metadata() => return Some(Type::object(Arc::new(Metadata))),
                 _ => {}
             }
         }
@@ -38,12 +36,12 @@ impl Fields for Node {
 }
 
 impl Node {
-    fn knows_metadata(&self) -> bool {
+    fn describes_metadata(&self) -> bool {
         self.schema.properties.get("metadata").is_some_and(|metadata| metadata.properties.contains_key("labels"))
     }
 }
 
-/// What an expression may know of metadata.
+/// The part of `metadata` that CRD rules can read.
 #[derive(Debug)]
 struct Metadata;
 
@@ -57,20 +55,17 @@ impl Fields for Metadata {
     }
 }
 
-/// The type of the objects of a kind, with all their metadata.
-pub(crate) fn type_of_kind(kind: &Kind) -> Type {
-    type_of(kind.managed_schema())
-}
-
-/// The type of an object whose schema this is.
-pub(super) fn type_of(schema: &Arc<Schema>) -> Type {
+/// The CEL type of a root schema.
+pub(crate) fn type_of(schema: &Arc<Schema>) -> Type {
     type_at(schema, "object", true)
 }
 
-/// The type of a node at a path.
+/// The CEL type of the schema node at `path`.
 pub(super) fn type_at(schema: &Arc<Schema>, path: &str, root: bool) -> Type {
-    let of = schema.constraints.as_deref();
-    let text = |type_: Type| type_.at_most(of.and_then(|of| of.max_length).unwrap_or(request::MAX_TEXT));
+    let constraints = schema.constraints.as_deref();
+    let text = |type_: Type| {
+        type_.at_most(constraints.and_then(|constraints| constraints.max_length).unwrap_or(request::MAX_TEXT))
+    };
     if schema.int_or_string {
         return Type::DYN;
     }
@@ -82,7 +77,7 @@ pub(super) fn type_at(schema: &Arc<Schema>, path: &str, root: bool) -> Type {
             "byte" => text(Type::BYTES),
             "date" | "date-time" | "datetime" => Type::TIMESTAMP,
             "duration" => Type::DURATION,
-            // Such texts are short, whatever the schema says.
+            // UUIDs and enum values have a known maximum length, regardless of `maxLength`.
             "uuid" | "uuid3" | "uuid4" | "uuid5" => Type::STRING.at_most(36),
             _ if !schema.enum_.is_empty() => {
                 let longest = schema.enum_.iter().filter_map(|value| value.as_str().map(str::len)).max();
@@ -97,19 +92,22 @@ pub(super) fn type_at(schema: &Arc<Schema>, path: &str, root: bool) -> Type {
                 Some(ListType::Map) => Merge::Map(schema.list_map_keys.clone()),
                 _ => Merge::Atomic,
             };
-            let most = of.and_then(|of| of.max_items).unwrap_or_else(|| request::max_items(least_bytes(items)));
-            Type::merged_list(type_at(items, &format!("{path}.@items"), false), merge).at_most(most)
+            let max = constraints
+                .and_then(|constraints| constraints.max_items)
+                .unwrap_or_else(|| request::max_items(min_json_bytes(items)));
+            Type::merged_list(type_at(items, &format!("{path}.@items"), false), merge).at_most(max)
         }
         "object" => match &schema.additional_properties {
             Some(values) if schema.properties.is_empty() => {
-                let most =
-                    of.and_then(|of| of.max_properties).unwrap_or_else(|| request::max_entries(least_bytes(values)));
+                let max = constraints
+                    .and_then(|constraints| constraints.max_properties)
+                    .unwrap_or_else(|| request::max_entries(min_json_bytes(values)));
                 // A schema cannot limit the length of keys, so Kubernetes estimates them as empty. The runtime cost
                 // budget still counts their real length.
-                Type::map_of(Type::STRING.at_most(0), type_at(values, &format!("{path}.@values"), false)).at_most(most)
+                Type::map_of(Type::STRING.at_most(0), type_at(values, &format!("{path}.@values"), false)).at_most(max)
             }
             _ => {
-                let resource = root || of.is_some_and(|of| of.embedded_resource);
+                let resource = root || constraints.is_some_and(|constraints| constraints.embedded_resource);
                 Type::object(Arc::new(Node { schema: Arc::clone(schema), name: path.to_owned(), resource }))
             }
         },
@@ -117,21 +115,21 @@ pub(super) fn type_at(schema: &Arc<Schema>, path: &str, root: bool) -> Type {
     }
 }
 
-/// The most values of a node that an object has room for, wherever they are.
-pub(super) fn most_values(schema: &Schema) -> u64 {
-    request::max_items(least_bytes(schema))
+/// Maximum number of values with this schema that fit in a request.
+pub(super) fn max_cardinality(schema: &Schema) -> u64 {
+    request::max_items(min_json_bytes(schema))
 }
 
-/// The fewest bytes that a value takes in JSON.
-fn least_bytes(schema: &Schema) -> u64 {
-    let of = schema.constraints.as_deref();
+/// The minimum JSON size of a value with this schema.
+fn min_json_bytes(schema: &Schema) -> u64 {
+    let constraints = schema.constraints.as_deref();
     match schema.type_.as_str() {
         "boolean" => 4,
-        "string" => 2 + of.and_then(|of| of.min_length).unwrap_or_default(),
+        "string" => 2 + constraints.and_then(|constraints| constraints.min_length).unwrap_or_default(),
         "array" | "object" => {
             let required = schema.required.iter().filter_map(|name| {
                 let field = schema.properties.get(name)?;
-                Some(name.len() as u64 + 4 + least_bytes(field))
+                Some(name.len() as u64 + 4 + min_json_bytes(field))
             });
             2 + required.sum::<u64>()
         }

@@ -1,4 +1,4 @@
-//! A certificate authority and what it signs.
+//! A certificate authority (CA).
 
 use super::Error;
 use super::certificate::{self, Alternative, BACKDATE, Contents, Usage};
@@ -14,9 +14,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// A certificate authority: its certificate and its private key, DER.
+/// A CA certificate and its private key.
 ///
-/// It serialises as base64, for the logical cluster's record; `Debug` hides the key.
+/// Both are serialized as base64 DER in the logical cluster's record. `Debug` output omits the key.
 #[derive(Clone, Serialize, Deserialize, PartialEq, Eq)]
 pub struct Authority {
     common_name: String,
@@ -33,7 +33,7 @@ impl std::fmt::Debug for Authority {
     }
 }
 
-/// What a signed certificate says.
+/// The parameters of a leaf certificate.
 #[derive(Clone, Debug)]
 pub struct Leaf<'a> {
     /// Common name: the user, or the server's name.
@@ -43,17 +43,17 @@ pub struct Leaf<'a> {
     /// Host names; a certificate with names or addresses is a serving certificate, any other a
     /// client certificate.
     pub names: &'a [String],
-    /// Addresses.
+    /// IP addresses.
     pub addresses: &'a [IpAddr],
     /// How long it is valid from now.
     pub lifetime: Duration,
 }
 
 impl Authority {
-    /// A new self-signed authority.
+    /// Generates a self-signed CA.
     ///
     /// # Errors
-    /// When the system has no randomness or the name cannot be encoded.
+    /// If key generation fails or the name cannot be encoded.
     pub fn generate(common_name: &str, organisation: &str, lifetime: Duration) -> Result<Self, Error> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let mut params = authority_params(common_name, organisation);
@@ -67,22 +67,22 @@ impl Authority {
         })
     }
 
-    /// The authority's certificate.
+    /// The CA certificate.
     #[must_use]
     pub fn certificate(&self) -> CertificateDer<'static> {
         CertificateDer::from(self.certificate.clone())
     }
 
-    /// The authority's certificate, PEM.
+    /// The CA certificate as PEM.
     #[must_use]
     pub fn certificate_pem(&self) -> String {
         pem("CERTIFICATE", &self.certificate)
     }
 
-    /// Signs a certificate for somebody's public key.
+    /// Issues a certificate for a public key.
     ///
     /// # Errors
-    /// When the authority's key is damaged.
+    /// If the CA's key is corrupt.
     pub fn sign(&self, leaf: &Leaf<'_>, key: &impl PublicKeyData) -> Result<CertificateDer<'static>, Error> {
         let names = leaf.names.iter().cloned().map(Alternative::Dns);
         let alternatives: Vec<_> = names.chain(leaf.addresses.iter().copied().map(Into::into)).collect();
@@ -96,10 +96,10 @@ impl Authority {
         })
     }
 
-    /// Signs what a certificate request asks for.
+    /// Issues a certificate with the subject, alternative names and key of a certificate request.
     ///
     /// # Errors
-    /// As [`Authority::sign`].
+    /// If the CA's key is corrupt.
     pub fn grant(
         &self,
         requested: &Requested,
@@ -124,10 +124,10 @@ impl Authority {
         Ok(certificate.into())
     }
 
-    /// Makes a key and signs a certificate for it: `(certificate, PKCS #8 key)`, both DER.
+    /// Generates a key pair and issues a certificate for it. Returns the certificate and the PKCS #8 key, both DER.
     ///
     /// # Errors
-    /// As [`Authority::sign`].
+    /// If key generation fails or the CA's key is corrupt.
     pub fn issue(&self, leaf: &Leaf<'_>) -> Result<(CertificateDer<'static>, Vec<u8>), Error> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         Ok((self.sign(leaf, &key)?, key.serialize_der()))
@@ -151,7 +151,7 @@ fn set_validity(params: &mut CertificateParams, lifetime: Duration) {
     params.not_after = epoch + (now + lifetime);
 }
 
-/// PEM of one DER block.
+/// Encodes one DER block as PEM.
 pub(crate) fn pem(label: &str, der: &[u8]) -> String {
     let text = STANDARD.encode(der);
     let mut out = format!("-----BEGIN {label}-----\n");

@@ -1,4 +1,4 @@
-//! Writes DER (X.690), as far as certificates need it.
+//! A minimal DER (X.690) encoder for certificates.
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -12,7 +12,7 @@ pub(super) const UTF8: u8 = 0x0c;
 pub(super) const SEQUENCE: u8 = 0x30;
 pub(super) const SET: u8 = 0x31;
 
-/// A value of the type `tag`.
+/// Encodes a tag, a length and the content.
 pub(super) fn value(tag: u8, content: &[u8]) -> Vec<u8> {
     let mut out = vec![tag];
     match u8::try_from(content.len()) {
@@ -20,7 +20,7 @@ pub(super) fn value(tag: u8, content: &[u8]) -> Vec<u8> {
         _ => {
             let length = content.len().to_be_bytes();
             let digits = &length[length.iter().take_while(|byte| **byte == 0).count()..];
-            // A length has at most eight digits.
+            // A length has at most eight bytes.
             out.push(0x80 | u8::try_from(digits.len()).unwrap_or_default());
             out.extend_from_slice(digits);
         }
@@ -29,29 +29,29 @@ pub(super) fn value(tag: u8, content: &[u8]) -> Vec<u8> {
     out
 }
 
-/// A value that consists of others.
-pub(super) fn of(tag: u8, parts: &[Vec<u8>]) -> Vec<u8> {
+/// Encodes a constructed value, such as a SEQUENCE.
+pub(super) fn constructed(tag: u8, parts: &[Vec<u8>]) -> Vec<u8> {
     value(tag, &parts.concat())
 }
 
-/// The tag of a part that its place gives a meaning.
-pub(super) fn part(number: u8, constructed: bool) -> u8 {
+/// A context-specific tag.
+pub(super) fn context_tag(number: u8, constructed: bool) -> u8 {
     if constructed { 0xa0 | number } else { 0x80 | number }
 }
 
-/// A number that is not negative.
+/// Encodes a big-endian unsigned integer.
 pub(super) fn number(bytes: &[u8]) -> Vec<u8> {
     let digits = &bytes[bytes.iter().take_while(|byte| **byte == 0).count().min(bytes.len().saturating_sub(1))..];
     let sign: &[u8] = if digits.first().is_none_or(|byte| *byte >= 0x80) { &[0] } else { &[] };
     value(INTEGER, &[sign, digits].concat())
 }
 
-/// Bits, the first one highest; the last `unused` of them are none.
+/// Encodes a BIT STRING whose last `unused` bits are padding.
 pub(super) fn bits(unused: u8, bytes: &[u8]) -> Vec<u8> {
     value(BITS, &[&[unused], bytes].concat())
 }
 
-/// A time to the second, in the form that its year demands (RFC 5280, 4.1.2.5).
+/// Encodes a UTCTime or a GeneralizedTime, depending on the year (RFC 5280, 4.1.2.5).
 pub(super) fn time(at: Timestamp) -> Vec<u8> {
     let at = at.to_zoned(TimeZone::UTC);
     let (tag, format) =

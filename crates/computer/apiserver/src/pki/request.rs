@@ -1,4 +1,4 @@
-//! Certificate requests (PKCS #10): what is asked for, by whoever has the key.
+//! Parses certificate signing requests (PKCS #10).
 
 use super::Error;
 use super::certificate::Alternative;
@@ -12,7 +12,7 @@ use x509_parser::oid_registry::{OID_EC_P256, OID_KEY_TYPE_EC_PUBLIC_KEY};
 use x509_parser::prelude::FromDer as _;
 use x509_parser::x509::AttributeTypeAndValue;
 
-/// A P-256 public key whose holder signed the request that it came in.
+/// The P-256 public key of a request whose signature has been verified.
 #[derive(Clone, Debug)]
 pub struct RequestedKey {
     point: Vec<u8>,
@@ -28,38 +28,39 @@ impl PublicKeyData for RequestedKey {
     }
 }
 
-/// A certificate request.
+/// A parsed certificate request.
 #[derive(Clone, Debug)]
 pub struct Requested {
-    /// Whom the certificate is for, as the signers' rules see it.
+    /// The subject, in the form that the signers' rules check.
     pub subject: Subject,
-    /// Whether that is all there is to it: no second common name, and no name that is not text.
+    /// Whether `subject` is unambiguous: there is at most one common name, and all names are strings.
     pub is_plain: bool,
-    /// Its other names.
+    /// The subject alternative names.
     pub alternatives: Vec<Alternative>,
-    /// Whether the holder of the key signed the request; nobody can tell when the key is of a sort that is unknown
-    /// here.
+    /// Whether the request's signature is valid. `None` if its algorithm is not supported.
     pub is_signed: Option<bool>,
-    /// The subject as it was encoded.
+    /// The DER-encoded subject.
     pub(super) name: Vec<u8>,
     /// The `SubjectPublicKeyInfo`.
     pub(super) public_key: Vec<u8>,
 }
 
-fn bad(what: &str) -> Error {
+fn invalid(what: &str) -> Error {
     Error::Request(what.into())
 }
 
 fn block(pem: &str) -> Result<Vec<u8>, Error> {
-    let (_, pem) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).map_err(|_| bad("it is not PEM"))?;
+    let (_, pem) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).map_err(|_| invalid("it is not PEM"))?;
     if pem.label != "CERTIFICATE REQUEST" && pem.label != "NEW CERTIFICATE REQUEST" {
-        return Err(bad("the PEM block is not a CERTIFICATE REQUEST"));
+        return Err(invalid("the PEM block is not a CERTIFICATE REQUEST"));
     }
     Ok(pem.contents)
 }
 
 fn parse(der: &[u8]) -> Result<X509CertificationRequest<'_>, Error> {
-    X509CertificationRequest::from_der(der).map(|(_, request)| request).map_err(|_| bad("it is not a PKCS #10 request"))
+    X509CertificationRequest::from_der(der)
+        .map(|(_, request)| request)
+        .map_err(|_| invalid("it is not a PKCS #10 request"))
 }
 
 /// Reads the public key of a PEM certificate request and checks that the request is signed by it.
@@ -69,11 +70,11 @@ fn parse(der: &[u8]) -> Result<X509CertificationRequest<'_>, Error> {
 pub fn requested_key(pem: &str) -> Result<RequestedKey, Error> {
     let der = block(pem)?;
     let request = parse(&der)?;
-    request.verify_signature().map_err(|_| bad("its signature does not verify"))?;
+    request.verify_signature().map_err(|_| invalid("its signature does not verify"))?;
     let key = &request.certification_request_info.subject_pki;
     let curve = key.algorithm.parameters.as_ref().and_then(|p| p.as_oid().ok());
     if key.algorithm.algorithm != OID_KEY_TYPE_EC_PUBLIC_KEY || curve != Some(OID_EC_P256) {
-        return Err(bad("its key is not an ECDSA P-256 key"));
+        return Err(invalid("its key is not an ECDSA P-256 key"));
     }
     Ok(RequestedKey { point: key.subject_public_key.data.to_vec() })
 }
@@ -128,7 +129,7 @@ pub fn requested(pem: &str) -> Result<Requested, Error> {
     })
 }
 
-/// A name of a sort that certificates here can have; others are left out.
+/// Converts a subject alternative name. Returns `None` for unsupported types.
 fn alternative(name: &GeneralName<'_>) -> Option<Alternative> {
     Some(match name {
         GeneralName::RFC822Name(text) => Alternative::Email((*text).to_owned()),

@@ -1,6 +1,7 @@
-//! The server's own keys, made once and kept in the store under `pki/`.
+//! The server's own keys. They are generated on first start and stored under `pki/`.
 
-use super::{Authority, Error, Leaf, authority::pem};
+use super::authority::pem;
+use super::{Authority, Error, Leaf};
 use crate::options::Options;
 use apimachinery::builtin::base::FRONT_PROXY;
 use base64::Engine as _;
@@ -19,10 +20,10 @@ const AUTHORITY_KEY: &str = "pki/serving-authority";
 const SIGNING_KEY: &str = "pki/token-signing-key";
 const SERVING_KEY: &str = "pki/serving-certificate";
 
-/// Twenty years: the authority is in every kubeconfig and cannot be rotated silently.
+/// Twenty years, because the CA is in every kubeconfig and cannot be rotated transparently.
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(20 * 365 * 86_400);
 
-/// The certificate is for one connection, which may begin with a clock that is slow.
+/// The certificate is used for one connection. An hour allows for clock skew.
 const FRONT_PROXY_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// The standard names of an API server in its cluster.
@@ -38,7 +39,7 @@ const ADDRESSES: [IpAddr; 4] = [
     IpAddr::V4(Ipv4Addr::new(10, 96, 0, 1)),
 ];
 
-/// The serving authority, the present serving certificate and the token key.
+/// The serving CA, the current serving certificate and the token signing key.
 pub struct ServerKeys {
     authority: Authority,
     signing: SigningKey,
@@ -53,23 +54,23 @@ impl std::fmt::Debug for ServerKeys {
     }
 }
 
-/// The key that signs tokens, with the id that tokens name it by.
+/// The token signing key and its key ID (`kid`).
 pub(crate) struct SigningKey {
     pub(crate) id: String,
     pub(crate) pair: EcdsaKeyPair,
     pub(crate) random: SystemRandom,
 }
 
-/// A serving certificate as it is kept.
+/// The stored form of a serving certificate.
 #[derive(Serialize, Deserialize)]
 struct ServingRecord {
     /// PEM.
     certificate: String,
     /// PKCS #8 PEM.
     key: String,
-    /// End of validity, seconds since the epoch.
+    /// The expiry, in Unix seconds.
     not_after: i64,
-    /// What it was made for; another set of names makes a new one.
+    /// Its DNS names and IP addresses. The certificate is reissued when they change.
     names: Vec<String>,
 }
 
@@ -79,10 +80,10 @@ struct Serving {
 }
 
 impl ServerKeys {
-    /// Reads the keys, making what is missing.
+    /// Loads the keys, and generates those that are missing.
     ///
     /// # Errors
-    /// When the store fails or kept material is damaged.
+    /// If the store fails or stored key material is corrupt.
     pub async fn open(store: Arc<dyn Store>, options: &Options) -> Result<Self, Error> {
         let authority = read_or_create(&*store, AUTHORITY_KEY, || {
             let authority =
@@ -99,21 +100,18 @@ impl ServerKeys {
         })
         .await?;
         let signing = SigningKey::new(&signing)?;
-        let serving = read_or_make_serving(&*store, &authority, options).await?;
+        let serving = load_or_issue_serving(&*store, &authority, options).await?;
         Ok(Self { authority, signing, serving: RwLock::new(serving), store, options: options.clone() })
     }
 
-    /// The serving authority's certificate, PEM: what clients trust.
+    /// The serving CA certificate as PEM, which clients must trust.
     #[must_use]
     pub fn certificate_authority(&self) -> String {
         self.authority.certificate_pem()
     }
 
-    /// A new key with a certificate that vouches for the users whom the server names to extension API servers.
-    /// To make one costs less than to keep it fresh.
-    ///
-    /// # Errors
-    /// When there is no randomness.
+    /// Issues a front-proxy client certificate, with which the server authenticates to extension API servers. Issuing
+    /// one per connection is cheaper than caching and renewing it.
     pub(crate) fn front_proxy(&self) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), Error> {
         let leaf = Leaf {
             common_name: FRONT_PROXY,
@@ -135,20 +133,20 @@ impl ServerKeys {
         self.serving.read().unwrap_or_else(std::sync::PoisonError::into_inner).certified.clone()
     }
 
-    /// When the serving certificate is due to be replaced, seconds since the epoch.
+    /// When the serving certificate is due for renewal, in Unix seconds.
     #[must_use]
     pub fn renewal_due(&self) -> i64 {
         let serving = self.serving.read().unwrap_or_else(std::sync::PoisonError::into_inner);
         serving.not_after - seconds(self.options.serving_renewal)
     }
 
-    /// Replaces the serving certificate if that is due; handshakes from now on use the new one.
+    /// Renews the serving certificate if it is due. Later handshakes use the new one.
     ///
     /// # Errors
-    /// When the store fails; the present certificate stays in use.
+    /// If the store fails. The current certificate then stays in use.
     pub async fn renew_if_due(&self) -> Result<(), Error> {
         if now() >= self.renewal_due() {
-            let fresh = read_or_make_serving(&*self.store, &self.authority, &self.options).await?;
+            let fresh = load_or_issue_serving(&*self.store, &self.authority, &self.options).await?;
             *self.serving.write().unwrap_or_else(std::sync::PoisonError::into_inner) = fresh;
         }
         Ok(())
@@ -184,21 +182,21 @@ async fn read_or_create(
     }
 }
 
-async fn read_or_make_serving(store: &dyn Store, authority: &Authority, options: &Options) -> Result<Serving, Error> {
+async fn load_or_issue_serving(store: &dyn Store, authority: &Authority, options: &Options) -> Result<Serving, Error> {
     let names: Vec<String> =
         NAMES.iter().map(|n| (*n).to_owned()).chain(options.serving_names.iter().cloned()).collect();
     let addresses: Vec<IpAddr> = ADDRESSES.into_iter().chain(options.serving_addresses.iter().copied()).collect();
     let mut all: Vec<String> = names.iter().cloned().chain(addresses.iter().map(ToString::to_string)).collect();
     all.sort();
     all.dedup();
-    let kept = match store.get(SERVING_KEY.as_bytes(), None).await? {
+    let stored = match store.get(SERVING_KEY.as_bytes(), None).await? {
         Some(entry) => serde_json::from_slice::<ServingRecord>(&entry.value).ok(),
         None => None,
     };
-    let record = match kept {
+    let record = match stored {
         Some(record) if record.names == all && now() < record.not_after - seconds(options.serving_renewal) => record,
         _ => {
-            let record = make_serving(authority, names, addresses, all, options)?;
+            let record = issue_serving(authority, names, addresses, all, options)?;
             let value = serde_json::to_vec(&record).map_err(|e| Error::Certificate(e.to_string()))?;
             let put = Op::Put { key: Bytes::from_static(SERVING_KEY.as_bytes()), value: value.into() };
             store.commit(Txn { conditions: Vec::new(), ops: vec![put] }).await?;
@@ -212,7 +210,7 @@ async fn read_or_make_serving(store: &dyn Store, authority: &Authority, options:
     Ok(Serving { certified: Arc::new(rustls::sign::CertifiedKey::new(chain, key)), not_after: record.not_after })
 }
 
-fn make_serving(
+fn issue_serving(
     authority: &Authority,
     names: Vec<String>,
     addresses: Vec<IpAddr>,

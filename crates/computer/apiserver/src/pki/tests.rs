@@ -1,3 +1,5 @@
+//! Tests certificate issuance and the parsing of certificate requests.
+
 use super::*;
 use rcgen::{CertificateParams, KeyPair, PKCS_ED25519};
 use std::time::Duration;
@@ -30,7 +32,7 @@ fn a_certificate_names_every_group() {
 }
 
 #[test]
-fn an_authority_survives_its_record_and_hides_its_key() {
+fn a_ca_round_trips_and_debug_omits_its_key() {
     let authority = new_client_authority("a").unwrap();
     let text = serde_json::to_string(&authority).unwrap();
     let back: Authority = serde_json::from_str(&text).unwrap();
@@ -49,16 +51,20 @@ fn a_request_must_be_signed_by_its_own_p256_key() {
     let mut forged = request.der().to_vec();
     let last = forged.len() - 1;
     forged[last] ^= 1;
-    assert!(requested_key(&authority::pem("CERTIFICATE REQUEST", &forged)).is_err());
+    let error = |pem: &str| requested_key(pem).unwrap_err().to_string();
+    assert_eq!(
+        error(&authority::pem("CERTIFICATE REQUEST", &forged)),
+        "certificate request: its signature does not verify"
+    );
 
     let other = KeyPair::generate_for(&PKCS_ED25519).unwrap();
     let request = CertificateParams::default().serialize_request(&other).unwrap();
-    assert!(requested_key(&request.pem().unwrap()).is_err());
-    assert!(requested_key("nonsense").is_err());
+    assert_eq!(error(&request.pem().unwrap()), "certificate request: its key is not an ECDSA P-256 key");
+    assert_eq!(error("nonsense"), "certificate request: it is not PEM");
 }
 
 #[test]
-fn what_is_asked_for_is_granted_and_no_more() {
+fn grant_copies_names_and_key_but_not_ca_constraints() {
     let mut params = CertificateParams::new(vec!["a.example".into()]).unwrap();
     params.distinguished_name.push(rcgen::DnType::CommonName, "jane");
     params.distinguished_name.push(rcgen::DnType::OrganizationName, "dev");

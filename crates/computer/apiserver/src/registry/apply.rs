@@ -1,64 +1,56 @@
-//! Server-side apply: a configuration is put over the newest state, or creates the object.
+//! Server-side apply: merges a configuration into the live object, or creates the object.
 //!
-//! Source: the Kubernetes documentation of server-side apply, and KEP-555.
+//! See "Server-Side Apply" in the Kubernetes documentation, and KEP-555.
 
-use super::create::New;
+use super::field_manager::Tracking;
 use super::input::{self, Input};
-use super::manage::Tracking;
-use super::query::{self, FieldValidation};
-use super::update::{Attempts, Change, Part, check_names};
-use super::write::Target;
-use super::{Call, Registry, meta, scale};
-use crate::admission::Operation;
-use crate::bodies;
+use super::update::{Attempts, UpdateOptions, check_names};
+use super::{Registry, WriteResult, scale};
+use crate::admission::{Operation, RequestScope};
+use crate::request::query::FieldValidation;
+use crate::storage::{Part, Target, meta};
 use apimachinery::definition::Scale;
 use apimachinery::managed::{ApplyError, Comparison, FieldSet, ManagedFields, Manager, Write, compare, fields_of};
 use apimachinery::parse;
 use apimachinery::status::ApiError;
-use controller_runtime::Body;
-use http::Response;
 use serde_json::{Value, json};
 
-/// Media type of a configuration that is applied.
-pub(crate) const MEDIA_TYPE: &str = "application/apply-patch+yaml";
-/// The manager of `kubectl apply`, whose configurations of old are in an annotation.
+/// The field manager of `kubectl apply --server-side`, which can take over fields from client-side apply.
 const KUBECTL: &str = "kubectl";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-/// Bytes of annotations that an object may have.
-const MAX_ANNOTATIONS: usize = 256 << 10;
+/// Maximum total size of an object's annotations.
+const MAX_ANNOTATION_BYTES: usize = 256 << 10;
 
-/// A configuration that is to be applied.
-struct Configuration<'a> {
-    object: Value,
-    part: Part,
-    manager: &'a Manager,
-    force: bool,
-    validation: FieldValidation,
+/// The body and the options of an apply request.
+pub(crate) struct Configuration<'a> {
+    pub(crate) object: Value,
+    pub(crate) part: Part,
+    pub(crate) manager: &'a Manager,
+    pub(crate) force: bool,
+    pub(crate) validation: FieldValidation,
 }
 
 impl Registry {
-    pub(super) async fn serve_apply(
+    /// Applies a configuration, creating the object if necessary. `duplicates` lists the body's duplicate fields.
+    pub(crate) async fn apply(
         &self,
-        call: &Call<'_>,
+        scope: &RequestScope<'_>,
         target: &Target<'_>,
-        part: Part,
-    ) -> Result<Response<Body>, ApiError> {
-        let dry_run = query::dry_run(call.info)?;
-        let validation = FieldValidation::parse(call.info)?;
-        let manager = call.applier()?;
-        let (object, duplicates) = read(call, &call.kind.gvk.api_version()).await?;
-        let force = query::flag(call.info, "force");
-        let configuration = Configuration { object, part, manager: &manager, force, validation };
+        configuration: &Configuration<'_>,
+        duplicates: &[String],
+        dry_run: bool,
+    ) -> Result<WriteResult, ApiError> {
+        let Configuration { part, manager, .. } = *configuration;
         for _ in 0..self.options().attempts.max(1) {
-            let exists = self.slot(target).await?.value.is_some();
+            let exists = self.storage().slot(target).await?.value.is_some();
             let done = if exists {
-                let change = Change { part, attempts: Attempts::Many, dry_run, manager: &manager };
-                self.replace(call, target, change, |old| configuration.over(target, old, &duplicates)).await
+                let change = UpdateOptions { part, attempts: Attempts::Many, dry_run, manager };
+                self.replace(scope, target, change, |old| configuration.merge_into(target, old, duplicates)).await
             } else {
-                self.create_applied(call, target, &configuration, &duplicates, dry_run).await
+                self.create_on_apply(scope, target, configuration, duplicates, dry_run).await
             };
             match done {
-                // It came, or went, between the two looks at it.
+                // The object was created or deleted after the check above. Retry.
                 Err(error) if !exists && error.reason == "AlreadyExists" => {}
                 Err(error) if exists && error.reason == "NotFound" => {}
                 done => return done,
@@ -67,31 +59,22 @@ impl Registry {
         Err(target.modified())
     }
 
-    /// Applies a configuration of an object's `Scale`; `as_object` says what it means for the object.
-    pub(super) async fn apply_scale(
+    /// Applies a `Scale`. `configuration` has already been converted to the parent object's kind.
+    pub(crate) async fn apply_scale(
         &self,
-        call: &Call<'_>,
+        scope: &RequestScope<'_>,
         target: &Target<'_>,
         scale: &Scale,
-        api_version: &str,
-        as_object: impl Fn(Value) -> Result<Value, ApiError>,
+        configuration: &Configuration<'_>,
+        dry_run: bool,
     ) -> Result<Value, ApiError> {
-        let dry_run = query::dry_run(call.info)?;
-        let manager = call.applier()?;
-        let configuration = Configuration {
-            object: as_object(read(call, api_version).await?.0)?,
-            part: Part::Own,
-            manager: &manager,
-            force: query::flag(call.info, "force"),
-            validation: FieldValidation::Ignore,
-        };
-        let reviewer = self.reviewer(call, Operation::Update, target.name).await?;
+        let reviewer = self.reviewer(scope, Operation::Update, target.name).await?;
         for _ in 0..self.options().attempts.max(1) {
-            let slot = self.slot(target).await?;
+            let slot = self.storage().slot(target).await?;
             let old = slot.value.as_ref().ok_or_else(|| target.not_found())?;
-            let mut input = configuration.over(target, old, &[])?;
+            let mut input = configuration.merge_into(target, old, &[])?;
             scale::review(reviewer.as_ref(), target, scale, old, &mut input.object).await?;
-            let tracking = Tracking::As(input.managed.unwrap_or_default());
+            let tracking = Tracking::Applied(input.managed.unwrap_or_default());
             let new = self.prepare_update(target, old, input.object, &tracking).await?;
             if let Some(updated) = self.store_update(target, &slot, new, dry_run).await? {
                 return Ok(updated);
@@ -100,19 +83,19 @@ impl Registry {
         Err(target.modified())
     }
 
-    async fn create_applied(
+    async fn create_on_apply(
         &self,
-        call: &Call<'_>,
+        scope: &RequestScope<'_>,
         target: &Target<'_>,
         configuration: &Configuration<'_>,
         duplicates: &[String],
         dry_run: bool,
-    ) -> Result<Response<Body>, ApiError> {
+    ) -> Result<WriteResult, ApiError> {
         if configuration.part != Part::Main {
             return Err(target.not_found());
         }
-        if let Some(refusal) = call.create_refusal {
-            return Err(refusal.clone());
+        if let Some(error) = scope.create_refusal {
+            return Err(error.clone());
         }
         let uid = meta::field(&configuration.object, "uid");
         if !uid.is_empty() {
@@ -120,44 +103,17 @@ impl Registry {
                 format!("uid mismatch: the provided object specified uid {uid}, and no existing object was found");
             return Err(target.conflict(&why));
         }
-        let Input { mut object, warnings, managed } = configuration.over(target, &json!({}), duplicates)?;
-        // Of a backup, whose object is gone.
-        meta::of(&mut object).remove("resourceVersion");
-        let new = New { object, dry_run, tracking: Tracking::As(managed.unwrap_or_default()), call };
-        self.create(new).await?.answer(call, warnings)
+        let mut input = configuration.merge_into(target, &json!({}), duplicates)?;
+        // A manifest from a backup may carry the resource version of a deleted object.
+        meta::metadata_mut(&mut input.object).remove("resourceVersion");
+        let tracking = Tracking::Applied(input.managed.take().unwrap_or_default());
+        self.create(scope, input, tracking, dry_run).await
     }
-}
-
-/// Reads a configuration; duplicate fields are named.
-async fn read(call: &Call<'_>, expected: &str) -> Result<(Value, Vec<String>), ApiError> {
-    input::check_size(call)?;
-    // JSON is YAML, and quicker.
-    let (object, duplicates) = match parse::strict(call.body) {
-        Ok(read) => read,
-        Err(_) => {
-            let undecodable = |why| ApiError::bad_request(format!("error decoding YAML: {why}"));
-            let json = bodies::from_yaml(call.body.clone()).await.map_err(undecodable)?;
-            parse::strict(&json).map_err(undecodable)?
-        }
-    };
-    if !object.is_object() {
-        return Err(ApiError::bad_request("error decoding YAML: the configuration is not an object"));
-    }
-    let given = meta::text(&object, "apiVersion");
-    if given != expected {
-        return Err(ApiError::bad_request(format!(
-            "Incorrect version specified in apply patch. Specified patch version: {given}, expected: {expected}"
-        )));
-    }
-    if object["metadata"].get("managedFields").is_some_and(|managed| !managed.is_null()) {
-        return Err(ApiError::bad_request("metadata.managedFields must be nil"));
-    }
-    Ok((object, duplicates))
 }
 
 impl Configuration<'_> {
-    /// What it makes of an object.
-    fn over(&self, target: &Target<'_>, old: &Value, duplicates: &[String]) -> Result<Input, ApiError> {
+    /// Merges the configuration into `old`.
+    fn merge_into(&self, target: &Target<'_>, old: &Value, duplicates: &[String]) -> Result<Input, ApiError> {
         let kind = target.kind;
         let mut live = old.clone();
         let managed = live.get_mut("metadata").and_then(Value::as_object_mut).and_then(|m| m.remove("managedFields"));
@@ -165,14 +121,14 @@ impl Configuration<'_> {
         let now = meta::rfc3339(meta::now());
         let write =
             Write { schema: kind.managed_schema(), manager: self.manager, ignored: kind.ignored(self.part), now: &now };
-        let mut wanted = self.object.clone();
-        kind.normalise_wanted(&mut wanted);
-        let applied = match write.apply(&live, &wanted, managed.clone(), self.force) {
+        let mut desired = self.object.clone();
+        kind.normalise_wanted(&mut desired);
+        let applied = match write.apply(&live, &desired, managed.clone(), self.force) {
             Err(ApplyError::Conflicts(conflicts)) if self.manager.name == KUBECTL => {
-                // What kubectl itself applied before, by other means, is no conflict.
+                // Fields that kubectl set through client-side apply do not conflict.
                 match last_applied(target, &live) {
                     Some(fields) if conflicts.clone().without(&fields).is_empty() => {
-                        write.apply(&live, &wanted, managed, true)
+                        write.apply(&live, &desired, managed, true)
                     }
                     _ => Err(ApplyError::Conflicts(conflicts)),
                 }
@@ -181,28 +137,27 @@ impl Configuration<'_> {
         };
         let mut applied = applied.map_err(|error| match error {
             ApplyError::Conflicts(conflicts) => conflicts.into(),
-            ApplyError::Configuration(why) => untyped(target, &why),
+            ApplyError::Configuration(why) => invalid_configuration(target, &why),
         })?;
         if self.manager.name == KUBECTL && self.part == Part::Main {
-            remember(&mut applied.object, &self.object);
+            update_last_applied(&mut applied.object, &self.object);
         }
-        let mut input = input::admit(kind, applied.object, duplicates, self.validation)?;
+        let mut input = input::decode(kind, applied.object, duplicates, self.validation)?;
         check_names(target, &input.object)?;
         input.managed = Some(applied.managed);
         Ok(input)
     }
 }
 
-fn untyped(target: &Target<'_>, why: &str) -> ApiError {
+fn invalid_configuration(target: &Target<'_>, why: &str) -> ApiError {
     let gvk = &target.kind.gvk;
     let (namespace, name) = (target.namespace.unwrap_or_default(), target.name);
     let what = format!("{namespace}/{name}; {}/{}, Kind={}", gvk.group, gvk.version, gvk.kind);
-    // Upstream's code and reason for it, although it is the client's mistake.
+    // kube-apiserver returns 500 without a reason here, although it is a client error.
     ApiError::new(500, "", format!("failed to create typed patch object ({what}): {why}"))
 }
 
-/// The fields of the configuration in the annotation of `kubectl apply` that are as it says: those that
-/// somebody changed since are not kubectl's any more.
+/// The fields in the last-applied annotation whose live values still match it. kubectl no longer owns the others.
 fn last_applied(target: &Target<'_>, live: &Value) -> Option<FieldSet> {
     let text = live["metadata"]["annotations"].get(LAST_APPLIED)?.as_str()?;
     let (configuration, _) = parse::value(text.as_bytes()).ok()?;
@@ -212,8 +167,8 @@ fn last_applied(target: &Target<'_>, live: &Value) -> Option<FieldSet> {
     Some(fields.difference(&added).difference(&removed).difference(&modified))
 }
 
-/// Keeps the annotation of `kubectl apply` true where there is one.
-fn remember(object: &mut Value, configuration: &Value) {
+/// Updates the last-applied annotation if the object has one, so that client-side apply keeps working.
+fn update_last_applied(object: &mut Value, configuration: &Value) {
     let Some(annotations) = object.get_mut("metadata").and_then(|metadata| metadata.get_mut("annotations")) else {
         return;
     };
@@ -231,7 +186,7 @@ fn remember(object: &mut Value, configuration: &Value) {
         .filter(|(key, _)| *key != LAST_APPLIED)
         .map(|(key, value)| key.len() + value.as_str().map_or(0, str::len))
         .sum();
-    if others + LAST_APPLIED.len() + text.len() <= MAX_ANNOTATIONS {
+    if others + LAST_APPLIED.len() + text.len() <= MAX_ANNOTATION_BYTES {
         annotations.insert(LAST_APPLIED.into(), text.into());
     }
 }

@@ -1,9 +1,8 @@
-//! Watch events as clients read them, written once for all watches that show them alike.
+//! Encodes watch events, and shares the encoded bytes between watches that use the same format.
 
-use super::accept::{Encoding, Shape};
-use super::definitions::Kind;
-use super::read::Item;
-use super::respond;
+use crate::codec::{Encoding, Representation, partial};
+use crate::storage::Kind;
+use crate::storage::list::Item;
 use apimachinery::protobuf;
 use apimachinery::status::ApiError;
 use apimachinery::table::IncludeObject;
@@ -14,121 +13,119 @@ use std::io::Write as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use store::Revision;
 
-/// How a watch shows objects.
+/// The output format of a watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Form {
-    pub(super) shape: Shape,
+pub(super) struct EventFormat {
+    pub(super) representation: Representation,
     pub(super) encoding: Encoding,
     pub(super) include: IncludeObject,
-    /// Whether a Table tells its columns.
+    /// Whether a Table includes its column definitions.
     pub(super) columns: bool,
-    /// Whether objects name their cluster.
-    pub(super) every: bool,
+    /// Whether objects are annotated with their cluster.
+    pub(super) all_clusters: bool,
 }
 
-/// The events that were written last: everyone who watches an object is told of a change at about
-/// the same time.
+/// Recently encoded events. A small cache is enough, because all watchers receive a change at about the same time.
 #[derive(Debug)]
-pub(super) struct Recent {
+pub(super) struct EventCache {
     max_bytes: usize,
-    written: Mutex<Written>,
+    entries: Mutex<Entries>,
 }
 
 #[derive(Debug, Default)]
-struct Written {
-    lines: HashMap<Event, Line>,
+struct Entries {
+    lines: HashMap<EventKey, CachedEvent>,
     bytes: usize,
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Event {
+struct EventKey {
     revision: Revision,
     key: Bytes,
-    what: &'static str,
-    /// Address of the [`Kind`], which tells versions of one kind apart.
+    event_type: &'static str,
+    /// The address of the [`Kind`], which distinguishes the versions of a resource.
     kind: usize,
-    form: Form,
+    format: EventFormat,
 }
 
 #[derive(Debug)]
-struct Line {
+struct CachedEvent {
     text: Bytes,
-    /// Keeps its address from being another's.
+    /// Keeps the kind alive, so that its address is not reused.
     _kind: Arc<Kind>,
 }
 
-impl Recent {
-    /// Remembers about so many bytes of events.
+impl EventCache {
+    /// Creates a cache that is cleared whenever it would exceed `max_bytes`.
     pub(super) fn new(max_bytes: usize) -> Self {
-        Self { max_bytes, written: Mutex::default() }
+        Self { max_bytes, entries: Mutex::default() }
     }
 
-    /// The line of an event (`ADDED` and the like) of the object under `key`.
-    pub(super) fn line(
+    /// Returns the encoded event for the object at `key`, from the cache if possible.
+    pub(super) fn get_or_encode(
         &self,
-        what: &'static str,
+        event_type: &'static str,
         key: &Bytes,
         kind: &Arc<Kind>,
         item: &Item,
-        form: Form,
+        format: EventFormat,
     ) -> Result<Bytes, ApiError> {
         let address = Arc::as_ptr(kind).addr();
-        let event = Event { revision: item.revision, key: key.clone(), what, kind: address, form };
-        if let Some(line) = self.written().lines.get(&event) {
+        let event = EventKey { revision: item.revision, key: key.clone(), event_type, kind: address, format };
+        if let Some(line) = self.entries().lines.get(&event) {
             return Ok(line.text.clone());
         }
-        // Not under the lock: a large object takes a while.
-        let text = Bytes::from(write(what, kind, item, form)?);
-        let mut written = self.written();
-        if written.bytes + text.len() > self.max_bytes {
-            *written = Written::default();
+        // Encode outside the lock, because large objects are slow.
+        let text = Bytes::from(write(event_type, kind, item, format)?);
+        let mut entries = self.entries();
+        if entries.bytes + text.len() > self.max_bytes {
+            *entries = Entries::default();
         }
-        written.bytes += text.len();
-        written.lines.insert(event, Line { text: text.clone(), _kind: kind.clone() });
+        entries.bytes += text.len();
+        entries.lines.insert(event, CachedEvent { text: text.clone(), _kind: kind.clone() });
         Ok(text)
     }
 
-    /// Forgets everything.
     pub(super) fn clear(&self) {
-        *self.written() = Written::default();
+        *self.entries() = Entries::default();
     }
 
-    fn written(&self) -> MutexGuard<'_, Written> {
-        self.written.lock().unwrap_or_else(PoisonError::into_inner)
+    fn entries(&self) -> MutexGuard<'_, Entries> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Writes an event of what the server says itself. That always can be written.
-pub(super) fn tell(what: &str, object: &Value, encoding: Encoding) -> Vec<u8> {
+/// Encodes a BOOKMARK or ERROR event. The server builds these objects, so encoding is not expected to fail.
+pub(super) fn encode_control_event(event_type: &str, object: &Value, encoding: Encoding) -> Vec<u8> {
     match encoding {
-        Encoding::Protobuf => protobuf::encode_event(what, object).unwrap_or_else(|error| {
-            tracing::error!(%error, what, "an event could not be written");
+        Encoding::Protobuf => protobuf::encode_event(event_type, object).unwrap_or_else(|error| {
+            tracing::error!(%error, event_type, "an event could not be written");
             Vec::new()
         }),
-        _ => format!("{}\n", json!({"type": what, "object": object})).into_bytes(),
+        _ => format!("{}\n", json!({"type": event_type, "object": object})).into_bytes(),
     }
 }
 
-/// Writes an event's line, or what is one in protobuf.
-pub(super) fn write(what: &str, kind: &Kind, item: &Item, form: Form) -> Result<Vec<u8>, ApiError> {
-    if form.encoding == Encoding::Protobuf {
-        let object = item.value(form.every)?;
-        let partial = (form.shape == Shape::Partial).then(|| respond::partial(&object));
-        return protobuf::encode_event(what, partial.as_ref().unwrap_or(&object)).map_err(ApiError::internal);
+/// Encodes an object's event as a JSON line or a protobuf frame.
+pub(super) fn write(event_type: &str, kind: &Kind, item: &Item, format: EventFormat) -> Result<Vec<u8>, ApiError> {
+    if format.encoding == Encoding::Protobuf {
+        let object = item.value(format.all_clusters)?;
+        let partial = (format.representation == Representation::Partial).then(|| partial(&object));
+        return protobuf::encode_event(event_type, partial.as_ref().unwrap_or(&object)).map_err(ApiError::internal);
     }
     let mut out = Vec::with_capacity(item.object.len() + 256);
     // Writing to a Vec cannot fail.
-    let _ = write!(out, "{{\"type\":\"{what}\",\"object\":");
-    match form.shape {
-        Shape::Object => item.write(&mut out, form.every),
-        Shape::Partial => {
-            let _ = write!(out, "{}", respond::partial(&item.value(form.every)?));
+    let _ = write!(out, "{{\"type\":\"{event_type}\",\"object\":");
+    match format.representation {
+        Representation::Object => item.write(&mut out, format.all_clusters),
+        Representation::Partial => {
+            let _ = write!(out, "{}", partial(&item.value(format.all_clusters)?));
         }
-        Shape::Table => {
-            let object = item.value(form.every)?;
-            let mut table = apimachinery::table::render(kind, [&object], jiff::Timestamp::now(), form.include);
+        Representation::Table => {
+            let object = item.value(format.all_clusters)?;
+            let mut table = apimachinery::table::render(kind, [&object], jiff::Timestamp::now(), format.include);
             table["metadata"]["resourceVersion"] = item.revision.to_string().into();
-            if !form.columns {
+            if !format.columns {
                 table["columnDefinitions"] = Value::Null;
             }
             let _ = write!(out, "{table}");
@@ -140,39 +137,40 @@ pub(super) fn write(what: &str, kind: &Kind, item: &Item, form: Form) -> Result<
 
 #[cfg(test)]
 mod tests {
-    //! Who shares a line, and for how long.
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::registry::definitions::Keeping;
+    use crate::storage::kinds::StorageVersion;
 
     #[test]
-    fn an_event_is_written_once_for_everyone_who_sees_it_alike() {
+    fn watches_with_the_same_format_share_encoded_events() {
         let definition = apimachinery::builtin::all().iter().find(|d| d.names.plural == "configmaps").unwrap();
-        let kind = Arc::new(Kind::new(definition.clone(), Keeping::Itself));
+        let kind = Arc::new(Kind::new(definition.clone(), StorageVersion::Same));
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "x", "namespace": "n"}});
         let item = |revision| Item { object: kind.encode(&object), revision: Revision(revision), key: "c/n/x".into() };
-        let form = Form {
-            shape: Shape::Object,
+        let format = EventFormat {
+            representation: Representation::Object,
             encoding: Encoding::Json,
             include: IncludeObject::default(),
             columns: false,
-            every: false,
+            all_clusters: false,
         };
-        let recent = Recent::new(400);
-        let line = |revision, form| {
-            recent.line("ADDED", &Bytes::from("r/core/configmaps/c/n/x"), &kind, &item(revision), form).unwrap()
+        let cache = EventCache::new(400);
+        let get_or_encode = |revision, format| {
+            cache
+                .get_or_encode("ADDED", &Bytes::from("r/core/configmaps/c/n/x"), &kind, &item(revision), format)
+                .unwrap()
         };
-        let first = line(1, form);
+        let first = get_or_encode(1, format);
         assert_eq!(serde_json::from_slice::<Value>(&first).unwrap()["object"]["metadata"]["resourceVersion"], "1");
-        assert_eq!(line(1, form).as_ptr(), first.as_ptr());
-        let partial = line(1, Form { shape: Shape::Partial, ..form });
+        assert_eq!(get_or_encode(1, format).as_ptr(), first.as_ptr());
+        let partial = get_or_encode(1, EventFormat { representation: Representation::Partial, ..format });
         assert_ne!(partial, first);
-        // What is beyond the bound goes, and everything when the server is idle.
-        (2..10).for_each(|revision| drop(line(revision, form)));
-        assert!(recent.written().bytes <= 400);
-        assert_ne!(line(1, form).as_ptr(), first.as_ptr());
-        recent.clear();
-        assert!(recent.written().lines.is_empty());
+        // Older entries are evicted at the size limit.
+        (2..10).for_each(|revision| drop(get_or_encode(revision, format)));
+        assert!(cache.entries().bytes <= 400);
+        assert_ne!(get_or_encode(1, format).as_ptr(), first.as_ptr());
+        cache.clear();
+        assert!(cache.entries().lines.is_empty());
     }
 }

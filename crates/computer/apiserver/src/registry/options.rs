@@ -1,73 +1,76 @@
-//! Bounds and choices of the registry.
+//! Registry configuration.
 
+use super::Strategy;
+use crate::backends::tunnel::TunnelHub;
+use crate::backends::webhook::Network;
 use crate::pki::ServerKeys;
-use crate::streams::TunnelHub;
-use crate::webhook::Network;
 use apimachinery::definition::GroupResource;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Bounds and choices of a [`Registry`](super::Registry).
+/// Configuration of a [`Registry`](super::Registry).
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The kind whose objects are logical clusters: creating one creates the logical cluster's
-    /// record in the same transaction.
+    /// The resource that represents clusters. Creating such an object in a workspace creates its logical cluster in the
+    /// same transaction.
     pub hosts: Option<GroupResource>,
-    /// The way to what runs in the clusters; without it, nothing there can be called.
+    /// The node tunnels. Without them, Pods and Services are unreachable for webhooks, aggregation and proxies.
     pub nodes: Option<Arc<TunnelHub>>,
-    /// What signs the tokens in the Secrets of ServiceAccounts; the server sets its own. Without it they stay empty.
+    /// The keys that sign the tokens in ServiceAccount Secrets. The server builder sets this. If `None`, no tokens are
+    /// issued.
     pub keys: Option<Arc<ServerKeys>>,
-    /// Size of a request body, bytes.
+    /// Maximum size of a request body.
     pub max_body_bytes: usize,
-    /// Entries read from the store at once while a list is answered.
+    /// The number of entries per store read while listing.
     pub page_entries: usize,
-    /// How often a change is tried again when another writer was faster.
+    /// Maximum number of attempts for a write that conflicts with other writes.
     pub attempts: usize,
-    /// Addresses or ports tried before a Service is refused.
+    /// Maximum number of random cluster IPs that are tried for a Service.
     pub allocation_attempts: usize,
-    /// Network of Service addresses: base and prefix length.
+    /// The range of cluster IPs, as a base address and a prefix length.
     pub service_network: (Ipv4Addr, u8),
     /// First and last node port.
     pub node_ports: (u16, u16),
-    /// How long a watch lives that does not say so itself; up to as much again is added, so that
-    /// watches do not end together.
+    /// The minimum duration of a watch without `timeoutSeconds`. Jitter of up to the same duration is added.
     pub watch_lifetime: Duration,
-    /// Shortest time between two bookmarks of a watch.
+    /// Minimum time between the bookmarks of a watch.
     pub bookmark_interval: Duration,
-    /// Bytes of recent watch events that are kept for other watches of the same objects.
+    /// The capacity of the cache that shares encoded events between watches.
     pub shared_event_bytes: usize,
-    /// Changes per transaction when a logical cluster is purged.
+    /// The number of keys deleted per transaction when a logical cluster is purged.
     pub purge_entries: usize,
-    /// Events looked at in one step of the sweep that lets them expire.
+    /// The number of objects read per step of an expiry sweep.
     pub expire_entries: usize,
-    /// Kinds of CustomResourceDefinitions that are kept ready.
+    /// Maximum number of compiled CRDs in the cache.
     pub max_custom_kinds: usize,
-    /// How long one is kept ready that nobody asks for.
+    /// How long unused CRDs and admission configurations stay cached.
     pub custom_kind_idle: Duration,
-    /// Definitions and policies that are compiled at once; those of one cluster take at most half of this.
+    /// Maximum number of concurrent compilations of CRDs and policies. One cluster gets at most half.
     pub compilations: usize,
-    /// Those that wait for that.
+    /// Maximum number of queued compilations.
     pub max_compilations_waiting: usize,
-    /// How long they wait.
+    /// Maximum time that a compilation spends in the queue.
     pub max_compilation_wait: Duration,
-    /// Definitions and policies of up to so many bytes are compiled without a wait.
+    /// CRDs and policies up to this size are compiled inline, without queueing.
     pub small_compilation_bytes: usize,
-    /// Clusters whose webhooks and policies are kept ready, for as long as kinds are.
+    /// Maximum number of clusters whose compiled webhooks and policies are cached.
     pub max_admissions: usize,
-    /// Clusters whose records are kept ready while they are asked for.
+    /// Maximum number of cached logical cluster records.
     pub max_records: usize,
-    /// Webhooks that are asked at once about one write.
+    /// Maximum number of validating webhooks called concurrently for one write.
     pub parallel_webhooks: usize,
-    /// Networks that webhooks with a URL may be in besides the internet. Clusters choose these URLs: whatever can be
-    /// reached in such a network can be called by every administrator of a cluster.
+    /// Private networks that webhook URLs may resolve to. Tenants choose these URLs, so every cluster administrator can
+    /// send requests to any host in these networks.
     pub webhook_networks: Vec<Network>,
-    /// Size of a webhook's answer, bytes.
+    /// Maximum size of a webhook response.
     pub max_webhook_answer_bytes: usize,
-    /// Longest lifetime of a certificate that a built-in signer signs.
+    /// Maximum lifetime of a certificate from a built-in signer.
     pub certificate_lifetime: Duration,
-    /// Grace of a Pod that does not say so itself, seconds.
+    /// The grace period of a Pod without `terminationGracePeriodSeconds`.
     pub default_grace_seconds: i64,
+    /// Additional strategies. They run in this order, after the built-in ones.
+    pub strategies: Vec<Arc<dyn Strategy>>,
 }
 
 impl Default for Options {
@@ -100,6 +103,7 @@ impl Default for Options {
             max_webhook_answer_bytes: 16 << 20,
             certificate_lifetime: Duration::from_secs(365 * 86_400),
             default_grace_seconds: 30,
+            strategies: Vec::new(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Reads a `RequestInfo` from a method and a URI, by the rules of a Kubernetes API server.
+//! Parses a method and a URI into a `RequestInfo`, with the same rules as kube-apiserver.
 
 use super::{ClusterScope, RequestInfo, ResourceRequest};
 use apimachinery::status::ApiError;
@@ -9,7 +9,7 @@ use http::{Method, Uri};
 pub(crate) struct Parsed {
     /// The scope that the path names.
     pub(crate) cluster: Option<ClusterScope>,
-    /// A path of the server itself below `/clusters/<name>/nodes/<node>/`.
+    /// Set for a request to a node endpoint.
     pub(crate) node: Option<NodePath>,
     verb: String,
     path: String,
@@ -17,7 +17,7 @@ pub(crate) struct Parsed {
     query: Vec<(String, String)>,
 }
 
-/// `/clusters/<cluster>/nodes/<node>/<endpoint>`: what nodes use besides the Kubernetes API.
+/// `/clusters/<cluster>/nodes/<node>/<endpoint>`, which is outside the Kubernetes API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NodePath {
     pub(crate) node: String,
@@ -25,7 +25,7 @@ pub(crate) struct NodePath {
 }
 
 impl Parsed {
-    /// The request, in `cluster` where the path names none.
+    /// Completes the request, using `cluster` if the path did not name one.
     pub(crate) fn resolve(self, cluster: &str) -> RequestInfo {
         RequestInfo {
             cluster: self.cluster.unwrap_or_else(|| ClusterScope::One(cluster.to_owned())),
@@ -39,7 +39,7 @@ impl Parsed {
 
 /// Parses a request line.
 pub(crate) fn parse(method: &Method, uri: &Uri) -> Result<Parsed, ApiError> {
-    let path = proxied(uri.path()).map_or(uri.path(), |(ours, _)| ours);
+    let path = split_proxy_path(uri.path()).map_or(uri.path(), |(ours, _)| ours);
     let segments: Vec<String> = segments(path)?;
     let query = parse_query(uri.query().unwrap_or_default());
     let (cluster, rest) = match segments.split_first() {
@@ -64,9 +64,8 @@ pub(crate) fn parse(method: &Method, uri: &Uri) -> Result<Parsed, ApiError> {
     Ok(Parsed { cluster, node, verb, path, resource, query })
 }
 
-/// Splits the path of a `proxy` subresource behind that word: what follows is the backend's, to be passed on as
-/// it is.
-pub(crate) fn proxied(path: &str) -> Option<(&str, &str)> {
+/// Splits the path of a `proxy` subresource after that segment. The remainder is passed to the backend unchanged.
+pub(crate) fn split_proxy_path(path: &str) -> Option<(&str, &str)> {
     let parts: Vec<&str> = path.split('/').take(10).collect();
     let start = if matches!(parts.as_slice(), ["", "clusters", ..]) { 3 } else { 1 };
     let end = match parts.get(start..)? {
@@ -111,7 +110,7 @@ fn resource(
         Method::PUT => "update",
         Method::PATCH => "patch",
         Method::DELETE => "delete",
-        // Proxies pass on whatever there is; who may use every verb may use this one.
+        // Proxies forward OPTIONS. It has no Kubernetes verb, so only the RBAC verb `*` allows it.
         Method::OPTIONS if segments.last().is_some_and(|last| last == "proxy") => "",
         _ => {
             return Err(ApiError::new(
@@ -121,8 +120,8 @@ fn resource(
             ));
         }
     };
-    let watch = query.iter().find(|(k, _)| k == "watch").is_some_and(|(_, v)| truthy(v));
-    // The old form `/api/v1/watch/pods`, which also watches one object.
+    let watch = query.iter().find(|(k, _)| k == "watch").is_some_and(|(_, v)| is_truthy(v));
+    // The legacy form `/api/v1/watch/pods`, which can also name one object.
     if let [first, after @ ..] = rest
         && first == "watch"
         && !after.is_empty()
@@ -142,7 +141,7 @@ fn resource(
         [resource] => (resource, None, None),
         [resource, name] => (resource, Some(name.clone()), None),
         [resource, name, subresource] => (resource, Some(name.clone()), Some(subresource.clone())),
-        // Only extension API servers have subresources with parts.
+        // Only extension API servers have subresources with several segments.
         [resource, name, parts @ ..] if !group.is_empty() => (resource, Some(name.clone()), Some(parts.join("/"))),
         _ => return Err(ApiError::no_such_path()),
     };
@@ -167,8 +166,8 @@ fn resource(
     )))
 }
 
-/// Whether a query parameter says yes, as Kubernetes reads booleans: anything but `false` and `0`.
-pub(crate) fn truthy(value: &str) -> bool {
+/// Parses a boolean query parameter like Kubernetes: any value other than `false` and `0` is true.
+pub(crate) fn is_truthy(value: &str) -> bool {
     !value.eq_ignore_ascii_case("false") && value != "0"
 }
 

@@ -1,10 +1,10 @@
-//! Which bindings of which policies a write calls, and what they get to see of it.
+//! Matches policies and bindings against a request, and prepares the inputs of their expressions.
 
-use super::policy::{Binding, Body, Policy};
-use super::refusal::Refusal;
+use super::denial::Denial;
+use super::policy::{Binding, Policy, PolicyBody};
 use crate::admission::{Permissions, Review};
 use crate::expressions::Inputs;
-use crate::registry::{Kind, Registry};
+use crate::storage::{Kind, Reader};
 use apimachinery::admission_rules::{Criteria, Write};
 use apimachinery::definition::ResourceDefinition;
 use apimachinery::status::ApiError;
@@ -12,48 +12,49 @@ use serde_json::Value;
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
-const NOTHING: &Value = &Value::Null;
+const NULL: &Value = &Value::Null;
 
-/// A write and what policies may ask about it.
-pub(super) struct Subject<'a> {
-    registry: &'a Registry,
+/// The state that all policy evaluations of one request share.
+pub(super) struct PolicyContext<'a> {
+    reader: &'a Reader,
     pub(super) review: &'a Review<'a>,
-    /// The other versions that it can be shown in.
-    others: &'a [Arc<Kind>],
-    /// Read when the first policy asks for them.
+    /// The other versions to which the object can be converted.
+    equivalents: &'a [Arc<Kind>],
+    /// Loaded when a policy first uses `authorizer`.
     permissions: OnceLock<Permissions<'a>>,
-    nobody: Permissions<'a>,
+    no_permissions: Permissions<'a>,
 }
 
-/// One turn of a policy.
+/// One evaluation of a policy, for one binding and one parameter object.
 #[derive(Debug)]
 pub(super) struct Invocation<'a> {
     pub(super) binding: &'a Binding,
-    /// The version that the policy is written for, unless it is the client's.
-    other: Option<Arc<Kind>>,
-    /// Null if it has none.
+    /// The version that the policy matched, if it differs from the request's.
+    equivalent: Option<Arc<Kind>>,
+    /// Null if the policy has no parameters.
     pub(super) params: Value,
 }
 
-/// A write as a policy sees it.
-pub(super) struct Shown<'v> {
+/// The request and its objects, converted to the version that a policy matched.
+pub(super) struct VersionedRequest<'v> {
     pub(super) object: Cow<'v, Value>,
     old: Cow<'v, Value>,
     request: Value,
 }
 
-impl<'a> Subject<'a> {
-    pub(super) fn new(registry: &'a Registry, review: &'a Review<'a>) -> Self {
-        // Subresources are shown as they are.
-        let others = if review.subresource.is_none() { review.equivalents } else { &[] };
-        let nobody = Permissions::none(review);
-        Self { registry, review, others, permissions: OnceLock::new(), nobody }
+impl<'a> PolicyContext<'a> {
+    pub(super) fn new(reader: &'a Reader, review: &'a Review<'a>) -> Self {
+        // Subresources are never converted.
+        let equivalents = if review.subresource.is_none() { review.equivalents } else { &[] };
+        let no_permissions = Permissions::none(review);
+        Self { reader, review, equivalents, permissions: OnceLock::new(), no_permissions }
     }
 
-    /// The version that these criteria want to see a write in, if they want to see it: another one, or the client's.
-    fn wanted(&self, criteria: &Criteria, object: Option<&Value>) -> Option<Option<Arc<Kind>>> {
+    /// Returns `None` if `criteria` do not match, `Some(None)` if they match the request's own version, and otherwise
+    /// the equivalent version that they match.
+    fn match_version(&self, criteria: &Criteria, object: Option<&Value>) -> Option<Option<Arc<Kind>>> {
         let review = self.review;
-        let equivalents: Vec<&ResourceDefinition> = self.others.iter().map(|kind| &***kind).collect();
+        let equivalents: Vec<&ResourceDefinition> = self.equivalents.iter().map(|kind| &***kind).collect();
         let found = criteria.matches(&Write {
             operation: review.operation,
             kind: review.kind,
@@ -64,104 +65,112 @@ impl<'a> Subject<'a> {
             object,
             old: review.old,
         })?;
-        Some(self.others.iter().find(|other| other.gvk == found.gvk).cloned())
+        Some(self.equivalents.iter().find(|equivalent| equivalent.gvk == found.gvk).cloned())
     }
 
-    /// The turns of a policy in this write, or why it cannot have one that it should have.
-    pub(super) async fn invocations<T: Body>(
+    /// Lists the evaluations of `policy` for this request. A misconfigured policy or binding yields a denial instead.
+    pub(super) async fn invocations<T: PolicyBody>(
         &self,
         policy: &'a Policy<T>,
         object: Option<&Value>,
-    ) -> Result<Vec<Result<Invocation<'a>, Refusal>>, ApiError> {
-        let other = match &policy.criteria {
-            Ok(criteria) => match self.wanted(criteria, object) {
-                Some(other) => other,
+    ) -> Result<Vec<Result<Invocation<'a>, Denial>>, ApiError> {
+        let equivalent = match &policy.criteria {
+            Ok(criteria) => match self.match_version(criteria, object) {
+                Some(equivalent) => equivalent,
                 None => return Ok(Vec::new()),
             },
             Err(why) => return Ok(vec![Err(policy.misconfigured(None, why))]),
         };
         let param_kind = match &policy.param_kind {
             None => None,
-            Some(wanted) => match wanted.find(self.registry, self.review.record).await? {
+            Some(matched) => match matched.find(self.reader, self.review.record).await? {
                 Some(kind) => Some(kind),
-                None => return Ok(vec![Err(policy.misconfigured(None, &wanted.not_found()))]),
+                None => return Ok(vec![Err(policy.misconfigured(None, &matched.not_found()))]),
             },
         };
-        let mut turns = Vec::new();
+        let mut invocations = Vec::new();
         for binding in &policy.bindings {
-            let wanted = binding.criteria.as_ref().map(|criteria| self.wanted(criteria, object).is_some());
-            let params = match (wanted, &param_kind, &binding.params) {
+            let matched = binding.criteria.as_ref().map(|criteria| self.match_version(criteria, object).is_some());
+            let params = match (matched, &param_kind, &binding.params) {
                 (Ok(false), ..) => continue,
-                (Ok(true), Some(kind), Some(reference)) => reference.find(self.registry, self.review, kind).await?,
-                // The policy is to do without.
+                (Ok(true), Some(kind), Some(reference)) => reference.find(self.reader, self.review, kind).await?,
+                // Without both `paramKind` and `paramRef`, `params` is null.
                 (Ok(true), ..) => Ok(vec![Value::Null]),
                 (Err(why), ..) => Err(why.clone()),
             };
             match params {
                 Ok(params) => {
-                    let turn = |params| Ok(Invocation { binding, other: other.clone(), params });
-                    turns.extend(params.into_iter().map(turn));
+                    let invocation = |params| Ok(Invocation { binding, equivalent: equivalent.clone(), params });
+                    invocations.extend(params.into_iter().map(invocation));
                 }
-                Err(why) => turns.push(Err(policy.misconfigured(Some(binding), &why))),
+                Err(why) => invocations.push(Err(policy.misconfigured(Some(binding), &why))),
             }
         }
-        Ok(turns)
+        Ok(invocations)
     }
 
-    /// The write in the version that a policy wants to see.
-    pub(super) async fn show<'v>(
+    /// Converts the request to the version that the policy matched.
+    pub(super) async fn convert<'v>(
         &'v self,
-        turn: &Invocation<'_>,
+        invocation: &Invocation<'_>,
         object: Option<&'v Value>,
-    ) -> Result<Shown<'v>, ApiError> {
-        Ok(Shown {
-            request: self.review.request(object, self.kind(turn)),
-            object: self.show_one(turn, object).await?,
-            old: self.show_one(turn, self.review.old).await?,
+    ) -> Result<VersionedRequest<'v>, ApiError> {
+        Ok(VersionedRequest {
+            request: self.review.request(object, self.kind(invocation)),
+            object: self.convert_object(invocation, object).await?,
+            old: self.convert_object(invocation, self.review.old).await?,
         })
     }
 
-    async fn show_one<'v>(&self, turn: &Invocation<'_>, object: Option<&'v Value>) -> Result<Cow<'v, Value>, ApiError> {
-        match (object, &turn.other) {
-            (Some(object), Some(other)) => {
-                self.registry.in_version(self.review.record, self.review.kind, other, object).await.map(Cow::Owned)
-            }
-            _ => Ok(Cow::Borrowed(object.unwrap_or(NOTHING))),
+    async fn convert_object<'v>(
+        &self,
+        invocation: &Invocation<'_>,
+        object: Option<&'v Value>,
+    ) -> Result<Cow<'v, Value>, ApiError> {
+        match (object, &invocation.equivalent) {
+            (Some(object), Some(equivalent)) => self
+                .reader
+                .convert_version(self.review.record, self.review.kind, equivalent, object)
+                .await
+                .map(Cow::Owned),
+            _ => Ok(Cow::Borrowed(object.unwrap_or(NULL))),
         }
     }
 
-    /// The version that a policy sees.
-    pub(super) fn kind<'k>(&'k self, turn: &'k Invocation<'_>) -> &'k Kind {
-        turn.other.as_deref().unwrap_or(self.review.kind)
+    /// The version that the policy matched.
+    pub(super) fn kind<'k>(&'k self, invocation: &'k Invocation<'_>) -> &'k Kind {
+        invocation.equivalent.as_deref().unwrap_or(self.review.kind)
     }
 
-    /// An object that a policy has changed, in the client's version again.
-    pub(super) async fn take_back(&self, turn: &Invocation<'_>, object: Value) -> Result<Value, ApiError> {
-        match &turn.other {
-            Some(other) => self.registry.in_version(self.review.record, other, self.review.kind, &object).await,
+    /// Converts a mutated object back to the request's version.
+    pub(super) async fn convert_back(&self, invocation: &Invocation<'_>, object: Value) -> Result<Value, ApiError> {
+        match &invocation.equivalent {
+            Some(equivalent) => {
+                self.reader.convert_version(self.review.record, equivalent, self.review.kind, &object).await
+            }
             None => Ok(object),
         }
     }
 
-    /// What a policy's expressions read.
+    /// Builds the CEL inputs for one evaluation.
     pub(super) async fn inputs<'v, T>(
         &'v self,
         policy: &Policy<T>,
-        turn: &'v Invocation<'_>,
-        shown: &'v Shown<'_>,
+        invocation: &'v Invocation<'_>,
+        versioned: &'v VersionedRequest<'_>,
     ) -> Result<Inputs<'v>, ApiError> {
-        if policy.asks && self.permissions.get().is_none() {
-            let read = Permissions::read(self.registry, self.review).await?;
-            // Nobody else reads them for this write.
+        if policy.uses_authorizer && self.permissions.get().is_none() {
+            let read = Permissions::read(self.reader, self.review).await?;
+            // Policies run sequentially, so the cell is still empty.
             let _ = self.permissions.set(read);
         }
         Ok(Inputs {
-            object: &shown.object,
-            old: &shown.old,
-            request: &shown.request,
-            namespace: self.review.namespace.unwrap_or(NOTHING),
-            params: &turn.params,
-            authorizer: self.permissions.get().unwrap_or(&self.nobody),
+            object: &versioned.object,
+            old: &versioned.old,
+            request: &versioned.request,
+            namespace: self.review.namespace.unwrap_or(NULL),
+            params: &invocation.params,
+            authorizer: self.permissions.get().unwrap_or(&self.no_permissions),
         })
     }
 }

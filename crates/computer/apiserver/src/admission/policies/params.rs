@@ -1,8 +1,8 @@
-//! The parameters of policies: objects of any kind, which bindings name or select.
+//! Resolves the `paramKind` of a policy and the `paramRef` of a binding.
 
 use super::policy::text;
 use crate::admission::Review;
-use crate::registry::{Kind, LogicalClusterRecord, Registry};
+use crate::storage::{Kind, LogicalClusterRecord, Reader};
 use apimachinery::selector::LabelSelector;
 use apimachinery::status::ApiError;
 use serde_json::Value;
@@ -14,22 +14,22 @@ pub(super) struct ParamKind {
     group: String,
     version: String,
     kind: String,
-    /// What it is served as, once that is known: it is quicker to find by that.
+    /// The resource name, cached because lookup by resource is faster than lookup by kind.
     plural: OnceLock<String>,
 }
 
-/// Which objects a binding gives to its policy.
+/// Selects the parameter objects of a binding.
 #[derive(Debug)]
 pub(super) struct ParamRef {
-    /// Empty for that of the write.
+    /// Empty for the namespace of the request.
     namespace: String,
-    which: Which,
-    /// Whether it is a failure that there are none.
+    selector: ParamSelector,
+    /// Whether `parameterNotFoundAction` is `Deny`.
     required: bool,
 }
 
 #[derive(Debug)]
-enum Which {
+enum ParamSelector {
     Named(String),
     Selected(Result<LabelSelector, String>),
 }
@@ -42,21 +42,21 @@ impl ParamKind {
         Self { group, version, kind: text(&kind["kind"]), plural: OnceLock::new() }
     }
 
-    /// The kind as a cluster serves it now.
+    /// Looks up the kind in a cluster.
     pub(super) async fn find(
         &self,
-        registry: &Registry,
+        reader: &Reader,
         record: &LogicalClusterRecord,
     ) -> Result<Option<Arc<Kind>>, ApiError> {
         if let Some(plural) = self.plural.get() {
-            let known = registry.kind(record, &self.group, &self.version, plural).await?;
+            let known = reader.kind(record, &self.group, &self.version, plural).await?;
             if let Some(kind) = known.filter(|known| known.gvk.kind == self.kind) {
                 return Ok(Some(kind));
             }
         }
-        let found = registry.kind_of(record, &self.group, &self.version, &self.kind).await?;
+        let found = reader.find_kind(record, &self.group, &self.version, &self.kind).await?;
         if let Some(found) = &found {
-            // Who was first, was right too.
+            // A concurrent request may have cached the name already.
             let _ = self.plural.set(found.names.plural.clone());
         }
         Ok(found)
@@ -70,29 +70,31 @@ impl ParamKind {
 
 impl ParamRef {
     pub(super) fn read(reference: &Value) -> Self {
-        let which = match reference["name"].as_str() {
-            Some(name) if !name.is_empty() => Which::Named(name.to_owned()),
-            _ => Which::Selected(LabelSelector::from_object(&reference["selector"]).map_err(|why| why.message)),
+        let selector = match reference["name"].as_str() {
+            Some(name) if !name.is_empty() => ParamSelector::Named(name.to_owned()),
+            _ => ParamSelector::Selected(LabelSelector::from_object(&reference["selector"]).map_err(|why| why.message)),
         };
         let required = reference["parameterNotFoundAction"] == "Deny";
-        Self { namespace: text(&reference["namespace"]), which, required }
+        Self { namespace: text(&reference["namespace"]), selector, required }
     }
 
-    /// The objects, or why there can be none.
+    /// Reads the parameter objects. The inner error describes a misconfigured binding.
     pub(super) async fn find(
         &self,
-        registry: &Registry,
+        reader: &Reader,
         review: &Review<'_>,
         kind: &Kind,
     ) -> Result<Result<Vec<Value>, String>, ApiError> {
-        let namespace = match self.place(kind.is_namespaced(), review.namespace_name()) {
+        let namespace = match self.lookup_namespace(kind.is_namespaced(), review.namespace_name()) {
             Ok(namespace) => namespace,
             Err(why) => return Ok(Err(why.into())),
         };
-        let found = match &self.which {
-            Which::Named(name) => registry.object(review.record, kind, namespace, name).await?.into_iter().collect(),
-            Which::Selected(Ok(labels)) => registry.selected(review.record, kind, namespace, labels).await?,
-            Which::Selected(Err(why)) => return Ok(Err(why.clone())),
+        let found = match &self.selector {
+            ParamSelector::Named(name) => {
+                reader.object(review.record, kind, namespace, name).await?.into_iter().collect()
+            }
+            ParamSelector::Selected(Ok(labels)) => reader.selected(review.record, kind, namespace, labels).await?,
+            ParamSelector::Selected(Err(why)) => return Ok(Err(why.clone())),
         };
         if found.is_empty() && self.required {
             return Ok(Err("no params found for policy binding with `Deny` parameterNotFoundAction".into()));
@@ -100,15 +102,19 @@ impl ParamRef {
         Ok(Ok(found))
     }
 
-    /// The namespace that they are in.
-    fn place<'a>(&'a self, namespaced: bool, of_write: &'a str) -> Result<Option<&'a str>, &'static str> {
+    /// The namespace in which to look up the parameters.
+    fn lookup_namespace<'a>(
+        &'a self,
+        namespaced: bool,
+        request_namespace: &'a str,
+    ) -> Result<Option<&'a str>, &'static str> {
         match (namespaced, self.namespace.as_str()) {
             (false, "") => Ok(None),
             (false, _) => Err("paramRef.namespace must not be provided for a cluster-scoped `paramKind`"),
-            (true, "") if of_write.is_empty() => {
+            (true, "") if request_namespace.is_empty() => {
                 Err("cannot use namespaced paramRef in policy binding that matches cluster-scoped resources")
             }
-            (true, "") => Ok(Some(of_write)),
+            (true, "") => Ok(Some(request_namespace)),
             (true, namespace) => Ok(Some(namespace)),
         }
     }

@@ -1,57 +1,56 @@
-//! What validating and mutating policies have in common: which writes they are about, and what binds them.
+//! The parts that validating and mutating policies share: matching, variables and bindings.
 
+use super::denial::Denial;
 use super::params::{ParamKind, ParamRef};
-use super::refusal::Refusal;
-use crate::expressions::{Compiler, Composed, Conditions, Expression, Inputs, Scene, Scope};
+use crate::expressions::{Activation, Compiler, Conditions, Expression, Inputs, PolicyVariables, Scope};
 use apimachinery::admission_rules::Criteria;
 use cel::Type;
 use serde_json::Value;
 
-/// A policy with what it does.
+/// A compiled policy. `T` holds its validations or mutations.
 #[derive(Debug)]
 pub(super) struct Policy<T> {
     pub(super) name: String,
-    /// Why nobody can tell which writes it is about, if it is so.
+    /// The parsed `matchConstraints`, or the parse error.
     pub(super) criteria: Result<Criteria, String>,
     pub(super) param_kind: Option<ParamKind>,
-    /// Whether a write is refused when the policy cannot judge it.
-    pub(super) strict: bool,
+    /// Whether `failurePolicy` is `Fail`.
+    pub(super) fails_closed: bool,
     conditions: Conditions,
-    pub(super) variables: Composed,
-    /// Whether an expression asks what somebody may do.
-    pub(super) asks: bool,
+    pub(super) variables: PolicyVariables,
+    /// Whether any expression uses `authorizer`.
+    pub(super) uses_authorizer: bool,
     pub(super) bindings: Vec<Binding>,
     pub(super) body: T,
 }
 
-/// What puts a policy into force.
+/// A parsed policy binding.
 #[derive(Debug)]
 pub(super) struct Binding {
     pub(super) name: String,
     pub(super) criteria: Result<Criteria, String>,
     pub(super) params: Option<ParamRef>,
-    /// Whether a violation refuses the write.
+    /// Whether `validationActions` contains `Deny`.
     pub(super) denies: bool,
-    /// Whether the client is warned of it.
+    /// Whether `validationActions` contains `Warn`.
     pub(super) warns: bool,
-    /// Whether it is noted.
+    /// Whether `validationActions` contains `Audit`.
     pub(super) audits: bool,
-    /// All that, as it is written.
+    /// The original `validationActions`, for audit annotations.
     pub(super) actions: Value,
 }
 
-/// The part of a policy that tells the kinds of policies apart.
-pub(super) trait Body: Sized {
-    /// Compiles it after the variables.
+/// The part of a policy that is specific to validation or mutation.
+pub(super) trait PolicyBody: Sized {
+    /// Compiles it from the policy's `spec`. The policy's variables are already defined in `compiler`.
     fn compile(compiler: &Compiler, spec: &Value) -> Self;
-    /// Its expressions.
     fn expressions(&self) -> Vec<&Expression>;
-    /// What clients are told that refuses their write.
-    fn called(policy: &str, binding: Option<&str>) -> String;
+    /// Names a policy and its binding in a denial message.
+    fn describe(policy: &str, binding: Option<&str>) -> String;
 }
 
-impl<T: Body> Policy<T> {
-    /// Compiles a policy and takes its bindings out of all.
+impl<T: PolicyBody> Policy<T> {
+    /// Compiles a policy together with those of `bindings` that refer to it.
     pub(super) fn read(policy: &Value, bindings: &[Value]) -> Self {
         let (name, spec) = (text(&policy["metadata"]["name"]), &policy["spec"]);
         let param_kind = spec["paramKind"].is_object().then(|| ParamKind::read(&spec["paramKind"]));
@@ -63,15 +62,15 @@ impl<T: Body> Policy<T> {
         let conditions = Conditions::compile(&compiler, &spec["matchConditions"]);
         let body = T::compile(&compiler, spec);
         let variables = compiler.finish();
-        let asks = {
+        let uses_authorizer = {
             let mut all = variables.expressions().chain(conditions.expressions()).chain(body.expressions());
-            all.any(Expression::asks_for_permissions)
+            all.any(Expression::uses_authorizer)
         };
         Self {
             criteria: criteria(&spec["matchConstraints"]),
             param_kind,
-            strict: spec["failurePolicy"] != "Ignore",
-            asks,
+            fails_closed: spec["failurePolicy"] != "Ignore",
+            uses_authorizer,
             conditions,
             variables,
             bindings: bindings.iter().filter(|binding| binds(binding, policy)).map(Binding::read).collect(),
@@ -80,26 +79,26 @@ impl<T: Body> Policy<T> {
         }
     }
 
-    /// Whether a write meets the conditions; an error if nobody can tell and the policy is strict.
-    pub(super) fn concerns(&self, inputs: Inputs<'_>) -> Result<bool, String> {
-        match self.conditions.hold(&mut Scene::new(inputs, &self.variables)) {
-            Err(_) if !self.strict => Ok(false),
+    /// Evaluates the `matchConditions`. With `failurePolicy: Ignore`, an error counts as no match.
+    pub(super) fn matches_conditions(&self, inputs: Inputs<'_>) -> Result<bool, String> {
+        match self.conditions.matches(&mut Activation::new(inputs, &self.variables)) {
+            Err(_) if !self.fails_closed => Ok(false),
             held => held,
         }
     }
 }
 
-impl<T: Body> Policy<T> {
-    /// A refusal in the name of a binding, or of the policy itself.
-    pub(super) fn refuse(&self, binding: Option<&Binding>, why: &str, reason: Option<String>) -> Refusal {
-        let called = T::called(&self.name, binding.map(|binding| binding.name.as_str()));
-        Refusal { message: format!("{called} denied request: {why}"), reason }
+impl<T: PolicyBody> Policy<T> {
+    /// Builds a denial attributed to `binding`, or to the policy itself.
+    pub(super) fn deny(&self, binding: Option<&Binding>, why: &str, reason: Option<String>) -> Denial {
+        let describe = T::describe(&self.name, binding.map(|binding| binding.name.as_str()));
+        Denial { message: format!("{describe} denied request: {why}"), reason }
     }
 
-    /// The refusal when it cannot even be asked.
-    pub(super) fn misconfigured(&self, binding: Option<&Binding>, why: &str) -> Refusal {
+    /// Builds the denial for a policy or binding that cannot be evaluated.
+    pub(super) fn misconfigured(&self, binding: Option<&Binding>, why: &str) -> Denial {
         let what = if binding.is_some() { "binding" } else { "policy" };
-        self.refuse(binding, &format!("failed to configure {what}: {why}"), None)
+        self.deny(binding, &format!("failed to configure {what}: {why}"), None)
     }
 }
 
@@ -122,7 +121,7 @@ impl Binding {
     }
 }
 
-/// Whether a binding puts this policy into force.
+/// Whether `binding` refers to `policy`.
 pub(super) fn binds(binding: &Value, policy: &Value) -> bool {
     binding["spec"]["policyName"] == policy["metadata"]["name"]
 }

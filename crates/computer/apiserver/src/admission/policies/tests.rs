@@ -1,18 +1,18 @@
-//! What expressions of policies make of one write.
+//! Tests the evaluation of validating and mutating policies.
 
 use super::mutation::Mutations;
-use super::policy::{Body, Policy};
-use super::validation::{Validations, Verdict};
+use super::policy::{Policy, PolicyBody};
+use super::validation::{PolicyResult, Validations};
 use crate::expressions::Inputs;
 use apimachinery::builtin;
 use cel::{Authorizer, Check, Decision};
 use serde_json::{Value, json};
 
-/// Allows everything to whom it is asked about by name.
+/// Allows any check for a ServiceAccount, and any check on the Pod `web`.
 #[derive(Debug)]
-struct Trusting;
+struct StubAuthorizer;
 
-impl Authorizer for Trusting {
+impl Authorizer for StubAuthorizer {
     fn authorize(&self, check: &Check) -> Decision {
         let allowed = check.service_account.is_some() || (check.resource == "pods" && check.name == "web");
         Decision { allowed, ..Decision::default() }
@@ -27,33 +27,33 @@ fn pod() -> Value {
     })
 }
 
-/// Gives the inputs of a write of [`pod`] to `act`.
-fn with_inputs<T>(params: &Value, act: impl FnOnce(Inputs<'_>) -> T) -> T {
+/// Calls `run` with the inputs of a request that creates [`pod`].
+fn with_inputs<T>(params: &Value, run: impl FnOnce(Inputs<'_>) -> T) -> T {
     let (object, namespace) = (pod(), json!({"metadata": {"name": "n", "labels": {"env": "test"}}}));
     let request = json!({
         "operation": "CREATE", "name": "web", "namespace": "n", "dryRun": false,
         "requestResource": {"group": "", "version": "v1", "resource": "pods"},
         "userInfo": {"username": "ann", "groups": ["dev"]},
     });
-    let (old, authorizer) = (&Value::Null, &Trusting);
-    act(Inputs { object: &object, old, request: &request, namespace: &namespace, params, authorizer })
+    let (old, authorizer) = (&Value::Null, &StubAuthorizer);
+    run(Inputs { object: &object, old, request: &request, namespace: &namespace, params, authorizer })
 }
 
-fn policy<T: Body>(spec: Value) -> Policy<T> {
+fn policy<T: PolicyBody>(spec: Value) -> Policy<T> {
     let binding = json!({"metadata": {"name": "b"}, "spec": {"policyName": "p", "validationActions": ["Deny"]}});
     Policy::read(&json!({"metadata": {"name": "p"}, "spec": spec}), &[binding])
 }
 
-fn verdict(spec: Value) -> Verdict {
-    with_inputs(&json!({"data": {"most": "1"}}), |inputs| policy::<Validations>(spec).judge(inputs))
+fn outcome(spec: Value) -> PolicyResult {
+    with_inputs(&json!({"data": {"most": "1"}}), |inputs| policy::<Validations>(spec).evaluate(inputs))
 }
 
 fn messages(spec: Value) -> Vec<String> {
-    verdict(spec).violations.into_iter().map(|violation| violation.message).collect()
+    outcome(spec).violations.into_iter().map(|violation| violation.message).collect()
 }
 
 #[test]
-fn expressions_read_the_write_and_what_is_around_it() {
+fn expressions_can_read_all_admission_variables() {
     for expression in [
         "object.metadata.name == 'web' && oldObject == null",
         "request.operation == 'CREATE' && request.userInfo.username == 'ann' && 'dev' in request.userInfo.groups",
@@ -71,26 +71,26 @@ fn expressions_read_the_write_and_what_is_around_it() {
 }
 
 #[test]
-fn violations_are_told_as_the_policy_says() {
+fn violations_use_the_policy_message_and_reason() {
     let one = |mut validation: Value| {
         validation["expression"] = "object.metadata.name != 'web'".into();
         messages(json!({"validations": [validation]})).concat()
     };
     assert_eq!(one(json!({})), "failed expression: object.metadata.name != 'web'");
     assert_eq!(one(json!({"message": " no web "})), "no web");
-    let made = json!({"messageExpression": "'not ' + object.metadata.name", "message": "no web"});
-    assert_eq!(one(made), "not web");
-    for useless in ["' '", "'a\\nb'", "object.metadata.nothing"] {
-        assert_eq!(one(json!({"messageExpression": useless, "message": "no web"})), "no web", "{useless}");
+    let result = json!({"messageExpression": "'not ' + object.metadata.name", "message": "no web"});
+    assert_eq!(one(result), "not web");
+    for unusable in ["' '", "'a\\nb'", "object.metadata.nothing"] {
+        assert_eq!(one(json!({"messageExpression": unusable, "message": "no web"})), "no web", "{unusable}");
     }
     let spec = json!({"validations": [{"expression": "true"}, {"expression": "false", "reason": "Forbidden"}]});
-    let verdict = verdict(spec);
-    let violation = &verdict.violations[0];
+    let outcome = outcome(spec);
+    let violation = &outcome.violations[0];
     assert_eq!((violation.index, violation.reason.as_deref()), (1, Some("Forbidden")));
 }
 
 #[test]
-fn variables_are_made_of_those_before_them() {
+fn variables_can_read_earlier_variables() {
     let chain = |length: usize| {
         let mut variables = vec![json!({"name": "v0", "expression": "1"})];
         variables.extend(
@@ -99,24 +99,31 @@ fn variables_are_made_of_those_before_them() {
         variables
     };
     let last = json!([{"expression": "variables.v4999 == 5000"}]);
-    assert_eq!(messages(json!({"variables": chain(5000), "validations": last})), [""; 0], "however many there are");
+    assert_eq!(
+        messages(json!({"variables": chain(5000), "validations": last})),
+        [""; 0],
+        "a long chain must not overflow the stack"
+    );
 
     let variables = json!([
         {"name": "broken", "expression": "object.spec.nothing"},
         {"name": "same", "expression": "1"},
         {"name": "same", "expression": "variables.same + 1"},
     ]);
-    let of = |expression: &str| {
+    let evaluate = |expression: &str| {
         messages(json!({"variables": variables, "validations": [{"expression": expression}]})).concat()
     };
-    assert_eq!(of("variables.same == 2"), "");
-    assert_eq!(of("true || variables.broken == 1"), "", "nobody needs it");
+    assert_eq!(evaluate("variables.same == 2"), "");
+    assert_eq!(evaluate("true || variables.broken == 1"), "", "the failing variable does not affect the result");
     let why = "composited variable \"broken\" fails to evaluate: no such key: nothing";
-    assert_eq!(of("variables.broken == 1"), format!("expression 'variables.broken == 1' resulted in error: {why}"));
+    assert_eq!(
+        evaluate("variables.broken == 1"),
+        format!("expression 'variables.broken == 1' resulted in error: {why}")
+    );
 }
 
 #[test]
-fn failures_count_only_where_the_policy_is_strict() {
+fn evaluation_errors_follow_the_failure_policy() {
     let spec = |failure: &str, expression: &str| json!({"failurePolicy": failure, "validations": [{"expression": expression}, {"expression": "false"}]});
     let failing = "object.spec.nothing == 1";
     let why = format!("expression '{failing}' resulted in error: no such key: nothing");
@@ -124,56 +131,56 @@ fn failures_count_only_where_the_policy_is_strict() {
     assert_eq!(messages(spec("Ignore", failing)), ["failed expression: false"]);
     assert!(messages(spec("Fail", "1 +"))[0].starts_with("compilation error: compilation failed: ERROR: <input>:1:"));
 
-    let dear = "[1, 2, 3].all(x, authorizer.requestResource.check('get').allowed())";
-    let validations: Vec<Value> = (0..20).map(|_| json!({"expression": dear})).collect();
-    let told = messages(json!({"validations": validations}));
+    let expensive = "[1, 2, 3].all(x, authorizer.requestResource.check('get').allowed())";
+    let validations: Vec<Value> = (0..20).map(|_| json!({"expression": expensive})).collect();
+    let messages = messages(json!({"validations": validations}));
     let end = "validation failed due to running out of cost budget, no further validation rules will be run";
-    assert_eq!(told, [end]);
+    assert_eq!(messages, [end]);
 }
 
 #[test]
-fn conditions_decide_whether_a_policy_is_asked() {
-    let of = |failure: &str, conditions: &[&str]| {
+fn match_conditions_decide_whether_a_policy_runs() {
+    let evaluate = |failure: &str, conditions: &[&str]| {
         let conditions: Vec<Value> = conditions.iter().map(|expression| json!({"expression": expression})).collect();
-        let validations = json!([{"expression": "false", "message": "asked"}]);
+        let validations = json!([{"expression": "false", "message": "evaluated"}]);
         messages(json!({"failurePolicy": failure, "matchConditions": conditions, "validations": validations})).concat()
     };
     let failing = "object.nothing == 1";
-    assert_eq!(of("Fail", &["true", "request.name == 'web'"]), "asked");
-    assert_eq!(of("Fail", &["true", "false"]), "");
-    assert_eq!(of("Fail", &[failing, "false"]), "", "the one that is not met decides");
-    assert_eq!(of("Fail", &[failing]), format!("expression '{failing}' resulted in error: no such key: nothing"));
-    assert_eq!(of("Ignore", &[failing]), "");
+    assert_eq!(evaluate("Fail", &["true", "request.name == 'web'"]), "evaluated");
+    assert_eq!(evaluate("Fail", &["true", "false"]), "");
+    assert_eq!(evaluate("Fail", &[failing, "false"]), "", "a false condition takes precedence over an error");
+    assert_eq!(evaluate("Fail", &[failing]), format!("expression '{failing}' resulted in error: no such key: nothing"));
+    assert_eq!(evaluate("Ignore", &[failing]), "");
 }
 
 #[test]
-fn annotations_are_worked_out() {
+fn audit_annotations_are_evaluated() {
     let annotate = |failure: &str, expression: &str| {
-        verdict(json!({
+        outcome(json!({
             "failurePolicy": failure,
             "auditAnnotations": [{"key": "k", "valueExpression": expression}],
         }))
     };
     assert_eq!(annotate("Fail", "' of ' + object.metadata.name").annotations, [("k".into(), "of web".into())]);
     for nothing in ["null", "' '"] {
-        assert_eq!(annotate("Fail", nothing), Verdict::default(), "{nothing}");
+        assert_eq!(annotate("Fail", nothing), PolicyResult::default(), "{nothing}");
     }
-    assert_eq!(annotate("Ignore", "string(object.nothing)"), Verdict::default());
+    assert_eq!(annotate("Ignore", "string(object.nothing)"), PolicyResult::default());
     assert_eq!(annotate("Fail", "string(object.nothing)").errors.len(), 1);
 }
 
-/// What the first mutation of a policy makes of [`pod`].
+/// Applies a single mutation to [`pod`].
 fn mutated(type_: &str, expression: &str) -> Result<Value, String> {
     let field = if type_ == "JSONPatch" { "jsonPatch" } else { "applyConfiguration" };
     let mut mutation = json!({"patchType": type_});
     mutation[field] = json!({"expression": expression});
     let policy = policy::<Mutations>(json!({"mutations": [mutation]}));
     let kind = builtin::all().iter().find(|kind| kind.names.plural == "pods").unwrap();
-    with_inputs(&Value::Null, |inputs| policy.take(&policy.body.steps[0], inputs, &kind.schema))
+    with_inputs(&Value::Null, |inputs| policy.apply(&policy.body.mutations[0], inputs, &kind.schema))
 }
 
 #[test]
-fn configurations_are_put_over_the_object() {
+fn apply_configurations_are_merged_into_the_object() {
     let configure = |expression: &str| mutated("ApplyConfiguration", expression);
     let object = configure(
         "Object{metadata: Object.metadata{labels: {'env': 'test'}}, spec: Object.spec{containers: \
@@ -193,7 +200,7 @@ fn configurations_are_put_over_the_object() {
 }
 
 #[test]
-fn patches_are_done_step_by_step() {
+fn json_patch_operations_are_applied_in_order() {
     let patch = |expression: &str| mutated("JSONPatch", expression);
     let object = patch(
         "[JSONPatch{op: 'test', path: '/metadata/name', value: 'web'}, JSONPatch{op: 'add', path: '/metadata/labels/' + \
@@ -204,11 +211,14 @@ fn patches_are_done_step_by_step() {
     assert_eq!(object["metadata"]["labels"], json!({"app": "web", "example.com/env": "test"}));
     assert_eq!(object["spec"]["containers"][1], json!({"name": "side"}));
     let tested = "[JSONPatch{op: 'test', path: '/metadata/name', value: 'db'}, JSONPatch{op: 'remove', path: '/spec'}]";
-    assert_eq!(patch(tested), Ok(pod()), "it is not meant for this object");
+    assert_eq!(patch(tested), Ok(pod()), "a failed test operation leaves the object unchanged");
     assert!(
         patch("[JSONPatch{op: 'remove', path: '/status'}]").unwrap_err().starts_with("JSON Patch: remove operation")
     );
-    assert!(patch("[JSONPatch{op: 'replace', path: '', value: 1}]").is_err());
-    let wrong = patch("[1]").unwrap_err();
-    assert_eq!(wrong, "compilation error: must evaluate to list(JSONPatch) but got list(int)");
+    assert_eq!(
+        patch("[JSONPatch{op: 'replace', path: '', value: 1}]").unwrap_err(),
+        "JSON Patch: the result is not an object"
+    );
+    let error = patch("[1]").unwrap_err();
+    assert_eq!(error, "compilation error: must evaluate to list(JSONPatch) but got list(int)");
 }

@@ -1,59 +1,55 @@
-//! Warns of expressions in a ValidatingAdmissionPolicy that read fields which the kinds it names do not have.
+//! Type-checks the expressions of a ValidatingAdmissionPolicy against the schemas of the kinds that it matches.
 
-use crate::expressions::{Compiler, Purpose, Scope, type_of_kind};
-use crate::registry::{Kind, LogicalClusterRecord, Registry};
+use crate::concurrency::executor::FairExecutor;
+use crate::expressions::{Compiler, Purpose, Scope, type_of};
+use crate::storage::{Kind, LogicalClusterRecord, Reader};
 use apimachinery::status::ApiError;
+use cel::Type;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Kinds that a policy is checked for.
+/// Maximum number of kinds that a policy is checked against.
 const MAX_KINDS: usize = 10;
-/// Names that are looked up for that.
-const MAX_PLACES: usize = 100;
+/// Maximum number of resources that are looked up to find those kinds.
+const MAX_RESOURCES: usize = 100;
 
-/// Notes in the status of a policy what is strange about its expressions. That changes nothing of what it does.
-///
-/// # Errors
-/// When the store fails.
-pub(crate) async fn note_types(
-    registry: &Registry,
+/// Writes the warnings to `status.typeChecking`. They do not affect how the policy is evaluated.
+pub(crate) async fn type_check_policy(
+    reader: &Reader,
+    executor: &FairExecutor,
     record: &LogicalClusterRecord,
     policy: &mut Value,
 ) -> Result<(), ApiError> {
-    let kinds = named_kinds(registry, record, &policy["spec"]).await?;
-    let params = param_kind(registry, record, &policy["spec"]).await?;
+    let kinds = named_kinds(reader, record, &policy["spec"]).await?;
+    let params = param_kind(reader, record, &policy["spec"]).await?;
     let (spec, bytes) = (policy["spec"].clone(), policy["spec"].to_string().len());
-    // Every expression is looked at for every kind.
+    // Each expression is compiled once per kind.
     let bytes = bytes.saturating_mul(kinds.len());
-    let look = move || warnings(&spec, &kinds, params.as_deref());
-    let warnings = registry.workbench().work(&record.name, bytes, look).await?;
+    let check = move || warnings(&spec, &kinds, params.as_deref());
+    let warnings = executor.run(&record.name, bytes, check).await?;
     let checked = if warnings.is_empty() { json!({}) } else { json!({ "expressionWarnings": warnings }) };
     policy["status"]["observedGeneration"] = policy["metadata"]["generation"].clone();
     policy["status"]["typeChecking"] = checked;
     Ok(())
 }
 
-/// The kinds that the rules of a policy name, in their order.
-async fn named_kinds(
-    registry: &Registry,
-    record: &LogicalClusterRecord,
-    spec: &Value,
-) -> Result<Vec<Arc<Kind>>, ApiError> {
+/// The kinds that the policy's resource rules name, sorted by group, version and kind.
+async fn named_kinds(reader: &Reader, record: &LogicalClusterRecord, spec: &Value) -> Result<Vec<Arc<Kind>>, ApiError> {
     let mut kinds: Vec<Arc<Kind>> = Vec::new();
-    for (group, version, resource) in places(spec) {
+    for (group, version, resource) in named_resources(spec) {
         if kinds.len() == MAX_KINDS {
             break;
         }
-        let found = registry.kind(record, group, version, resource).await?;
+        let found = reader.kind(record, group, version, resource).await?;
         kinds.extend(found.filter(|found| kinds.iter().all(|known| known.gvk != found.gvk)));
     }
     kinds.sort_by(|a, b| a.gvk.cmp(&b.gvk));
     Ok(kinds)
 }
 
-/// Group, version and resource of what the rules name. A wildcard names nothing.
-fn places(spec: &Value) -> Vec<(&str, &str, &str)> {
-    let mut places = Vec::new();
+/// The group, version and resource triples in the resource rules. Wildcards are skipped.
+fn named_resources(spec: &Value) -> Vec<(&str, &str, &str)> {
+    let mut named_resources = Vec::new();
     for rule in spec["matchConstraints"]["resourceRules"].as_array().into_iter().flatten() {
         let texts = |field: &str| -> Vec<&str> {
             rule[field].as_array().into_iter().flatten().filter_map(Value::as_str).collect()
@@ -65,25 +61,25 @@ fn places(spec: &Value) -> Vec<(&str, &str, &str)> {
         let named = |resource: &&&str| !resource.contains(['*', '/']);
         for group in &groups {
             for version in &versions {
-                places.extend(resources.iter().filter(named).map(|resource| (*group, *version, *resource)));
-                if places.len() >= MAX_PLACES {
-                    return places;
+                named_resources.extend(resources.iter().filter(named).map(|resource| (*group, *version, *resource)));
+                if named_resources.len() >= MAX_RESOURCES {
+                    return named_resources;
                 }
             }
         }
     }
-    places
+    named_resources
 }
 
 async fn param_kind(
-    registry: &Registry,
+    reader: &Reader,
     record: &LogicalClusterRecord,
     spec: &Value,
 ) -> Result<Option<Arc<Kind>>, ApiError> {
     let kind = &spec["paramKind"];
     let (Some(api_version), Some(kind)) = (kind["apiVersion"].as_str(), kind["kind"].as_str()) else { return Ok(None) };
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-    registry.kind_of(record, group, version, kind).await
+    reader.find_kind(record, group, version, kind).await
 }
 
 fn warnings(spec: &Value, kinds: &[Arc<Kind>], params: Option<&Kind>) -> Vec<Value> {
@@ -104,18 +100,23 @@ fn warnings(spec: &Value, kinds: &[Arc<Kind>], params: Option<&Kind>) -> Vec<Val
     for (index, validation) in each("validations").enumerate() {
         for field in ["expression", "messageExpression"] {
             let source = text(validation, field);
-            let told = compilers.iter().filter(|_| !source.is_empty()).filter_map(|(kind, compiler)| {
+            let messages = compilers.iter().filter(|_| !source.is_empty()).filter_map(|(kind, compiler)| {
                 let expression = compiler.compile(Purpose::Any, &source, &[]);
-                let why = expression.mistake()?.trim_start_matches("compilation failed: ").to_owned();
+                let why = expression.compile_error()?.trim_start_matches("compilation failed: ").to_owned();
                 let gvk = &kind.gvk;
                 Some(format!("{}/{}, Kind={}: {why}\n", gvk.group, gvk.version, gvk.kind))
             });
-            let told: Vec<String> = told.collect();
-            if !told.is_empty() {
+            let messages: Vec<String> = messages.collect();
+            if !messages.is_empty() {
                 let field = format!("spec.validations[{index}].{field}");
-                warnings.push(json!({"fieldRef": field, "warning": told.join("\n")}));
+                warnings.push(json!({"fieldRef": field, "warning": messages.join("\n")}));
             }
         }
     }
     warnings
+}
+
+/// The CEL type of a kind's objects, including all metadata.
+fn type_of_kind(kind: &Kind) -> Type {
+    type_of(kind.managed_schema())
 }

@@ -1,20 +1,20 @@
-//! Judges writes by the expressions of a ValidatingAdmissionPolicy. Pure.
+//! Evaluates the validations and audit annotations of a ValidatingAdmissionPolicy.
 
-use super::policy::{Body, Policy, text};
-use crate::expressions::{BUDGET, Compiler, Expression, Failure, Inputs, Purpose, Scene};
+use super::policy::{Policy, PolicyBody, text};
+use crate::expressions::{Activation, COST_BUDGET, Compiler, Expression, Failure, Inputs, Purpose};
 use cel::{Budget, Type, Value as Cel};
 use serde_json::Value;
 
-/// The longest message that an expression makes, bytes.
-const MAX_MESSAGE: usize = 5 << 10;
-/// The longest audit annotation, bytes.
-const MAX_ANNOTATION: usize = 10 << 10;
+/// Maximum length of the result of a `messageExpression`.
+const MAX_MESSAGE_BYTES: usize = 5 << 10;
+/// Longer audit annotations are truncated.
+const MAX_ANNOTATION_BYTES: usize = 10 << 10;
 
-/// What a validating policy demands, and what it notes.
+/// The compiled `spec.validations` and `spec.auditAnnotations`.
 #[derive(Debug)]
 pub(super) struct Validations {
     validations: Vec<Validation>,
-    /// By key.
+    /// The key and value expression of each audit annotation.
     annotations: Vec<(String, Expression)>,
 }
 
@@ -26,28 +26,28 @@ struct Validation {
     reason: Option<String>,
 }
 
-/// What a policy says of a write.
+/// The result of evaluating a policy.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Verdict {
-    /// What the bindings' actions are for.
+pub(super) struct PolicyResult {
+    /// Failed validations. The binding's `validationActions` determine their effect.
     pub(super) violations: Vec<Violation>,
-    /// What refuses the write whatever the actions are.
+    /// Errors that deny the request regardless of `validationActions`.
     pub(super) errors: Vec<String>,
-    /// What to note, by key.
+    /// The key and value of each audit annotation.
     pub(super) annotations: Vec<(String, String)>,
 }
 
-/// A demand that was not met.
+/// A failed validation.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Violation {
-    /// Which of the validations it was.
+    /// The index in `spec.validations`.
     pub(super) index: usize,
     pub(super) message: String,
-    /// As a `Status` has it.
+    /// The `Status` reason.
     pub(super) reason: Option<String>,
 }
 
-impl Body for Validations {
+impl PolicyBody for Validations {
     fn compile(compiler: &Compiler, spec: &Value) -> Self {
         let each = |field: &str| spec[field].as_array().into_iter().flatten();
         let validation = |validation: &Value| {
@@ -75,76 +75,77 @@ impl Body for Validations {
         validations.chain(self.annotations.iter().map(|(_, expression)| expression)).collect()
     }
 
-    fn called(policy: &str, binding: Option<&str>) -> String {
+    fn describe(policy: &str, binding: Option<&str>) -> String {
         let binding = binding.map(|binding| format!(" with binding '{binding}'")).unwrap_or_default();
         format!("ValidatingAdmissionPolicy '{policy}'{binding}")
     }
 }
 
 impl Policy<Validations> {
-    /// Judges a write.
-    pub(super) fn judge(&self, inputs: Inputs<'_>) -> Verdict {
-        match self.concerns(inputs) {
+    /// Evaluates the policy for one request.
+    pub(super) fn evaluate(&self, inputs: Inputs<'_>) -> PolicyResult {
+        match self.matches_conditions(inputs) {
             Ok(true) => {}
-            Ok(false) => return Verdict::default(),
+            Ok(false) => return PolicyResult::default(),
             Err(why) => return self.failed(why),
         }
-        let mut scene = Scene::new(inputs, &self.variables);
-        let mut verdict = Verdict::default();
-        let mut budget = Budget::new(BUDGET);
+        let mut activation = Activation::new(inputs, &self.variables);
+        let mut outcome = PolicyResult::default();
+        let mut budget = Budget::new(COST_BUDGET);
         let mut failed = Vec::new();
         for (index, validation) in self.body.validations.iter().enumerate() {
-            match scene.evaluate(&validation.expression, &mut budget) {
+            match activation.evaluate(&validation.expression, &mut budget) {
                 Ok(value) if value.as_bool() == Some(true) => {}
                 Ok(_) => failed.push((index, None)),
                 Err(Failure::Budget) => return self.failed(Failure::Budget.to_string()),
-                Err(_) if !self.strict => {}
+                Err(_) if !self.fails_closed => {}
                 Err(why) => failed.push((index, Some(why.to_string()))),
             }
         }
-        // Messages have what the validations left.
+        // Message expressions use the cost budget that remains after all validations.
         for (index, error) in failed {
             let validation = &self.body.validations[index];
-            verdict.violations.push(match error {
+            outcome.violations.push(match error {
                 Some(message) => Violation { index, message, reason: None },
                 None => Violation {
                     index,
-                    message: validation.message(&mut scene, &mut budget),
+                    message: validation.message(&mut activation, &mut budget),
                     reason: validation.reason.clone(),
                 },
             });
         }
-        self.annotate(&mut scene, &mut verdict);
-        verdict
+        self.annotate(&mut activation, &mut outcome);
+        outcome
     }
 
-    fn annotate(&self, scene: &mut Scene<'_, '_>, verdict: &mut Verdict) {
-        let mut budget = Budget::new(BUDGET);
+    fn annotate(&self, activation: &mut Activation<'_, '_>, outcome: &mut PolicyResult) {
+        let mut budget = Budget::new(COST_BUDGET);
         for (key, expression) in &self.body.annotations {
-            match scene.evaluate(expression, &mut budget) {
+            match activation.evaluate(expression, &mut budget) {
                 Ok(value) => {
                     let text = value.as_str().map(str::trim).filter(|text| !text.is_empty());
-                    verdict.annotations.extend(text.map(|text| (key.clone(), shortened(text).to_owned())));
+                    outcome.annotations.extend(text.map(|text| (key.clone(), truncate(text).to_owned())));
                 }
-                Err(_) if !self.strict => {}
-                Err(why) => verdict.errors.push(why.to_string()),
+                Err(_) if !self.fails_closed => {}
+                Err(why) => outcome.errors.push(why.to_string()),
             }
         }
     }
 
-    /// The verdict when nothing can be judged.
-    fn failed(&self, message: String) -> Verdict {
-        let violation = self.strict.then_some(Violation { index: 0, message, reason: None });
-        Verdict { violations: violation.into_iter().collect(), ..Verdict::default() }
+    /// The result when the policy cannot be evaluated, which depends on `failurePolicy`.
+    fn failed(&self, message: String) -> PolicyResult {
+        let violation = self.fails_closed.then_some(Violation { index: 0, message, reason: None });
+        PolicyResult { violations: violation.into_iter().collect(), ..PolicyResult::default() }
     }
 }
 
 impl Validation {
-    /// What is told of a violation: what the expression makes, or else the text, or else the expression.
-    fn message(&self, scene: &mut Scene<'_, '_>, budget: &mut Budget) -> String {
-        let made = self.message_expression.as_ref().and_then(|expression| scene.evaluate(expression, budget).ok());
-        let made = made.as_ref().and_then(Cel::as_str).map(str::trim);
-        match made.filter(|text| !text.is_empty() && text.len() <= MAX_MESSAGE && !text.contains('\n')) {
+    /// The violation's message: the result of `messageExpression`, else `message`, else the failed expression.
+    fn message(&self, activation: &mut Activation<'_, '_>, budget: &mut Budget) -> String {
+        let result =
+            self.message_expression.as_ref().and_then(|expression| activation.evaluate(expression, budget).ok());
+        let result = result.as_ref().and_then(Cel::as_str).map(str::trim);
+        match result.filter(|text| !text.is_empty() && text.len() <= MAX_MESSAGE_BYTES && !text.contains('\n')) {
             Some(text) => text.to_owned(),
             None if !self.message.is_empty() => self.message.clone(),
             None => format!("failed expression: {}", self.expression.source().trim()),
@@ -152,8 +153,8 @@ impl Validation {
     }
 }
 
-/// The beginning of a text that is too long.
-fn shortened(text: &str) -> &str {
-    let end = (0..=text.len().min(MAX_ANNOTATION)).rev().find(|at| text.is_char_boundary(*at));
+/// Truncates an annotation value at a character boundary.
+fn truncate(text: &str) -> &str {
+    let end = (0..=text.len().min(MAX_ANNOTATION_BYTES)).rev().find(|at| text.is_char_boundary(*at));
     &text[..end.unwrap_or_default()]
 }

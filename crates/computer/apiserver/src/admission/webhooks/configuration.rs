@@ -1,30 +1,26 @@
-//! One webhook of a configuration, read and ready to be called.
+//! Parses the webhooks of a MutatingWebhookConfiguration or ValidatingWebhookConfiguration.
 
 use super::exchange;
 use crate::admission::Review;
 use crate::admission::configuration::{MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS};
+use crate::backends::webhook::Client;
 use crate::expressions::{Compiler, Conditions, Scope};
-use crate::registry::Kind;
-use crate::webhook::Client;
+use crate::storage::Kind;
 use apimachinery::admission_rules::Criteria;
 use apimachinery::status::ApiError;
 use serde_json::Value;
 use std::time::Duration;
 
-/// What is waited for a webhook that does not say so, seconds.
-const TIMEOUT: u64 = 10;
+const DEFAULT_TIMEOUT_SECONDS: u64 = 10;
 
-/// What a webhook is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
-    /// It may change objects.
+pub(super) enum WebhookType {
     Mutating,
-    /// It only judges them.
     Validating,
 }
 
-impl Role {
-    /// The kind that configures webhooks of this role.
+impl WebhookType {
+    /// The resource that configures webhooks of this type.
     pub(super) fn resource(self) -> &'static str {
         match self {
             Self::Mutating => MUTATING_WEBHOOKS,
@@ -33,62 +29,66 @@ impl Role {
     }
 }
 
-/// One webhook.
+/// A parsed webhook.
 #[derive(Debug)]
 pub(super) struct Webhook {
     pub(super) name: String,
-    /// The name of the object that has it.
+    /// The name of the configuration object.
     pub(super) configuration: String,
     /// Unique in the cluster.
     pub(super) id: String,
-    pub(super) role: Role,
+    pub(super) webhook_type: WebhookType,
     criteria: Criteria,
     pub(super) conditions: Conditions,
     pub(super) client: Client,
-    /// The version of `AdmissionReview` that it is sent.
+    /// The `AdmissionReview` version to send. `None` if the webhook accepts no supported version.
     pub(super) version: Option<&'static str>,
     pub(super) timeout: Duration,
-    /// Whether a write goes on when it cannot be asked.
+    /// Whether `failurePolicy` is `Ignore`.
     pub(super) ignores_failures: bool,
-    /// Whether it is asked again when the object changed after its turn.
-    pub(super) again_if_needed: bool,
-    /// Whether it does nothing else than to answer when a write is tried without effect.
-    pub(super) knows_dry_run: bool,
+    /// Whether `reinvocationPolicy` is `IfNeeded`.
+    pub(super) reinvoke_if_needed: bool,
+    /// Whether `sideEffects` is `None` or `NoneOnDryRun`.
+    pub(super) supports_dry_run: bool,
 }
 
 impl Webhook {
-    /// Reads every webhook of a configuration.
-    ///
-    /// # Errors
-    /// When a selector is none, which was refused when it came.
-    pub(super) fn all(role: Role, configuration: &Value) -> Result<Vec<Self>, ApiError> {
-        let of = configuration["metadata"]["name"].as_str().unwrap_or_default();
+    /// Parses all webhooks of a configuration. Fails if a selector is invalid.
+    pub(super) fn all(webhook_type: WebhookType, configuration: &Value) -> Result<Vec<Self>, ApiError> {
+        let configuration_name = configuration["metadata"]["name"].as_str().unwrap_or_default();
         let webhooks = configuration["webhooks"].as_array().into_iter().flatten();
-        let id = |index| format!("{role:?}/{of}/{index}");
-        webhooks.enumerate().map(|(index, webhook)| Self::read(role, of, id(index), webhook)).collect()
+        let id = |index| format!("{webhook_type:?}/{configuration_name}/{index}");
+        webhooks
+            .enumerate()
+            .map(|(index, webhook)| Self::read(webhook_type, configuration_name, id(index), webhook))
+            .collect()
     }
 
-    /// The version of the kind that the webhook wants to see a write in, if its conditions hold; `None` if it does not
-    /// want to see it.
-    pub(super) fn wants<'a>(&self, review: &'a Review<'_>, object: Option<&Value>) -> Option<&'a Kind> {
-        review.shown_to(&self.criteria, object)
+    /// The version of the resource that the webhook's rules and selectors match. Does not evaluate `matchConditions`.
+    pub(super) fn matched_kind<'a>(&self, review: &'a Review<'_>, object: Option<&Value>) -> Option<&'a Kind> {
+        review.matched_kind(&self.criteria, object)
     }
 
-    fn read(role: Role, of: &str, id: String, webhook: &Value) -> Result<Self, ApiError> {
+    fn read(
+        webhook_type: WebhookType,
+        configuration_name: &str,
+        id: String,
+        webhook: &Value,
+    ) -> Result<Self, ApiError> {
         let ignores_failures = webhook["failurePolicy"] == "Ignore";
         Ok(Self {
             name: webhook["name"].as_str().unwrap_or_default().to_owned(),
-            configuration: of.to_owned(),
+            configuration: configuration_name.to_owned(),
             id,
-            role,
+            webhook_type,
             criteria: Criteria::of_webhook(webhook)?,
             conditions: conditions(&webhook["matchConditions"]),
-            client: Client::of(&webhook["clientConfig"]),
+            client: Client::new(&webhook["clientConfig"]),
             version: exchange::version(&webhook["admissionReviewVersions"]),
-            timeout: Duration::from_secs(webhook["timeoutSeconds"].as_u64().unwrap_or(TIMEOUT)),
+            timeout: Duration::from_secs(webhook["timeoutSeconds"].as_u64().unwrap_or(DEFAULT_TIMEOUT_SECONDS)),
             ignores_failures,
-            again_if_needed: webhook["reinvocationPolicy"] == "IfNeeded",
-            knows_dry_run: matches!(webhook["sideEffects"].as_str(), Some("None" | "NoneOnDryRun")),
+            reinvoke_if_needed: webhook["reinvocationPolicy"] == "IfNeeded",
+            supports_dry_run: matches!(webhook["sideEffects"].as_str(), Some("None" | "NoneOnDryRun")),
         })
     }
 }

@@ -1,33 +1,33 @@
-//! What webhooks are asked and what they answer: `AdmissionReview`. Pure.
+//! Encodes `AdmissionReview` requests and parses the responses.
 
 use apimachinery::status::ApiError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value, json};
 
-/// Versions that the server speaks, the newest first.
+/// The supported versions of `AdmissionReview`.
 const VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 
-/// What an answer says.
+/// A webhook's parsed response.
 #[derive(Debug, PartialEq)]
-pub(super) struct Verdict {
-    /// JSON patch of the object; empty for none.
+pub(super) struct WebhookResponse {
+    /// A JSON Patch, or empty.
     pub(super) patch: Vec<u8>,
     pub(super) warnings: Vec<String>,
-    /// Facts for an audit log.
+    /// Audit annotations.
     pub(super) annotations: Map<String, Value>,
-    /// What to tell the client when the write is refused.
-    pub(super) refusal: Option<ApiError>,
+    /// The error for the client, if the webhook denied the request.
+    pub(super) denial: Option<ApiError>,
 }
 
-/// The newest version that a webhook accepts and the server speaks.
+/// The first of a webhook's `admissionReviewVersions` that the server supports.
 pub(super) fn version(accepted: &Value) -> Option<&'static str> {
     let accepted = accepted.as_array()?;
     accepted.iter().find_map(|accepted| VERSIONS.into_iter().find(|version| accepted == version))
 }
 
-/// The document with which a webhook is asked about `request`.
-pub(super) fn question(
+/// Builds the `AdmissionReview` to send.
+pub(super) fn review_request(
     version: &str,
     uid: &str,
     mut request: Value,
@@ -40,13 +40,19 @@ pub(super) fn question(
     json!({"kind": "AdmissionReview", "apiVersion": format!("admission.k8s.io/{version}"), "request": request})
 }
 
-/// Reads what the webhook `name` answers to the review `uid`; `mutating` is whether it may patch the object.
+/// Parses the response of the webhook `name` to the request `uid`. Only a `mutating` webhook may return a patch.
 ///
 /// # Errors
-/// Why the answer is none.
-pub(super) fn verdict(name: &str, version: &str, uid: &str, mutating: bool, answer: &Value) -> Result<Verdict, String> {
+/// If the response is malformed.
+pub(super) fn parse_response(
+    name: &str,
+    version: &str,
+    uid: &str,
+    mutating: bool,
+    body: &Value,
+) -> Result<WebhookResponse, String> {
     let text = |value: &Value, field: &str| value[field].as_str().unwrap_or_default().to_owned();
-    let response = &answer["response"];
+    let response = &body["response"];
     if !response.is_object() {
         return Err("webhook response was absent".into());
     }
@@ -56,19 +62,19 @@ pub(super) fn verdict(name: &str, version: &str, uid: &str, mutating: bool, answ
         if got != uid {
             return Err(format!("expected response.uid={uid:?}, got {got:?}"));
         }
-        let (api_version, kind) = (text(answer, "apiVersion"), text(answer, "kind"));
+        let (api_version, kind) = (text(body, "apiVersion"), text(body, "kind"));
         if (&*api_version, &*kind) != ("admission.k8s.io/v1", "AdmissionReview") {
-            let wanted = "admission.k8s.io/v1, Kind=AdmissionReview";
-            return Err(format!("expected webhook response of {wanted}, got {api_version}, Kind={kind}"));
+            let expected = "admission.k8s.io/v1, Kind=AdmissionReview";
+            return Err(format!("expected webhook response of {expected}, got {api_version}, Kind={kind}"));
         }
         check_patch(mutating, !patch.is_empty(), response["patchType"].as_str())?;
     }
     let warnings = response["warnings"].as_array().into_iter().flatten();
-    Ok(Verdict {
+    Ok(WebhookResponse {
         patch: if mutating { patch } else { Vec::new() },
         warnings: warnings.filter_map(Value::as_str).map(str::to_owned).collect(),
         annotations: response["auditAnnotations"].as_object().cloned().unwrap_or_default(),
-        refusal: (response["allowed"] != true).then(|| refusal(name, &response["status"])),
+        denial: (response["allowed"] != true).then(|| denial(name, &response["status"])),
     })
 }
 
@@ -85,8 +91,8 @@ fn check_patch(mutating: bool, patch: bool, kind: Option<&str>) -> Result<(), St
     }
 }
 
-/// What the client is told of a refusal: the webhook's own status, as far as it is one of a failure.
-fn refusal(name: &str, status: &Value) -> ApiError {
+/// Converts the `status` of a denial to an error. A code that is not an HTTP error code becomes 400.
+fn denial(name: &str, status: &Value) -> ApiError {
     let text = |field: &str| status[field].as_str().unwrap_or_default();
     let (message, reason) = (text("message"), text("reason"));
     let why = match (message, reason) {

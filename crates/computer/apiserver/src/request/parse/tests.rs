@@ -1,4 +1,4 @@
-//! Request lines and what they mean.
+//! Tests the parsing of request paths.
 
 use super::*;
 
@@ -20,7 +20,7 @@ type Row = (
 );
 
 #[test]
-fn resources() {
+fn parses_resource_paths() {
     let table: &[Row] = &[
         ("GET", "/api/v1/pods", "list", "", None, "pods", None, None),
         ("GET", "/api/v1/pods?watch=true", "watch", "", None, "pods", None, None),
@@ -76,7 +76,7 @@ fn resources() {
 }
 
 #[test]
-fn clusters() {
+fn parses_the_cluster_prefix() {
     assert_eq!(info("GET", "/api/v1/pods").cluster, ClusterScope::One("home".into()));
     let one = info("GET", "/clusters/c1/api/v1/pods?limit=5&labelSelector=a%3Db+c");
     assert_eq!(one.cluster, ClusterScope::One("c1".into()));
@@ -87,7 +87,7 @@ fn clusters() {
 }
 
 #[test]
-fn other_paths() {
+fn parses_non_resource_and_node_paths() {
     for path in ["/", "/api", "/api/v1", "/apis", "/apis/apps", "/apis/apps/v1", "/healthz", "/openapi/v3/apis/apps/v1"]
     {
         let info = info("GET", path);
@@ -100,7 +100,7 @@ fn other_paths() {
 }
 
 #[test]
-fn refused_paths() {
+fn rejects_invalid_paths() {
     for (method, path, code) in [
         ("GET", "//api/v1/pods", 404),
         ("GET", "/api/v1/%2e%2e/pods", 404),
@@ -116,7 +116,7 @@ fn refused_paths() {
 }
 
 #[test]
-fn paths_behind_a_proxy_are_the_backends() {
+fn proxy_paths_are_split_after_the_subresource() {
     let pod = "/api/v1/namespaces/a/pods/b/proxy";
     let service = "/clusters/c/api/v1/namespaces/a/services/http:b:80/proxy";
     for (head, rest) in [
@@ -128,7 +128,7 @@ fn paths_behind_a_proxy_are_the_backends() {
         ("/api/v1/nodes/n/proxy", "/healthz"),
     ] {
         let path = format!("{head}{rest}");
-        assert_eq!(proxied(&path), Some((head, rest)), "{path}");
+        assert_eq!(split_proxy_path(&path), Some((head, rest)), "{path}");
         let found = info("GET", &format!("{path}?watch=1")).resource.unwrap();
         assert_eq!(found.subresource.as_deref(), Some("proxy"), "{path}");
     }
@@ -136,6 +136,6 @@ fn paths_behind_a_proxy_are_the_backends() {
     for other in
         ["/api/v1/namespaces/a/pods/proxy", "/apis/apps/v1/nodes/n/proxy/x", "/api/v1/namespaces/proxy", "/", ""]
     {
-        assert_eq!(proxied(other), None, "{other}");
+        assert_eq!(split_proxy_path(other), None, "{other}");
     }
 }

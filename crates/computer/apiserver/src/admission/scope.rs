@@ -1,0 +1,47 @@
+//! A request whose logical cluster and kind have been resolved.
+
+use crate::request::AuditAnnotations;
+use crate::request::{RequestContext, RequestInfo, ResourceRequest};
+use crate::storage::{Kind, LogicalClusterRecord, Target};
+use apimachinery::auth::UserInfo;
+use apimachinery::status::ApiError;
+
+/// The attributes of a request that admission and the reader act on.
+#[derive(Clone, Copy)]
+pub(crate) struct RequestScope<'a> {
+    pub(crate) record: &'a LogicalClusterRecord,
+    pub(crate) kind: &'a Kind,
+    pub(crate) namespace: Option<&'a str>,
+    pub(crate) info: &'a RequestInfo,
+    pub(crate) user: &'a UserInfo,
+    pub(crate) annotations: &'a AuditAnnotations,
+    /// See [`RequestContext::create_refusal`].
+    pub(crate) create_refusal: Option<&'a ApiError>,
+    /// See [`RequestContext::signer`].
+    pub(crate) signer: Option<&'a str>,
+}
+
+impl<'a> RequestScope<'a> {
+    pub(crate) fn new(
+        context: &'a RequestContext,
+        record: &'a LogicalClusterRecord,
+        kind: &'a Kind,
+        request: &'a ResourceRequest,
+    ) -> Self {
+        Self {
+            record,
+            kind,
+            namespace: request.namespace.as_deref(),
+            info: &context.info,
+            user: &context.user,
+            annotations: &context.notes,
+            create_refusal: context.create_refusal.as_ref(),
+            signer: context.signer.as_deref(),
+        }
+    }
+
+    /// Identifies the object `name` within this scope.
+    pub(crate) fn target(&self, name: &'a str) -> Target<'a> {
+        Target { record: self.record, kind: self.kind, namespace: self.namespace, name }
+    }
+}

@@ -1,0 +1,6 @@
+//! Authenticators and authorizers. Both read objects through [`Reader`](crate::storage::Reader).
+//!
+//! The filters apply them to every request. The review endpoints and CEL admission policies also query them.
+
+pub(crate) mod authentication;
+pub(crate) mod authorization;

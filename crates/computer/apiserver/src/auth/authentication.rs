@@ -1,0 +1,279 @@
+//! Authenticates client certificates and bearer tokens.
+//!
+//! A credential is valid in exactly one logical cluster, and becomes invalid when that cluster is purged.
+
+mod bootstrap;
+pub(crate) mod certificate;
+pub(crate) mod oidc;
+pub(crate) mod tokens;
+
+use crate::concurrency::connections::ConnectionSlot;
+use crate::concurrency::limiter::FlowKey;
+use crate::http_util::headers::{TOKEN_PROTOCOL, header_values};
+use crate::options::Options;
+use crate::pki::ServerKeys;
+use crate::request::GROUP_CONTROLLERS;
+use crate::storage::Reader;
+use apimachinery::auth::{GROUP_AUTHENTICATED, UserInfo};
+use apimachinery::definition::GroupResource;
+use apimachinery::status::ApiError;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use http::{HeaderMap, header};
+use oidc::Issuers;
+use rustls::pki_types::CertificateDer;
+use serde_json::Value;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokens::{AUDIENCE, Bound, Claims, Reference};
+use tokio::time::Instant;
+
+/// The key in a user's `extra` that identifies the credential.
+const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
+
+/// An authenticated user, and the logical cluster in which the credential is valid.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Identity {
+    pub(crate) user: UserInfo,
+    pub(crate) cluster: String,
+}
+
+/// The client of a connection, with its certificate and the cached result of verifying it.
+#[derive(Debug, Default)]
+pub(crate) struct Peer {
+    address: Option<IpAddr>,
+    slot: Option<Arc<ConnectionSlot>>,
+    certificate: Option<CertificateDer<'static>>,
+    verified: tokio::sync::Mutex<Option<(Instant, Option<Identity>)>>,
+}
+
+impl Peer {
+    pub(crate) fn new(
+        address: IpAddr,
+        certificate: Option<CertificateDer<'static>>,
+        slot: Arc<ConnectionSlot>,
+    ) -> Self {
+        Self { address: Some(address), slot: Some(slot), certificate, verified: tokio::sync::Mutex::default() }
+    }
+
+    /// Counts the connection toward the limit of `identity`. Fails with 429 if that limit is reached.
+    async fn assign_to(&self, identity: &Identity) -> Result<(), ApiError> {
+        let flow = || FlowKey { cluster: identity.cluster.clone(), user: identity.user.name.clone() };
+        match &self.slot {
+            Some(slot) => slot.assign_to(flow).await,
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn address(&self) -> Option<IpAddr> {
+        self.address
+    }
+}
+
+/// Maps credentials to users.
+pub(crate) struct Authenticator {
+    reader: Reader,
+    keys: Arc<ServerKeys>,
+    issuers: Issuers,
+    recheck: Duration,
+}
+
+impl Authenticator {
+    pub(crate) fn new(reader: Reader, keys: Arc<ServerKeys>, issuers: Issuers, options: &Options) -> Self {
+        Self { reader, keys, issuers, recheck: options.certificate_recheck }
+    }
+
+    /// Authenticates a network request. Returns `None` if it has no credentials. `cluster` is the request's target, and
+    /// is used for credentials that do not name a cluster.
+    ///
+    /// # Errors
+    /// 401 if the request has credentials and none of them is valid.
+    pub(crate) async fn identify(
+        &self,
+        peer: &Peer,
+        headers: &HeaderMap,
+        cluster: &str,
+    ) -> Result<Option<Identity>, ApiError> {
+        if let Some(identity) = self.certificate(peer).await? {
+            return Ok(Some(identity));
+        }
+        if let Some(token) = bearer(headers) {
+            let identity = self.token(cluster, &token, &[AUDIENCE]).await?.map(|(identity, _)| identity);
+            let identity = identity.ok_or_else(ApiError::unauthorized)?;
+            peer.assign_to(&identity).await?;
+            return Ok(Some(identity));
+        }
+        if peer.certificate.is_some() || headers.contains_key(header::AUTHORIZATION) {
+            return Err(ApiError::unauthorized());
+        }
+        Ok(None)
+    }
+
+    /// Authenticates the connection's client certificate. The verification result is cached, but the existence of the
+    /// cluster is checked on every call.
+    pub(crate) async fn certificate(&self, peer: &Peer) -> Result<Option<Identity>, ApiError> {
+        let Some(certificate) = &peer.certificate else { return Ok(None) };
+        let mut verified = peer.verified.lock().await;
+        let cached = match &*verified {
+            Some((at, cached)) if at.elapsed() < self.recheck => cached.clone(),
+            _ => {
+                let fresh = self.verify(certificate).await?;
+                *verified = Some((Instant::now(), fresh.clone()));
+                fresh
+            }
+        };
+        drop(verified);
+        match cached {
+            Some(identity) if self.exists(&identity.cluster).await? => {
+                peer.assign_to(&identity).await?;
+                Ok(Some(identity))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    async fn verify(&self, certificate: &CertificateDer<'_>) -> Result<Option<Identity>, ApiError> {
+        let Some(cluster) = certificate::issuing_cluster(certificate) else { return Ok(None) };
+        let Some(record) = self.reader.logical_cluster(&cluster).await? else { return Ok(None) };
+        let now = jiff::Timestamp::now().as_second();
+        let user = certificate::verify(certificate, &record.authority.certificate(), now);
+        Ok(user.map(|mut user| {
+            // The controllers group is reserved for in-process clients.
+            user.groups.retain(|group| group != GROUP_CONTROLLERS);
+            Identity { user, cluster }
+        }))
+    }
+
+    /// Authenticates a token that is presented to `cluster`. Also returns those of `audiences` for which it is valid.
+    pub(crate) async fn token(
+        &self,
+        cluster: &str,
+        token: &str,
+        audiences: &[&str],
+    ) -> Result<Option<(Identity, Vec<String>)>, ApiError> {
+        if let Some(found) = self.service_account(token, audiences).await? {
+            return Ok(Some(found));
+        }
+        // Bootstrap and OIDC tokens are valid only for the API server's own audience.
+        let matches_audience = audiences.contains(&AUDIENCE);
+        if !matches_audience || !self.exists(cluster).await? {
+            return Ok(None);
+        }
+        let now = jiff::Timestamp::now();
+        let user = match bootstrap::secret_name(token) {
+            Some(name) => {
+                self.bootstrap_secret(cluster, &name).await?.and_then(|secret| bootstrap::user(token, &secret, now))
+            }
+            None => self.issuers.user(cluster, token, now.as_second()).await,
+        };
+        Ok(user.map(|user| (Identity { user, cluster: cluster.to_owned() }, vec![AUDIENCE.to_owned()])))
+    }
+
+    async fn bootstrap_secret(&self, cluster: &str, name: &str) -> Result<Option<Value>, ApiError> {
+        let kind = GroupResource { group: String::new(), resource: "secrets".into() };
+        self.reader.get(cluster, &kind, Some(bootstrap::NAMESPACE), name).await
+    }
+
+    /// Authenticates a ServiceAccount token. The account and all bound objects must still exist.
+    async fn service_account(
+        &self,
+        token: &str,
+        audiences: &[&str],
+    ) -> Result<Option<(Identity, Vec<String>)>, ApiError> {
+        let now = jiff::Timestamp::now().as_second();
+        let claims = match tokens::verify(self.keys.signing(), token, now) {
+            Ok(claims) => claims,
+            Err(error) => {
+                tracing::debug!(%error, "rejected a bearer token");
+                return Ok(None);
+            }
+        };
+        let matched: Vec<String> = claims.aud.iter().filter(|aud| audiences.contains(&aud.as_str())).cloned().collect();
+        let Some(bound) = &claims.kubernetes else { return Ok(None) };
+        if matched.is_empty()
+            || !self.exists(&claims.cluster).await?
+            || !self.bound_objects_exist(&claims, bound, token).await?
+        {
+            return Ok(None);
+        }
+        Ok(Some((Identity { user: account(&claims, bound), cluster: claims.cluster }, matched)))
+    }
+
+    /// Verifies a join token. Does not check whether it has already been used.
+    pub(crate) async fn join_token(&self, token: &str) -> Result<Option<Claims>, ApiError> {
+        let now = jiff::Timestamp::now().as_second();
+        match tokens::verify(self.keys.signing(), token, now) {
+            Ok(claims)
+                if claims.aud.iter().any(|aud| aud == tokens::JOIN_AUDIENCE)
+                    && self.exists(&claims.cluster).await? =>
+            {
+                Ok(Some(claims))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Whether the cluster exists and was not purged.
+    pub(crate) async fn exists(&self, cluster: &str) -> Result<bool, ApiError> {
+        self.reader.has_logical_cluster(cluster).await
+    }
+
+    /// Whether all objects to which a token is bound still exist. A token without an expiry must also still be in its
+    /// Secret, so removing it from the Secret revokes it.
+    async fn bound_objects_exist(&self, claims: &Claims, bound: &Bound, token: &str) -> Result<bool, ApiError> {
+        let namespace = Some(bound.namespace.as_str());
+        let objects = [
+            ("serviceaccounts", namespace, Some(&bound.serviceaccount)),
+            ("pods", namespace, bound.pod.as_ref()),
+            ("secrets", namespace, bound.secret.as_ref()),
+            // In a Pod-bound token, the node is only informational.
+            ("nodes", None, bound.node.as_ref().filter(|_| bound.pod.is_none())),
+        ];
+        for (resource, namespace, reference) in objects {
+            let Some(Reference { name, uid }) = reference else { continue };
+            let kind = GroupResource { group: String::new(), resource: resource.into() };
+            let found = self.reader.get(&claims.cluster, &kind, namespace, name).await?;
+            let Some(object) = found.filter(|object| object["metadata"]["uid"] == **uid) else { return Ok(false) };
+            if resource == "secrets" && claims.exp.is_none() && !tokens::is_in_secret(&object, token) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// The user of a ServiceAccount token.
+fn account(claims: &Claims, bound: &Bound) -> UserInfo {
+    let mut extra = BTreeMap::from([(CREDENTIAL_ID.to_owned(), vec![format!("JTI={}", claims.jti)])]);
+    for (kind, reference) in [("pod", &bound.pod), ("node", &bound.node)] {
+        if let Some(reference) = reference {
+            extra.insert(format!("authentication.kubernetes.io/{kind}-name"), vec![reference.name.clone()]);
+            extra.insert(format!("authentication.kubernetes.io/{kind}-uid"), vec![reference.uid.clone()]);
+        }
+    }
+    UserInfo {
+        name: format!("system:serviceaccount:{}:{}", bound.namespace, bound.serviceaccount.name),
+        uid: bound.serviceaccount.uid.clone(),
+        groups: vec![
+            "system:serviceaccounts".into(),
+            format!("system:serviceaccounts:{}", bound.namespace),
+            GROUP_AUTHENTICATED.into(),
+        ],
+        extra,
+    }
+}
+
+/// The bearer token of a request. Browsers cannot set headers on a WebSocket, so they send it as a subprotocol.
+pub(crate) fn bearer(headers: &HeaderMap) -> Option<Cow<'_, str>> {
+    let Some(value) = headers.get(header::AUTHORIZATION) else {
+        let encoded =
+            header_values(headers, &header::SEC_WEBSOCKET_PROTOCOL).find_map(|one| one.strip_prefix(TOKEN_PROTOCOL))?;
+        return String::from_utf8(URL_SAFE_NO_PAD.decode(encoded).ok()?).ok().map(Cow::Owned);
+    };
+    let (scheme, token) = value.to_str().ok()?.split_once(' ')?;
+    let token = token.trim();
+    (scheme.eq_ignore_ascii_case("bearer") && !token.is_empty()).then_some(Cow::Borrowed(token))
+}

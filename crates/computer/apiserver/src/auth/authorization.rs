@@ -1,0 +1,149 @@
+//! Authorizes requests by checking, in order, `system:masters`, the node authorizer and the cluster's RBAC rules.
+
+pub(crate) mod attributes;
+mod cache;
+pub(crate) mod escalation;
+pub(crate) mod node;
+pub(crate) mod rbac;
+pub(crate) mod signers;
+
+pub(crate) use attributes::Attributes;
+
+use crate::options::Options;
+use crate::storage::Reader;
+use apimachinery::auth::{GROUP_MASTERS, UserInfo};
+use apimachinery::definition::GroupResource;
+use apimachinery::status::ApiError;
+use cache::Cache;
+use rbac::{Objects, Rules};
+use std::sync::Arc;
+
+/// API group of the RBAC kinds.
+pub(crate) const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
+
+/// Makes authorization decisions for all logical clusters.
+pub(crate) struct Authorizer {
+    reader: Reader,
+    cache: Cache,
+}
+
+impl Authorizer {
+    pub(crate) fn new(reader: Reader, options: &Options) -> Self {
+        Self { reader, cache: Cache::new(options.rbac_cache_clusters, options.rbac_cache_idle) }
+    }
+
+    /// Returns `None` if the request is denied, and otherwise the reason for allowing it, which may be empty.
+    /// `node_selector` is the value of `spec.nodeName` in the request's field selector.
+    pub(crate) async fn reason(
+        &self,
+        cluster: &str,
+        user: &UserInfo,
+        attributes: &Attributes,
+        node_selector: Option<&str>,
+    ) -> Result<Option<String>, ApiError> {
+        if user.in_group(GROUP_MASTERS) {
+            return Ok(Some(String::new()));
+        }
+        if let Some(node) = node::node_name(user) {
+            match node::decide(node, attributes, node_selector) {
+                node::Decision::Allow => return Ok(Some(String::new())),
+                node::Decision::IfOwnPod if self.runs_on(cluster, attributes, node).await? => {
+                    return Ok(Some(String::new()));
+                }
+                node::Decision::IfReferenced if self.references(cluster, node, attributes).await? => {
+                    return Ok(Some(String::new()));
+                }
+                node::Decision::IfClaimed if self.uses_volume(cluster, node, &attributes.name).await? => {
+                    return Ok(Some(String::new()));
+                }
+                _ => {}
+            }
+        }
+        Ok(self.rules(cluster).await?.reason(user, attributes))
+    }
+
+    /// Whether the request is allowed.
+    pub(crate) async fn allows(
+        &self,
+        cluster: &str,
+        user: &UserInfo,
+        attributes: &Attributes,
+        node_selector: Option<&str>,
+    ) -> Result<bool, ApiError> {
+        Ok(self.reason(cluster, user, attributes, node_selector).await?.is_some())
+    }
+
+    /// Like [`Self::reason`], but fails with 403 if the request is denied.
+    pub(crate) async fn check(
+        &self,
+        cluster: &str,
+        user: &UserInfo,
+        attributes: &Attributes,
+        node_selector: Option<&str>,
+    ) -> Result<String, ApiError> {
+        self.reason(cluster, user, attributes, node_selector).await?.ok_or_else(|| forbidden(user, attributes))
+    }
+
+    /// The compiled rules of a cluster.
+    pub(crate) async fn rules(&self, cluster: &str) -> Result<Arc<Rules>, ApiError> {
+        self.cache.sync(self.reader.watch_group(RBAC_GROUP)).await;
+        if let Some(rules) = self.cache.get(cluster) {
+            return Ok(rules);
+        }
+        let epoch = self.cache.epoch();
+        let rules = Arc::new(read_rules(&self.reader, cluster).await?);
+        self.cache.insert(cluster, &rules, epoch);
+        Ok(rules)
+    }
+
+    /// Evicts idle cache entries.
+    pub(crate) async fn sweep(&self) {
+        self.cache.sweep().await;
+    }
+
+    /// Whether the requested Pod is bound to `node`.
+    async fn runs_on(&self, cluster: &str, attributes: &Attributes, node: &str) -> Result<bool, ApiError> {
+        let pods = GroupResource { group: String::new(), resource: "pods".into() };
+        let pod = self.reader.get(cluster, &pods, Some(&attributes.namespace), &attributes.name).await?;
+        Ok(pod.is_some_and(|pod| pod["spec"]["nodeName"] == node))
+    }
+
+    /// Whether a Pod on `node` references the requested object.
+    async fn references(&self, cluster: &str, node: &str, attributes: &Attributes) -> Result<bool, ApiError> {
+        let pods = self.reader.pods_on_node(cluster, &attributes.namespace, node).await?;
+        Ok(node::is_referenced(&pods, attributes))
+    }
+
+    /// Whether a Pod on `node` uses the claim that is bound to `volume`.
+    async fn uses_volume(&self, cluster: &str, node: &str, volume: &str) -> Result<bool, ApiError> {
+        let volumes = GroupResource { group: String::new(), resource: "persistentvolumes".into() };
+        let volume = self.reader.get(cluster, &volumes, None, volume).await?;
+        match volume.as_ref().and_then(node::claim_of) {
+            Some(claim) => self.references(cluster, node, &claim).await,
+            None => Ok(false),
+        }
+    }
+}
+
+/// Reads and compiles the RBAC rules of a cluster, bypassing the cache.
+pub(crate) async fn read_rules(reader: &Reader, cluster: &str) -> Result<Rules, ApiError> {
+    let list = async |resource: &str| {
+        let kind = GroupResource { group: RBAC_GROUP.into(), resource: resource.into() };
+        reader.list(cluster, &kind, None).await
+    };
+    Ok(Rules::compile(&Objects {
+        roles: list("roles").await?,
+        role_bindings: list("rolebindings").await?,
+        cluster_roles: list("clusterroles").await?,
+        cluster_role_bindings: list("clusterrolebindings").await?,
+    }))
+}
+
+/// The 403 error for a denied request.
+pub(crate) fn forbidden(user: &UserInfo, attributes: &Attributes) -> ApiError {
+    let why = attributes.denial_message(&user.name);
+    if attributes.path.is_some() {
+        return ApiError::new(403, "Forbidden", format!("forbidden: {why}")).with_details(serde_json::json!({}));
+    }
+    ApiError::forbidden(&attributes.group, &attributes.resource, &attributes.name, &why)
+}

@@ -1,0 +1,200 @@
+//! Caches the compiled RBAC rules of active clusters.
+//!
+//! One watch on the RBAC objects of all clusters invalidates the entries. No task waits on that watch. Instead, it is
+//! drained before each decision and by periodic housekeeping, so an idle server does almost no work and events do not
+//! accumulate.
+
+use super::rbac::Rules;
+use futures_util::{FutureExt as _, StreamExt as _};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use store::{WatchItem, WatchStream};
+use tokio::time::Instant;
+
+pub(super) struct Cache {
+    state: Mutex<State>,
+    watch: tokio::sync::Mutex<Option<WatchStream>>,
+    max: usize,
+    idle: Duration,
+}
+
+#[derive(Default)]
+struct State {
+    entries: HashMap<String, (Arc<Rules>, Instant)>,
+    /// Incremented on every invalidation, so that rules read before it are not cached.
+    epoch: u64,
+    /// Whether the watch is open. Entries can be cached only while it is.
+    is_watching: bool,
+}
+
+impl Cache {
+    pub(super) fn new(max: usize, idle: Duration) -> Self {
+        Self { state: Mutex::default(), watch: tokio::sync::Mutex::new(None), max, idle }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Applies pending invalidations. Awaits `open_watch` only if no watch is open.
+    pub(super) async fn sync(&self, open_watch: impl Future<Output = Result<WatchStream, store::Error>>) {
+        let mut watch = self.watch.lock().await;
+        if watch.is_none() {
+            let opened = open_watch.await.ok();
+            let mut state = self.state();
+            state.entries.clear();
+            state.epoch += 1;
+            state.is_watching = opened.is_some();
+            *watch = opened;
+        }
+        self.drain(&mut watch);
+    }
+
+    /// Applies the watch events that are ready, without waiting.
+    fn drain(&self, watch: &mut Option<WatchStream>) {
+        while let Some(stream) = watch.as_mut() {
+            match stream.next().now_or_never() {
+                None => return,
+                Some(Some(Ok(WatchItem::Progress(_)))) => {}
+                Some(Some(Ok(WatchItem::Changes { changes, .. }))) => {
+                    let mut state = self.state();
+                    state.epoch += 1;
+                    for change in changes {
+                        if let Some(cluster) = cluster_of(change.key()) {
+                            state.entries.remove(cluster);
+                        }
+                    }
+                }
+                // The watch ended, so changes may be missed. Disable caching until the next decision reopens it.
+                Some(Some(Err(_)) | None) => {
+                    *watch = None;
+                    let mut state = self.state();
+                    state.entries.clear();
+                    state.epoch += 1;
+                    state.is_watching = false;
+                }
+            }
+        }
+    }
+
+    pub(super) fn epoch(&self) -> u64 {
+        self.state().epoch
+    }
+
+    pub(super) fn get(&self, cluster: &str) -> Option<Arc<Rules>> {
+        let mut state = self.state();
+        let (rules, used) = state.entries.get_mut(cluster)?;
+        *used = Instant::now();
+        Some(Arc::clone(rules))
+    }
+
+    /// Caches `rules`, unless an invalidation has occurred since `epoch`.
+    pub(super) fn insert(&self, cluster: &str, rules: &Arc<Rules>, epoch: u64) {
+        let mut state = self.state();
+        if state.epoch != epoch || !state.is_watching {
+            return;
+        }
+        if state.entries.len() >= self.max && !state.entries.contains_key(cluster) {
+            let oldest = state.entries.iter().min_by_key(|(_, (_, used))| *used).map(|(name, _)| name.clone());
+            if let Some(oldest) = oldest {
+                state.entries.remove(&oldest);
+            }
+        }
+        state.entries.insert(cluster.to_owned(), (Arc::clone(rules), Instant::now()));
+    }
+
+    /// Applies pending invalidations and evicts idle entries.
+    pub(super) async fn sweep(&self) {
+        self.drain(&mut *self.watch.lock().await);
+        let idle = self.idle;
+        self.state().entries.retain(|_, (_, used)| used.elapsed() < idle);
+    }
+}
+
+/// The cluster in `r/<group>/<resource>/<cluster>/...`.
+fn cluster_of(key: &[u8]) -> Option<&str> {
+    std::str::from_utf8(key).ok()?.split('/').nth(3)
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use bytes::Bytes;
+    use store::{KeyRange, Op, Store, Txn};
+
+    async fn watch(store: &Arc<dyn Store>) -> Result<WatchStream, store::Error> {
+        store.watch(&KeyRange::prefix("r/rbac.authorization.k8s.io/"), store.revision()).await
+    }
+
+    async fn put(store: &Arc<dyn Store>, key: &str) {
+        let op = Op::Put { key: Bytes::copy_from_slice(key.as_bytes()), value: Bytes::from_static(b"{}") };
+        store.commit(Txn { conditions: Vec::new(), ops: vec![op] }).await.unwrap();
+    }
+
+    /// Waits until the cluster's entry has been invalidated.
+    async fn wait_until_invalidated(cache: &Cache, store: &Arc<dyn Store>, cluster: &str) {
+        tokio::time::timeout(Duration::from_secs(10), async {
+            while cache.get(cluster).is_some() {
+                tokio::task::yield_now().await;
+                cache.sync(watch(store)).await;
+            }
+        })
+        .await
+        .unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_change_invalidates_only_its_cluster() {
+        let store: Arc<dyn Store> = Arc::new(store::Memory::default());
+        let cache = Cache::new(2, Duration::from_secs(60));
+        let rules = Arc::new(Rules::default());
+        cache.sync(watch(&store)).await;
+        for cluster in ["a", "b"] {
+            cache.insert(cluster, &rules, cache.epoch());
+        }
+        put(&store, "r/core/pods/b/x/y").await;
+        put(&store, "r/rbac.authorization.k8s.io/roles/a/x/y").await;
+        wait_until_invalidated(&cache, &store, "a").await;
+        assert!(cache.get("b").is_some());
+        cache.insert("a", &rules, cache.epoch() - 1);
+        assert!(cache.get("a").is_none(), "read before a change");
+    }
+
+    /// Events, for example from a purge, must not accumulate in the watch while no requests arrive.
+    #[tokio::test]
+    async fn sweep_applies_pending_invalidations() {
+        let store: Arc<dyn Store> = Arc::new(store::Memory::default());
+        let cache = Cache::new(2, Duration::from_secs(60));
+        cache.sync(watch(&store)).await;
+        cache.insert("a", &Arc::new(Rules::default()), cache.epoch());
+        put(&store, "r/rbac.authorization.k8s.io/roles/a/x/y").await;
+        tokio::time::timeout(Duration::from_secs(10), async {
+            while cache.get("a").is_some() {
+                tokio::task::yield_now().await;
+                cache.sweep().await;
+            }
+        })
+        .await
+        .unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn evicts_by_capacity_and_idle_time() {
+        let store: Arc<dyn Store> = Arc::new(store::Memory::default());
+        let cache = Cache::new(2, Duration::from_secs(60));
+        let rules = Arc::new(Rules::default());
+        cache.insert("a", &rules, cache.epoch());
+        assert!(cache.get("a").is_none(), "nothing is cached without a watch");
+        cache.sync(watch(&store)).await;
+        for cluster in ["a", "b", "c"] {
+            cache.insert(cluster, &rules, cache.epoch());
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        assert!(cache.get("a").is_none() && cache.get("b").is_some() && cache.get("c").is_some());
+        tokio::time::advance(Duration::from_secs(61)).await;
+        cache.sweep().await;
+        assert!(cache.get("b").is_none());
+    }
+}

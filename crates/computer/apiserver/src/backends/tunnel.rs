@@ -1,0 +1,211 @@
+//! The reverse tunnels that nodes open to the server, and requests to nodes through them.
+
+mod options;
+
+pub use options::StreamOptions;
+
+use crate::connect::ConnectHandler;
+use crate::request::{ClusterScope, RequestContext};
+use apimachinery::status::ApiError;
+use async_trait::async_trait;
+use bytes::Bytes;
+use controller_runtime::{Body, BoxError};
+use http::{Request, Response, StatusCode, header};
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper::body::Incoming;
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use node_api::tunnel::PROTOCOL;
+use runtime::Shrink;
+use serde_json::Value;
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::Notify;
+
+const NODE_USER: &str = "system:node:";
+const MAX_STATUS_BYTES: usize = 64 * 1024;
+
+type Key = (String, String);
+
+/// A connection through a tunnel.
+pub(crate) type Connection = TokioIo<hyper::upgrade::Upgraded>;
+
+struct Tunnel {
+    id: u64,
+    sender: http2::SendRequest<Body>,
+}
+
+/// The tunnels of all nodes, by logical cluster and node.
+pub struct TunnelHub {
+    pub(crate) options: StreamOptions,
+    tunnels: Mutex<HashMap<Key, Tunnel>>,
+    /// Notified when a node connects.
+    connected: Notify,
+    next_id: AtomicU64,
+}
+
+impl std::fmt::Debug for TunnelHub {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("TunnelHub").field("options", &self.options).finish_non_exhaustive()
+    }
+}
+
+impl TunnelHub {
+    /// Creates an empty hub.
+    #[must_use]
+    pub fn new(options: StreamOptions) -> Arc<Self> {
+        Arc::new(Self { options, tunnels: Mutex::default(), connected: Notify::new(), next_id: AtomicU64::new(0) })
+    }
+
+    fn tunnels(&self) -> std::sync::MutexGuard<'_, HashMap<Key, Tunnel>> {
+        self.tunnels.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn is_connected(&self, cluster: &str, node: &str) -> bool {
+        self.tunnels().get(&(cluster.to_owned(), node.to_owned())).is_some_and(|tunnel| !tunnel.sender.is_closed())
+    }
+
+    async fn sender(&self, key: &Key) -> Option<http2::SendRequest<Body>> {
+        let wait = async {
+            loop {
+                let connected = self.connected.notified();
+                if let Some(sender) = self.tunnels().get(key).map(|tunnel| tunnel.sender.clone())
+                    && !sender.is_closed()
+                {
+                    return sender;
+                }
+                connected.await;
+            }
+        };
+        tokio::time::timeout(self.options.tunnel_wait, wait).await.ok()
+    }
+
+    /// Sends a request to a node. The response body may still be streaming.
+    ///
+    /// # Errors
+    /// If the node has no tunnel, times out, or responds with an error status.
+    pub(crate) async fn send(
+        &self,
+        cluster: &str,
+        node: &str,
+        request: Request<Body>,
+    ) -> Result<Response<Incoming>, ApiError> {
+        let key = (cluster.to_owned(), node.to_owned());
+        let failed = |why: &str| ApiError::internal(format!("error dialing backend: node {node:?}: {why}"));
+        let mut sender = self.sender(&key).await.ok_or_else(|| {
+            ApiError::unavailable(format!("error dialing backend: node {node:?} has no connection to its cluster"))
+        })?;
+        let result = tokio::time::timeout(self.options.answer_timeout, sender.send_request(request)).await;
+        let response = match result {
+            Ok(Ok(response)) => response,
+            Ok(Err(error)) => return Err(failed(&runtime::error_chain(&error))),
+            Err(_) => return Err(failed("it did not answer in time")),
+        };
+        if response.status().is_success() {
+            return Ok(response);
+        }
+        let status = response.status();
+        let body = Limited::new(response.into_body(), MAX_STATUS_BYTES).collect().await;
+        let body = body.map_err(|error| failed(&error.to_string()))?.to_bytes();
+        let reported = serde_json::from_slice::<Value>(&body).ok().and_then(|value| ApiError::from_status(&value));
+        Err(reported.unwrap_or_else(|| failed(&format!("{status}: {}", String::from_utf8_lossy(&body)))))
+    }
+
+    /// Makes a node write the cached data of its persistent volumes to their disks.
+    ///
+    /// # Errors
+    /// When the node has no tunnel, does not respond, or reports an error.
+    pub async fn flush_volumes(&self, cluster: &str, node: &str) -> Result<(), ApiError> {
+        let request = Request::post("http://node/flush").body(empty()).map_err(ApiError::internal)?;
+        self.send(cluster, node, request).await.map(drop)
+    }
+
+    /// Opens a TCP connection from a node to `to`. Fails like [`Self::send`].
+    pub(crate) async fn connect(&self, cluster: &str, node: &str, to: SocketAddr) -> Result<Connection, ApiError> {
+        let request = Request::connect(to.to_string()).body(empty()).map_err(ApiError::internal)?;
+        let response = self.send(cluster, node, request).await?;
+        Ok(TokioIo::new(hyper::upgrade::on(response).await.map_err(ApiError::internal)?))
+    }
+
+    async fn serve(self: Arc<Self>, key: Key, upgrade: hyper::upgrade::OnUpgrade) -> Result<(), BoxError> {
+        let connection = upgrade.await?;
+        let (sender, connection) = http2::Builder::new(TokioExecutor::new())
+            .timer(TokioTimer::new())
+            .keep_alive_interval(self.options.keep_alive_interval)
+            .keep_alive_timeout(self.options.keep_alive_timeout)
+            .keep_alive_while_idle(true)
+            .handshake::<_, Body>(connection)
+            .await?;
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        self.tunnels().insert(key.clone(), Tunnel { id, sender });
+        self.connected.notify_waiters();
+        tracing::debug!(cluster = key.0, node = key.1, "tunnel opened");
+        let end = connection.await;
+        let mut tunnels = self.tunnels();
+        if tunnels.get(&key).is_some_and(|tunnel| tunnel.id == id) {
+            tunnels.remove(&key);
+            tunnels.shrink_if_sparse();
+        }
+        drop(tunnels);
+        tracing::debug!(cluster = key.0, node = key.1, "tunnel closed");
+        Ok(end?)
+    }
+}
+
+/// A node opens its tunnel with an HTTP/1.1 upgrade. The server then acts as the HTTP/2 client on that connection.
+#[async_trait]
+impl ConnectHandler for Arc<TunnelHub> {
+    async fn connect(
+        &self,
+        context: &RequestContext,
+        _object: Value,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, ApiError> {
+        let ClusterScope::One(cluster) = &context.info.cluster else {
+            return Err(ApiError::bad_request("a tunnel belongs to one cluster"));
+        };
+        let node =
+            context.user.name.strip_prefix(NODE_USER).ok_or_else(|| {
+                ApiError::forbidden("", "nodes", &context.user.name, "only a node may open its tunnel")
+            })?;
+        let protocol = request.headers().get(header::UPGRADE).and_then(|value| value.to_str().ok());
+        if !protocol.is_some_and(|protocol| protocol.eq_ignore_ascii_case(PROTOCOL)) {
+            return Err(ApiError::bad_request(format!("expected an upgrade to {PROTOCOL}")));
+        }
+        let key = (cluster.clone(), node.to_owned());
+        {
+            let tunnels = self.tunnels();
+            if tunnels.len() >= self.options.max_tunnels && !tunnels.contains_key(&key) {
+                return Err(ApiError::unavailable("too many nodes are connected"));
+            }
+        }
+        let upgrade = hyper::upgrade::on(&mut request);
+        let hub = self.clone();
+        runtime::spawn(async move {
+            let (cluster, node) = key.clone();
+            if let Err(error) = hub.serve(key, upgrade).await {
+                tracing::debug!(cluster, node, error = runtime::error_chain(&*error), "tunnel ended");
+            }
+        });
+        Ok(switching_protocols(PROTOCOL, &[]))
+    }
+}
+
+/// `101 Switching Protocols`.
+pub(crate) fn switching_protocols(protocol: &str, headers: &[(header::HeaderName, &str)]) -> Response<Body> {
+    let mut response = Response::builder()
+        .status(StatusCode::SWITCHING_PROTOCOLS)
+        .header(header::CONNECTION, "Upgrade")
+        .header(header::UPGRADE, protocol);
+    for (name, value) in headers {
+        response = response.header(name, *value);
+    }
+    response.body(empty()).expect("the header names and values are valid")
+}
+
+/// An empty body.
+pub(crate) fn empty() -> Body {
+    Empty::<Bytes>::new().map_err(|never| match never {}).boxed_unsync()
+}

@@ -1,0 +1,195 @@
+//! The HTTPS client for admission and conversion webhooks.
+//!
+//! Each call uses its own connection, so an idle cluster holds none. For a URL, the client connects to exactly the IP
+//! address that it checked, which prevents DNS rebinding.
+
+pub(crate) mod conversion;
+mod network;
+mod resolver;
+mod response;
+#[cfg(test)]
+mod tests;
+mod trust;
+
+pub use network::{Network, NotANetwork};
+pub(crate) use resolver::Resolver;
+
+use super::{Destination, Dialer, Port};
+use crate::concurrency::limiter::wait_on_tenant;
+use crate::storage::{LogicalClusterRecord, Reader};
+use apimachinery::schema::decode_bytes;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::{Request, Uri, header};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use serde_json::Value;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+const USER_AGENT: &str = "kube-apiserver-admission";
+const HTTPS: u16 = 443;
+
+/// The client of one webhook. Configuration errors are stored, and reported when the webhook is called.
+#[derive(Clone, Debug)]
+pub(crate) struct Client {
+    location: Location,
+    /// Host and port of the URL.
+    authority: String,
+    path: String,
+    server_name: Result<ServerName<'static>, String>,
+    trust: Result<Arc<ClientConfig>, String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Location {
+    Address { host: String, port: u16 },
+    Service { namespace: String, name: String, port: u16 },
+}
+
+impl Client {
+    /// Parses a `clientConfig` that has passed validation.
+    pub(crate) fn new(config: &Value) -> Self {
+        let text = |value: &Value, field: &str| value[field].as_str().unwrap_or_default().to_owned();
+        let (location, host, authority, path) = match &config["service"] {
+            Value::Null => {
+                let uri: Uri = text(config, "url").parse().unwrap_or_default();
+                let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+                let authority = uri.authority().map(ToString::to_string).unwrap_or_default();
+                let location = Location::Address { host: host.clone(), port: uri.port_u16().unwrap_or(HTTPS) };
+                (location, host, authority, uri.path().to_owned())
+            }
+            service => {
+                let (namespace, name) = (text(service, "namespace"), text(service, "name"));
+                let port = service["port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(HTTPS);
+                let host = format!("{name}.{namespace}.svc");
+                let authority = format!("{host}:{port}");
+                (Location::Service { namespace, name, port }, host, authority, text(service, "path"))
+            }
+        };
+        // An undecodable bundle must be an error. Treating it as empty would trust the public CAs.
+        let bundle = decode_bytes(&text(config, "caBundle"))
+            .ok_or_else(|| "unable to load root certificates: caBundle is not base64 encoded".to_owned());
+        Self {
+            location,
+            authority,
+            path: if path.starts_with('/') { path } else { format!("/{path}") },
+            server_name: ServerName::try_from(host.clone()).map_err(|_| format!("{host:?} is not a valid server name")),
+            trust: bundle.and_then(|bundle| trust::config(&bundle)).map(Arc::new),
+        }
+    }
+
+    /// Posts a JSON document and returns the JSON response. Error messages follow those of kube-apiserver.
+    pub(crate) fn call<'a>(
+        &'a self,
+        dialer: &'a Dialer,
+        reader: &'a Reader,
+        record: &'a LogicalClusterRecord,
+        document: Value,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Value, String>> {
+        // Boxed, so that this large future does not increase the size of every write's future.
+        Box::pin(wait_on_tenant(Box::pin(self.post(dialer, reader, record, document, timeout))))
+    }
+
+    async fn post(
+        &self,
+        dialer: &Dialer,
+        reader: &Reader,
+        record: &LogicalClusterRecord,
+        document: Value,
+        timeout: Duration,
+    ) -> Result<Value, String> {
+        let document = Bytes::from(document.to_string());
+        let path = format!("{}?timeout={}s", self.path, timeout.as_secs());
+        let post_error = |why: String| format!("Post \"https://{}{path}\": {why}", self.authority);
+        let exchange = async {
+            match &self.location {
+                Location::Address { host, port } => {
+                    let allowed = &dialer.webhook_networks;
+                    let addresses = dialer.resolver.resolve(&record.name, host, *port).await;
+                    let addresses =
+                        addresses.map_err(|error| post_error(response::unreachable(&self.authority, &error)))?;
+                    let stream = self.dial(addresses, allowed).await.map_err(post_error)?;
+                    self.exchange(stream, &path, document, dialer).await
+                }
+                Location::Service { namespace, name, port } => {
+                    let to = Destination::Service { namespace, name, port: Port::Number(*port) };
+                    let stream = dialer.connect(reader, record, &to).await.map_err(|error| {
+                        let missing = error.reason == "NotFound";
+                        post_error(if missing { format!("service {name:?} not found") } else { error.message })
+                    })?;
+                    self.exchange(stream, &path, document, dialer).await
+                }
+            }
+        };
+        match tokio::time::timeout(timeout, exchange).await {
+            Ok(response) => response,
+            Err(_) => Err(post_error("context deadline exceeded".into())),
+        }
+    }
+
+    /// Connects to the first of `addresses` that is allowed and reachable.
+    async fn dial(&self, addresses: Vec<SocketAddr>, allowed: &[Network]) -> Result<TcpStream, String> {
+        let unreachable = |error: io::Error| response::unreachable(&self.authority, &error);
+        let mut why = response::forbidden(&self.authority);
+        for address in addresses {
+            if network::is_allowed(address.ip(), allowed) {
+                match TcpStream::connect(address).await {
+                    Ok(stream) => return Ok(stream),
+                    Err(error) => why = unreachable(error),
+                }
+            }
+        }
+        Err(why)
+    }
+
+    async fn exchange<S>(&self, stream: S, path: &str, document: Bytes, dialer: &Dialer) -> Result<Value, String>
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let post_error = |why: &dyn std::fmt::Display| format!("Post \"https://{}{path}\": {why}", self.authority);
+        let trust = Arc::clone(self.trust.as_ref().map_err(Clone::clone)?);
+        let name = self.server_name.clone().map_err(|why| post_error(&why))?;
+        let stream = TlsConnector::from(trust).connect(name, stream).await;
+        let stream = stream.map_err(|error| post_error(&response::untrusted(&self.authority, &error)))?;
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
+            .await
+            .map_err(|error| post_error(&response::connection_failed(&error)))?;
+        let request = Request::post(path)
+            .header(header::HOST, &self.authority)
+            .header(header::USER_AGENT, USER_AGENT)
+            .header(header::CONTENT_TYPE, "application/json")
+            .header(header::ACCEPT, "application/json, */*")
+            .body(Full::new(document))
+            .map_err(|error| post_error(&error))?;
+        let receive = async {
+            let response =
+                sender.send_request(request).await.map_err(|error| post_error(&response::connection_failed(&error)))?;
+            let status = response.status();
+            let body = Limited::new(response.into_body(), dialer.max_webhook_response_bytes);
+            let body =
+                body.collect().await.map_err(|error| format!("failed to read the response: {error}"))?.to_bytes();
+            response::read(status, &body)
+        };
+        // Drive the connection here instead of in a task, so that it closes with the call.
+        tokio::pin!(connection, receive);
+        tokio::select! {
+            biased;
+            response = &mut receive => response,
+            end = &mut connection => match end {
+                // The connection has closed, but the response may already be buffered.
+                Ok(()) => receive.await,
+                Err(error) => Err(post_error(&response::connection_failed(&error))),
+            },
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! The representations and wire encodings in which objects are sent to clients.
+
+use apimachinery::parse::yaml;
+use apimachinery::protobuf;
+use apimachinery::status::ApiError;
+use serde_json::{Value, json};
+
+/// The initial buffer capacity for an encoded object. Most objects fit without reallocation.
+pub(crate) const TYPICAL_OBJECT_BYTES: usize = 2 << 10;
+
+/// The representation of an object in a response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Representation {
+    /// The full object.
+    Object,
+    /// A `Table`.
+    Table,
+    /// `PartialObjectMetadata`.
+    Partial,
+}
+
+/// The serialization format of a response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Encoding {
+    Json,
+    Yaml,
+    Protobuf,
+}
+
+impl Encoding {
+    pub(crate) fn named(media_type: &str) -> Option<Self> {
+        let is = |name: &str| media_type.eq_ignore_ascii_case(name);
+        if is("application/json") || is("application/*") || is("*/*") {
+            return Some(Self::Json);
+        }
+        [Self::Yaml, Self::Protobuf].into_iter().find(|encoding| is(encoding.media_type()))
+    }
+
+    pub(crate) fn media_type(self) -> &'static str {
+        match self {
+            Self::Json => "application/json",
+            Self::Yaml => "application/yaml",
+            Self::Protobuf => protobuf::MEDIA_TYPE,
+        }
+    }
+
+    pub(crate) fn write(self, value: &Value) -> Result<Vec<u8>, ApiError> {
+        match self {
+            Self::Json => {
+                let mut bytes = Vec::with_capacity(TYPICAL_OBJECT_BYTES);
+                serde_json::to_writer(&mut bytes, value).map_err(ApiError::internal)?;
+                Ok(bytes)
+            }
+            Self::Yaml => Ok(yaml::from_json(value).into()),
+            Self::Protobuf => protobuf::encode(value).map_err(ApiError::internal),
+        }
+    }
+}
+
+/// Converts an object to `PartialObjectMetadata`.
+pub(crate) fn partial(object: &Value) -> Value {
+    json!({
+        "kind": "PartialObjectMetadata",
+        "apiVersion": "meta.k8s.io/v1",
+        "metadata": object.get("metadata").cloned().unwrap_or_default(),
+    })
+}

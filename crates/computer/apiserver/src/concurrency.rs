@@ -1,0 +1,6 @@
+//! Primitives that share the server's capacity fairly between logical clusters and their users.
+
+pub(crate) mod connections;
+pub(crate) mod executor;
+pub(crate) mod keyed_mutex;
+pub(crate) mod limiter;

@@ -1,0 +1,144 @@
+//! Limits the number of network connections.
+//!
+//! A connection counts toward its user's fair share from its first authenticated request. Before that, only its source
+//! address is known, and all VMs on a host share one address. A new connection is therefore never rejected. If there
+//! are too many unauthenticated connections, the oldest one from the address with the most is closed.
+
+use super::limiter::{ConcurrencyLimiter, FlowKey, Permit};
+use apimachinery::status::ApiError;
+use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use tokio::sync::Notify;
+
+/// Tracks all open connections. Clones share the same state.
+#[derive(Clone, Debug)]
+pub(crate) struct Connections {
+    authenticated: ConcurrencyLimiter,
+    unauthenticated: Arc<Mutex<UnauthenticatedConnections>>,
+}
+
+#[derive(Debug)]
+struct UnauthenticatedConnections {
+    max: usize,
+    last_id: u64,
+    /// Keyed by connection ID, so the oldest comes first.
+    all: BTreeMap<u64, (IpAddr, Arc<Notify>)>,
+}
+
+impl Connections {
+    pub(crate) fn new(authenticated: usize, unauthenticated: usize) -> Self {
+        let unauthenticated =
+            UnauthenticatedConnections { max: unauthenticated.max(1), last_id: 0, all: BTreeMap::new() };
+        Self {
+            authenticated: ConcurrencyLimiter::without_queue(authenticated),
+            unauthenticated: Arc::new(Mutex::new(unauthenticated)),
+        }
+    }
+
+    /// Registers a new, unauthenticated connection.
+    pub(crate) fn register(&self, address: IpAddr) -> ConnectionSlot {
+        let eviction = Arc::new(Notify::new());
+        let id = self.unauthenticated().register(address, &eviction);
+        ConnectionSlot { connections: self.clone(), id, eviction, permit: OnceLock::new() }
+    }
+
+    fn unauthenticated(&self) -> MutexGuard<'_, UnauthenticatedConnections> {
+        self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl UnauthenticatedConnections {
+    fn register(&mut self, address: IpAddr, eviction: &Arc<Notify>) -> u64 {
+        if self.all.len() >= self.max
+            && let Some(oldest) = self.eviction_candidate()
+            && let Some((_, victim)) = self.all.remove(&oldest)
+        {
+            victim.notify_one();
+        }
+        self.last_id += 1;
+        self.all.insert(self.last_id, (address, Arc::clone(eviction)));
+        self.last_id
+    }
+
+    fn eviction_candidate(&self) -> Option<u64> {
+        let mut counts: HashMap<IpAddr, usize> = HashMap::new();
+        for (address, _) in self.all.values() {
+            *counts.entry(*address).or_default() += 1;
+        }
+        let max = counts.values().max()?;
+        self.all.iter().find(|(_, (address, _))| counts.get(address) == Some(max)).map(|(id, _)| *id)
+    }
+}
+
+/// The slot of one connection. It is released on drop.
+#[derive(Debug)]
+pub(crate) struct ConnectionSlot {
+    connections: Connections,
+    id: u64,
+    eviction: Arc<Notify>,
+    /// Set once the connection has authenticated.
+    permit: OnceLock<Permit>,
+}
+
+impl ConnectionSlot {
+    /// Attributes the connection to a user.
+    ///
+    /// # Errors
+    /// 429 if the user has too many connections. The connection then stays unauthenticated.
+    pub(crate) async fn assign_to(&self, flow: impl FnOnce() -> FlowKey) -> Result<(), ApiError> {
+        if self.permit.get().is_some() {
+            return Ok(());
+        }
+        let permit = self.connections.authenticated.acquire(flow()).await?;
+        // A concurrent request on the same connection may have set it already.
+        let _ = self.permit.set(permit);
+        self.connections.unauthenticated().all.remove(&self.id);
+        Ok(())
+    }
+
+    /// Completes when the connection is evicted. Never completes for an authenticated connection.
+    pub(crate) async fn evicted(&self) {
+        self.eviction.notified().await;
+        if self.permit.get().is_some() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+impl Drop for ConnectionSlot {
+    fn drop(&mut self) {
+        self.connections.unauthenticated().all.remove(&self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use futures_util::FutureExt as _;
+
+    #[tokio::test]
+    async fn unauthenticated_floods_evict_only_their_own_connections() {
+        let connections = Connections::new(6, 4);
+        let [flood, quiet] = [1, 2].map(|last| IpAddr::from([10, 0, 0, last]));
+        let flow = || FlowKey { cluster: "a".to_owned(), user: "u".to_owned() };
+        let authenticated = connections.register(flood);
+        authenticated.assign_to(flow).await.unwrap();
+        let waiting = connections.register(quiet);
+        let flooding: Vec<ConnectionSlot> = (0..9).map(|_| connections.register(flood)).collect();
+        let evicted = |slot: &ConnectionSlot| slot.evicted().now_or_never().is_some();
+        assert_eq!(flooding.iter().map(evicted).collect::<Vec<_>>(), [[true; 6].as_slice(), &[false; 3]].concat());
+        assert!(!evicted(&authenticated) && !evicted(&waiting));
+
+        // An authenticated user is limited to a share of the capacity.
+        let second = connections.register(flood);
+        second.assign_to(flow).await.unwrap();
+        let third = connections.register(flood);
+        assert_eq!(third.assign_to(flow).await.unwrap_err().code, 429);
+        drop(second);
+        third.assign_to(flow).await.unwrap();
+        drop((authenticated, waiting, flooding, third));
+        assert!(connections.unauthenticated().all.is_empty());
+    }
+}

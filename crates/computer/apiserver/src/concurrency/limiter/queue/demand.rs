@@ -1,0 +1,88 @@
+//! Tracks the recent concurrency of each cluster, in order to throttle the busiest ones.
+//!
+//! Saturated CPUs increase latency for all clusters. While a cluster with low demand is active, clusters with higher
+//! demand are therefore limited to a similar concurrency. A cluster that is alone is not throttled.
+
+use std::collections::HashMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The measurement window. Demand is remembered for at most two windows.
+const WINDOW: Duration = Duration::from_millis(20);
+/// Minimum number of requests per window for a cluster to count as active. Occasional requests cause no throttling.
+pub(super) const MIN_ACTIVE_REQUESTS: usize = 4;
+/// A cluster is flooding if its demand is at least this multiple of another cluster's.
+const FLOOD_FACTOR: usize = 4;
+
+/// The demand of a cluster is its peak number of running and queued requests in a window.
+#[derive(Debug)]
+pub(super) struct DemandTracker {
+    window_start: Instant,
+    /// The demand in the current window, by cluster.
+    current: HashMap<String, Demand>,
+    /// The active cluster with the lowest demand in the previous window.
+    lowest: Option<(String, usize)>,
+    second_lowest: Option<usize>,
+}
+
+#[derive(Debug, Default)]
+struct Demand {
+    arrivals: usize,
+    peak: usize,
+}
+
+impl DemandTracker {
+    pub(super) fn new() -> Self {
+        Self { window_start: Instant::now(), current: HashMap::new(), lowest: None, second_lowest: None }
+    }
+
+    /// Records an arrival. `requests` is the cluster's number of running and queued requests, including the new one.
+    pub(super) fn record_arrival(&mut self, cluster: &str, requests: usize, now: Instant) {
+        self.advance(now);
+        if !self.current.contains_key(cluster) {
+            self.current.insert(cluster.to_owned(), Demand::default());
+        }
+        if let Some(current) = self.current.get_mut(cluster) {
+            current.arrivals += 1;
+            current.peak = current.peak.max(requests);
+        }
+    }
+
+    /// The seat limit for a cluster with `requests` running and queued requests, or `None` if it is not throttled.
+    pub(super) fn seat_limit(&self, cluster: &str, requests: usize, min_seats: usize) -> Option<usize> {
+        let others = self.lowest_other_demand(cluster)?;
+        let share = if requests < 2 * others { others } else { others / 2 };
+        (others < requests).then(|| min_seats.max(share))
+    }
+
+    /// Whether `requests` far exceeds the demand of another active cluster.
+    pub(super) fn is_flood(&self, cluster: &str, requests: usize) -> bool {
+        self.lowest_other_demand(cluster).is_some_and(|others| requests >= FLOOD_FACTOR * others)
+    }
+
+    /// The lowest demand among the other active clusters.
+    fn lowest_other_demand(&self, cluster: &str) -> Option<usize> {
+        let (lowest, demand) = self.lowest.as_ref()?;
+        if lowest == cluster { self.second_lowest } else { Some(*demand) }
+    }
+
+    /// Starts a new window if the current one has ended.
+    pub(super) fn advance(&mut self, now: Instant) {
+        let elapsed = now.saturating_duration_since(self.window_start);
+        if elapsed < WINDOW {
+            return;
+        }
+        self.window_start = now;
+        (self.lowest, self.second_lowest) = (None, None);
+        for (cluster, Demand { arrivals, peak: requests }) in self.current.drain() {
+            if arrivals < MIN_ACTIVE_REQUESTS || elapsed >= 2 * WINDOW {
+                continue;
+            }
+            if self.lowest.as_ref().is_none_or(|(_, lowest)| requests < *lowest) {
+                self.second_lowest = self.lowest.replace((cluster, requests)).map(|(_, demand)| demand);
+            } else if self.second_lowest.is_none_or(|second_lowest| requests < second_lowest) {
+                self.second_lowest = Some(requests);
+            }
+        }
+    }
+}

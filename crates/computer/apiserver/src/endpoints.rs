@@ -1,0 +1,287 @@
+//! Routes authorized requests to their HTTP handlers.
+//!
+//! [`resources`] serves the standard verbs of every stored kind. The other modules serve discovery, reviews, streams,
+//! proxies and aggregated APIs.
+
+pub(crate) mod aggregation;
+pub(crate) mod discovery;
+mod metrics;
+pub(crate) mod nodes;
+mod openid;
+pub(crate) mod paths;
+pub(crate) mod proxy;
+mod resources;
+mod reviews;
+pub mod streams;
+pub(crate) mod token_request;
+
+use crate::auth::authentication::Authenticator;
+use crate::auth::authorization::{Attributes, Authorizer, escalation, forbidden, node, signers};
+use crate::concurrency::keyed_mutex::KeyedMutex;
+use crate::concurrency::limiter::wait_on_tenant;
+use crate::connect::{ConnectHandler, NodeRequestHandler};
+use crate::http_util::bodies;
+use crate::http_util::respond::{self, GuardedBody};
+use crate::pki::ServerKeys;
+use crate::registry::{Registry, conventions};
+use crate::request::AuditAnnotations;
+use crate::request::{ROOT_CLUSTER, RequestContext, ResourceRequest, media_type, split_proxy_path};
+use crate::storage::{LogicalClusterKind, LogicalClusterRecord};
+use aggregation::{Aggregator, Remote};
+use apimachinery::auth::USER_ANONYMOUS;
+use apimachinery::definition::{GroupResource, ResourceDefinition};
+use apimachinery::status::ApiError;
+use bytes::Bytes;
+use controller_runtime::Body;
+use discovery::Catalog;
+use futures_util::FutureExt as _;
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
+use http_body_util::BodyExt as _;
+use nodes::NodeJoinHandler;
+use paths::Health;
+use reviews::ReviewContext;
+use runtime::Shutdown;
+use serde_json::Value;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// The HTTP handlers and their shared state.
+pub(crate) struct Endpoints {
+    pub(crate) registry: Registry,
+    pub(crate) keys: Arc<ServerKeys>,
+    pub(crate) authenticator: Arc<Authenticator>,
+    pub(crate) authorizer: Arc<Authorizer>,
+    pub(crate) catalog: Catalog,
+    pub(crate) aggregator: Aggregator,
+    /// Connect handlers, by resource and subresource.
+    pub(crate) handlers: HashMap<(GroupResource, String), Arc<dyn ConnectHandler>>,
+    pub(crate) tunnel: Option<Arc<dyn ConnectHandler>>,
+    pub(crate) node_requests: Option<Arc<dyn NodeRequestHandler>>,
+    pub(crate) joins: NodeJoinHandler,
+    pub(crate) max_body_bytes: usize,
+    /// Serializes the escalation check and the write of roles and bindings, per cluster.
+    pub(crate) grants: KeyedMutex,
+    /// Makes `/readyz` fail once the server is shutting down.
+    pub(crate) stopping: Shutdown,
+}
+
+impl Endpoints {
+    /// Reads the entire request body, subject to the size limit.
+    pub(crate) async fn read_body(&self, request: Request<Body>) -> Result<Bytes, ApiError> {
+        let limit = self.max_body_bytes;
+        let declared =
+            request.headers().get(header::CONTENT_LENGTH).and_then(|v| v.to_str().ok()?.parse::<usize>().ok());
+        if declared.is_some_and(|declared| declared > limit) {
+            return Err(ApiError::too_large(limit));
+        }
+        let body = respond::limited(request.into_body(), limit);
+        Ok(wait_on_tenant(body.collect()).await.map_err(respond::body_error)?.to_bytes())
+    }
+
+    /// Serves a list or watch across all logical clusters.
+    pub(crate) async fn serve_all_clusters(
+        &self,
+        context: &RequestContext,
+        headers: &HeaderMap,
+    ) -> Result<Response<Body>, ApiError> {
+        self.registry.serve(context, headers, Bytes::new()).await
+    }
+
+    /// Serves a request to one logical cluster.
+    pub(crate) async fn serve(
+        &self,
+        cluster: &str,
+        context: RequestContext,
+        attributes: &Attributes,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, ApiError> {
+        let record = self.registry.logical_cluster(cluster).await;
+        if attributes.path.is_some() {
+            let store = record.as_ref().map(|_| ()).map_err(Clone::clone);
+            let health = Health { store, stopping: self.stopping.is_triggered() };
+            if let Some(response) = health.serve(&context.info) {
+                return Ok(response);
+            }
+        }
+        let record = record?.ok_or_else(ApiError::no_such_path)?;
+        if let Some(remote) = self.aggregated_backend(&context, &record).await? {
+            if context.user.name == USER_ANONYMOUS {
+                return Err(forbidden(&context.user, attributes));
+            }
+            return wait_on_tenant(self.aggregator.proxy(&record, &remote, &context.user, request).boxed()).await;
+        }
+        let Some(resource) = context.info.resource.clone() else {
+            if context.info.path == "/metrics" && context.info.verb == "get" && cluster == ROOT_CLUSTER {
+                return Ok(respond::with_content_type(StatusCode::OK, metrics::MEDIA_TYPE, metrics::text()));
+            }
+            let prefix = paths::prefix(request.uri());
+            if let Some(response) = openid::describe(&self.keys, cluster, &prefix, &context.info, &request) {
+                return Ok(response);
+            }
+            let served = self.catalog.served(&self.registry, &record).await?;
+            if context.info.verb != "get" {
+                return paths::serve(&served, &prefix, &context.info, request.headers()).await;
+            }
+            return self.aggregator.describe(&record, &served, &prefix, &context.info, request.headers()).await;
+        };
+        if resource.subresource.as_deref() == Some(proxy::SUBRESOURCE) {
+            let path = split_proxy_path(request.uri().path()).map_or("", |(_, path)| path);
+            self.registry.admission().admit_connect(&context, &record, &resource, path).await?;
+            return proxy::serve(&self.registry, &record, &resource, request).await;
+        }
+        let reads_api_services =
+            resource.group == "apiregistration.k8s.io" && matches!(attributes.verb.as_str(), "get" | "list" | "watch");
+        if reads_api_services {
+            self.aggregator.probe_all(&record).await?;
+        }
+        let response = self.serve_resource(context, &record, &resource, attributes, request).await?;
+        if reads_api_services && attributes.verb == "watch" {
+            let prober = self.aggregator.probe_periodically(record);
+            return Ok(response.map(|body| GuardedBody::wrap(body, prober, &self.stopping)));
+        }
+        Ok(response)
+    }
+
+    /// Finds the extension API server for a request whose group version is not served locally.
+    async fn aggregated_backend(
+        &self,
+        context: &RequestContext,
+        record: &LogicalClusterRecord,
+    ) -> Result<Option<Remote>, ApiError> {
+        let workspace = record.kind == LogicalClusterKind::Workspace;
+        let path = &context.info.path;
+        if !path.contains("/apis/") || self.catalog.built_in(workspace).serves(path) {
+            return Ok(None);
+        }
+        self.aggregator.backend_for(record, path).await
+    }
+
+    /// Converts a YAML or protobuf request body to JSON.
+    pub(crate) async fn as_json(&self, request: Request<Body>) -> Result<Request<Body>, ApiError> {
+        let (mut parts, body) = request.into_parts();
+        let body = self.read_body(Request::from_parts(parts.clone(), body)).await?;
+        let body = bodies::to_json(&mut parts.headers, body).await?;
+        Ok(Request::from_parts(parts, respond::full_body(body)))
+    }
+
+    async fn serve_resource(
+        &self,
+        context: RequestContext,
+        record: &LogicalClusterRecord,
+        resource: &ResourceRequest,
+        attributes: &Attributes,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, ApiError> {
+        let cluster = &record.name;
+        if bodies::needs_conversion(request.headers()) {
+            request = self.as_json(request).await?;
+        }
+        let served = self.catalog.built_in(record.kind == LogicalClusterKind::Workspace);
+        let Some(definition) = served.definition(&resource.group, &resource.version, &resource.resource) else {
+            // A custom resource or an unknown path.
+            return self.serve_stored(context, cluster, attributes, request).await;
+        };
+        if reviews::is_review(definition) {
+            if attributes.verb != "create" || resource.subresource.is_some() || resource.name.is_some() {
+                return Err(ApiError::method_not_supported(&resource.group, &resource.resource, &attributes.verb));
+            }
+            let encoding = respond::accepted_encoding(request.headers());
+            let body = self.read_body(request).await?;
+            let review_context = ReviewContext {
+                authenticator: &self.authenticator,
+                authorizer: &self.authorizer,
+                cluster,
+                user: &context.user,
+                namespace: resource.namespace.as_deref(),
+                encoding,
+            };
+            return review_context.serve(definition, &body).await;
+        }
+        if let Some(subresource) = &resource.subresource
+            && !serves(definition, subresource)
+        {
+            return Err(ApiError::no_such_path());
+        }
+        if let Some(subresource) = &resource.subresource
+            && let Some(handler) = self.handlers.get(&(resource.group_resource(), subresource.clone()))
+        {
+            let mut known = definition.subresources.connect.iter();
+            if !known.any(|connect| connect.name == *subresource && connect.verbs.contains(&attributes.verb)) {
+                return Err(ApiError::method_not_supported(&resource.group, &resource.resource, &attributes.verb));
+            }
+            let name = resource.name.as_deref().unwrap_or_default();
+            let kind = resource.group_resource();
+            let object = self.registry.get(cluster, &kind, resource.namespace.as_deref(), name).await?;
+            let object = object.ok_or_else(|| ApiError::not_found(&resource.group, &resource.resource, name))?;
+            self.registry.admission().admit_connect(&context, record, resource, "").await?;
+            let limit = self.max_body_bytes;
+            request = request.map(|body| respond::limited(body, limit));
+            return handler.connect(&context, object, request).await;
+        }
+        self.serve_stored(context, cluster, attributes, request).await
+    }
+
+    /// Runs the authorization checks that depend on the body or the stored object, then serves the verb.
+    async fn serve_stored(
+        &self,
+        mut context: RequestContext,
+        cluster: &str,
+        attributes: &Attributes,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, ApiError> {
+        let headers = request.headers().clone();
+        let writes = !matches!(attributes.verb.as_str(), "get" | "list" | "watch");
+        let body = if writes { self.read_body(request).await? } else { Bytes::new() };
+        if let Some(node) = node::node_name(&context.user) {
+            node::check_body(node, attributes, &body)?;
+        }
+        let may_create = match attributes.verb.as_str() {
+            "patch" => media_type(&headers) == resources::APPLY_MEDIA_TYPE,
+            "update" => conventions::allows_create_on_update(&attributes.group, &attributes.resource),
+            _ => false,
+        };
+        if may_create {
+            let creating = Attributes { verb: "create".into(), ..attributes.clone() };
+            context.create_refusal = self.authorizer.check(cluster, &context.user, &creating, None).await.err();
+        }
+        context.signer =
+            signers::allowed(&self.authorizer, self.registry.reader(), cluster, &context.user, attributes).await?;
+        if escalation::applies(&context.user, attributes) {
+            let _guard = wait_on_tenant(self.grants.lock(cluster.as_bytes())).await;
+            self.check_escalation(&context, cluster, attributes, &headers, &body).await?;
+            return self.registry.serve(&context, &headers, body).await;
+        }
+        self.registry.serve(&context, &headers, body).await
+    }
+
+    /// Runs the write as a dry run, and checks the resulting role or binding for privilege escalation.
+    async fn check_escalation(
+        &self,
+        context: &RequestContext,
+        cluster: &str,
+        attributes: &Attributes,
+        headers: &HeaderMap,
+        body: &Bytes,
+    ) -> Result<(), ApiError> {
+        let mut dry_run = context.clone();
+        dry_run.notes = AuditAnnotations::default();
+        dry_run.info.query.retain(|(name, _)| name != "dryRun");
+        dry_run.info.query.push(("dryRun".into(), "All".into()));
+        let mut headers = headers.clone();
+        headers.insert(header::ACCEPT, HeaderValue::from_static("application/json"));
+        let response = self.registry.serve(&dry_run, &headers, body.clone()).await?;
+        let bytes = response.into_body().collect().await.map_err(ApiError::internal)?.to_bytes();
+        let object: Value = serde_json::from_slice(&bytes).map_err(ApiError::internal)?;
+        escalation::check(&self.authorizer, self.registry.reader(), cluster, &context.user, attributes, &object).await
+    }
+}
+
+/// Whether a kind has the subresource.
+fn serves(definition: &ResourceDefinition, subresource: &str) -> bool {
+    let known = &definition.subresources;
+    match subresource {
+        "status" => known.status,
+        "scale" => known.scale.is_some(),
+        other => known.connect.iter().any(|connect| connect.name == other),
+    }
+}

@@ -1,0 +1,164 @@
+//! Parses APIServices, and builds the identity headers for their backends.
+
+use crate::backends::tls::Trust;
+use apimachinery::auth::UserInfo;
+use apimachinery::schema::decode_bytes;
+use apimachinery::status::ApiError;
+use http::{HeaderMap, HeaderName, HeaderValue};
+use serde_json::Value;
+
+const REMOTE_USER: HeaderName = HeaderName::from_static("x-remote-user");
+const REMOTE_UID: HeaderName = HeaderName::from_static("x-remote-uid");
+const REMOTE_GROUP: HeaderName = HeaderName::from_static("x-remote-group");
+const REMOTE_EXTRA: &str = "x-remote-extra-";
+const DEFAULT_PORT: u16 = 443;
+
+/// The backend of an APIService.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Remote {
+    pub(super) group: String,
+    pub(super) version: String,
+    pub(super) namespace: String,
+    pub(super) service: String,
+    pub(super) port: u16,
+    /// The CA bundle as PEM, or `None` with `insecureSkipTLSVerify`.
+    bundle: Option<Vec<u8>>,
+    /// The group priority and the version priority. Higher values come first.
+    pub(super) priority: (i64, i64),
+}
+
+impl Remote {
+    /// Parses an APIService. Returns `None` for a local one, which has no `spec.service`.
+    pub(super) fn read(object: &Value) -> Option<Self> {
+        let spec = &object["spec"];
+        let service = spec.get("service").filter(|service| !service.is_null())?;
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let bundle = spec["caBundle"].as_str().and_then(decode_bytes);
+        let insecure = spec["insecureSkipTLSVerify"] == true;
+        let priority = |field: &str| spec[field].as_i64().unwrap_or_default();
+        Some(Self {
+            group: text(&spec["group"]),
+            version: text(&spec["version"]),
+            namespace: text(&service["namespace"]),
+            service: text(&service["name"]),
+            port: service["port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(DEFAULT_PORT),
+            bundle: if insecure { None } else { Some(bundle.unwrap_or_default()) },
+            priority: (priority("groupPriorityMinimum"), priority("versionPriority")),
+        })
+    }
+
+    pub(super) fn trust(&self) -> Trust<'_> {
+        self.bundle.as_deref().map_or(Trust::SkipVerification, Trust::Bundle)
+    }
+
+    /// The DNS name that the backend's certificate must have.
+    pub(super) fn host(&self) -> String {
+        format!("{}.{}.svc", self.service, self.namespace)
+    }
+
+    /// `<group>/<version>`
+    pub(super) fn group_version(&self) -> String {
+        format!("{}/{}", self.group, self.version)
+    }
+
+    /// The path of the backend's discovery document.
+    pub(super) fn path(&self) -> String {
+        format!("/apis/{}", self.group_version())
+    }
+}
+
+/// The group and version in an API path or an OpenAPI v3 path.
+pub(super) fn group_version(path: &str) -> Option<(&str, &str)> {
+    let path = path.strip_prefix("/openapi/v3").unwrap_or(path);
+    let mut parts = path.strip_prefix("/apis/")?.split('/');
+    Some((parts.next()?, parts.next()?))
+}
+
+/// Sets the `X-Remote-*` headers that identify the user to an extension API server.
+pub(super) fn set_identity_headers(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), ApiError> {
+    let value = |text: &str| HeaderValue::from_bytes(text.as_bytes()).map_err(ApiError::internal);
+    headers.insert(REMOTE_USER, value(&user.name)?);
+    if !user.uid.is_empty() {
+        headers.insert(REMOTE_UID, value(&user.uid)?);
+    }
+    for group in &user.groups {
+        headers.append(REMOTE_GROUP, value(group)?);
+    }
+    for (key, values) in &user.extra {
+        let name = HeaderName::try_from(format!("{REMOTE_EXTRA}{}", escape(key))).map_err(ApiError::internal)?;
+        for one in values {
+            headers.append(&name, value(one)?);
+        }
+    }
+    Ok(())
+}
+
+/// Percent-encodes the characters that are not allowed in a header name.
+fn escape(key: &str) -> String {
+    use std::fmt::Write as _;
+    let mut out = String::with_capacity(key.len());
+    for byte in key.bytes() {
+        if byte.is_ascii_alphanumeric() || b"!#$&'*+-.^_`|~".contains(&byte) {
+            out.push(char::from(byte));
+        } else {
+            // Writing to a String cannot fail.
+            let _ = write!(out, "%{byte:02X}");
+        }
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn parses_local_and_remote_api_services() {
+        let spec = json!({"group": "g", "version": "v1", "groupPriorityMinimum": 100, "versionPriority": 10});
+        assert_eq!(Remote::read(&json!({"spec": spec})), None);
+        let mut remote = json!({"spec": spec});
+        remote["spec"]["service"] = json!({"namespace": "a", "name": "b"});
+        let read = Remote::read(&remote).unwrap();
+        assert_eq!((read.host(), read.port, read.path()), ("b.a.svc".into(), 443, "/apis/g/v1".into()));
+        assert!(matches!(read.trust(), Trust::Bundle(b"")), "an empty bundle trusts no certificate");
+        remote["spec"]["caBundle"] = "YWJj\n".into();
+        assert!(matches!(Remote::read(&remote).unwrap().trust(), Trust::Bundle(b"abc")));
+        remote["spec"]["insecureSkipTLSVerify"] = true.into();
+        assert!(matches!(Remote::read(&remote).unwrap().trust(), Trust::SkipVerification));
+    }
+
+    #[test]
+    fn extracts_the_group_version_from_a_path() {
+        for (path, expected) in [
+            ("/apis/g/v1", Some(("g", "v1"))),
+            ("/apis/g/v1/namespaces/a/things", Some(("g", "v1"))),
+            ("/openapi/v3/apis/g/v1", Some(("g", "v1"))),
+            ("/apis/g", None),
+            ("/apis", None),
+            ("/api/v1/pods", None),
+            ("/openapi/v3", None),
+        ] {
+            assert_eq!(group_version(path), expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn identity_headers_carry_the_user() {
+        let extra = [("example.com/A b".to_owned(), vec!["1".to_owned(), "2".to_owned()])].into();
+        let groups = vec!["x".to_owned(), "y".to_owned()];
+        let user = UserInfo { name: "zoë".into(), uid: "u".into(), groups, extra };
+        let mut headers = HeaderMap::new();
+        set_identity_headers(&mut headers, &user).unwrap();
+        let all = |name: &str| headers.get_all(name).iter().map(HeaderValue::as_bytes).collect::<Vec<_>>();
+        assert_eq!(all("x-remote-user"), ["zoë".as_bytes()]);
+        assert_eq!(all("x-remote-uid"), [b"u"]);
+        assert_eq!(all("x-remote-group"), [b"x", b"y"]);
+        assert_eq!(all("x-remote-extra-example.com%2fa%20b"), [b"1", b"2"]);
+        let broken = UserInfo { name: "a\nb".into(), ..UserInfo::default() };
+        assert!(
+            set_identity_headers(&mut headers, &broken).unwrap_err().message.contains("failed to parse header value")
+        );
+    }
+}

@@ -1,0 +1,137 @@
+//! Builds and caches the discovery and OpenAPI documents.
+//!
+//! Two document sets are built at startup: one for all workspaces and one for all clusters. A cluster with CRDs gets
+//! its set on demand. Clusters with identical CRDs share a set, and unused sets are evicted.
+
+mod documents;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use documents::Document;
+
+use crate::cache::IdleCache;
+use crate::registry::Registry;
+use crate::storage::{LogicalClusterKind, LogicalClusterRecord};
+use apimachinery::definition::{Audience, ConnectSubresource, GroupResource, ResourceDefinition};
+use apimachinery::openapi::OpenApi;
+use apimachinery::status::ApiError;
+use documents::Documents;
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Maximum number of cached document sets for clusters with CRDs.
+const MAX_CUSTOM_SETS: usize = 100;
+const CUSTOM_SET_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Connect subresources that the registry itself serves.
+const REGISTRY_SUBRESOURCES: [&str; 3] = ["binding", "eviction", "finalize"];
+
+/// The discovery and OpenAPI documents for one set of kinds.
+#[derive(Debug)]
+pub(crate) struct ApiDocuments {
+    pub(crate) documents: Documents,
+    pub(crate) openapi: Arc<OpenApi>,
+    definitions: Vec<Arc<ResourceDefinition>>,
+}
+
+impl ApiDocuments {
+    fn new(definitions: Vec<Arc<ResourceDefinition>>) -> Self {
+        let components = apimachinery::builtin::components();
+        let components: BTreeMap<_, _> =
+            components.iter().map(|(name, schema)| (name.clone(), Arc::clone(schema))).collect();
+        Self {
+            documents: Documents::new(&definitions),
+            openapi: Arc::new(OpenApi::with_components(definitions.clone(), components)),
+            definitions,
+        }
+    }
+
+    /// Builds the documents for these kinds plus `custom`.
+    fn with(&self, custom: &[Arc<ResourceDefinition>]) -> Self {
+        let definitions: Vec<_> = self.definitions.iter().chain(custom).cloned().collect();
+        Self {
+            documents: Documents::new(&definitions),
+            openapi: Arc::new(OpenApi::over(&self.openapi, custom.to_vec())),
+            definitions,
+        }
+    }
+
+    /// Whether this set contains the group version of an API path or an OpenAPI v3 path.
+    pub(crate) fn serves(&self, path: &str) -> bool {
+        let path = path.strip_prefix("/openapi/v3").unwrap_or(path);
+        let end = path.match_indices('/').nth(3).map_or(path.len(), |(at, _)| at);
+        path.get(..end).is_some_and(|version| self.documents.at(version).is_some())
+    }
+
+    pub(crate) fn definition(&self, group: &str, version: &str, resource: &str) -> Option<&Arc<ResourceDefinition>> {
+        self.definitions.iter().find(|d| d.gvk.group == group && d.gvk.version == version && d.names.plural == resource)
+    }
+}
+
+/// The document sets of all logical clusters.
+#[derive(Debug)]
+pub(crate) struct Catalog {
+    workspaces: Arc<ApiDocuments>,
+    clusters: Arc<ApiDocuments>,
+    /// The sets of clusters with CRDs, keyed by the digests of the CRDs.
+    custom: IdleCache<Arc<ApiDocuments>>,
+}
+
+impl Catalog {
+    /// Builds the documents for `definitions`, omitting connect subresources that have no handler.
+    pub(crate) fn new(definitions: &[ResourceDefinition], handled: &HashSet<(GroupResource, String)>) -> Self {
+        let visible: Vec<Arc<ResourceDefinition>> =
+            definitions.iter().map(|definition| Arc::new(without_unhandled(definition, handled))).collect();
+        let clusters = visible.iter().filter(|d| d.audience == Audience::Every).cloned().collect();
+        let (workspaces, clusters) = (Arc::new(ApiDocuments::new(visible)), Arc::new(ApiDocuments::new(clusters)));
+        Self { workspaces, clusters, custom: IdleCache::new(MAX_CUSTOM_SETS) }
+    }
+
+    /// The documents of a workspace or a cluster without CRDs.
+    pub(crate) fn built_in(&self, workspace: bool) -> &Arc<ApiDocuments> {
+        if workspace { &self.workspaces } else { &self.clusters }
+    }
+
+    /// The documents of a logical cluster, including its custom resources.
+    pub(crate) async fn served(
+        &self,
+        registry: &Registry,
+        record: &LogicalClusterRecord,
+    ) -> Result<Arc<ApiDocuments>, ApiError> {
+        let workspace = record.kind == LogicalClusterKind::Workspace;
+        let (kinds, digest) = registry.storage().custom_kinds(record).await?;
+        if kinds.is_empty() {
+            return Ok(Arc::clone(self.built_in(workspace)));
+        }
+        let key = format!("{workspace}{digest}");
+        if let Some(cached) = self.custom.get(&key) {
+            return Ok(cached);
+        }
+        let custom: Vec<_> = kinds.iter().map(|kind| Arc::clone(kind.definition())).collect();
+        let (built_in, bytes) = (Arc::clone(self.built_in(workspace)), kinds.iter().map(|kind| kind.bytes()).sum());
+        let documents =
+            registry.storage().executor().run(&record.name, bytes, move || Arc::new(built_in.with(&custom))).await?;
+        self.custom.insert(&key, Arc::clone(&documents));
+        Ok(documents)
+    }
+
+    /// Evicts idle document sets.
+    pub(crate) fn sweep(&self) {
+        self.custom.sweep(CUSTOM_SET_IDLE_TIMEOUT);
+    }
+}
+
+fn without_unhandled(
+    definition: &ResourceDefinition,
+    handled: &HashSet<(GroupResource, String)>,
+) -> ResourceDefinition {
+    let mut visible = definition.clone();
+    let resource = definition.group_resource();
+    visible.subresources.connect.retain(|ConnectSubresource { name, .. }| {
+        REGISTRY_SUBRESOURCES.contains(&name.as_str())
+            || definition.edit(name).is_some()
+            || handled.contains(&(resource.clone(), name.clone()))
+    });
+    visible
+}

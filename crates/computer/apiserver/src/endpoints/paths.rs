@@ -1,0 +1,296 @@
+//! Non-resource endpoints: health, version, discovery and OpenAPI.
+
+use super::discovery::ApiDocuments;
+use super::openid;
+use crate::http_util::respond;
+use crate::request::{RequestInfo, is_truthy};
+use apimachinery::openapi::OpenApi;
+use apimachinery::status::ApiError;
+use controller_runtime::Body;
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use serde_json::json;
+use std::sync::Arc;
+
+/// Version of the Kubernetes API that is served.
+const MINOR: &str = "36";
+const GIT_VERSION: &str = concat!("v1.36.0+socialweb-computer.", env!("CARGO_PKG_VERSION"));
+/// The media type of OpenAPI v2 in protobuf. Clients also send the older spelling, whose `@` is not valid in a media
+/// type.
+const OPENAPI_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
+const OPENAPI_PROTOBUF_OLD: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
+const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+
+/// Whether a path needs no authorization.
+pub(crate) fn is_public(path: &str) -> bool {
+    path == "/version" || is_health(path)
+}
+
+/// Whether a path is a health endpoint.
+pub(crate) fn is_health(path: &str) -> bool {
+    matches!(path, "/healthz" | "/livez" | "/readyz") || health_check(path).is_some()
+}
+
+/// The name of the individual check in a path such as `/livez/ping`.
+fn health_check(path: &str) -> Option<&str> {
+    ["/healthz/", "/livez/", "/readyz/"].iter().find_map(|prefix| path.strip_prefix(prefix))
+}
+
+/// The inputs of the health checks.
+pub(crate) struct Health {
+    /// The result of a read from the store.
+    pub(crate) store: Result<(), ApiError>,
+    /// Whether the server is shutting down.
+    pub(crate) stopping: bool,
+}
+
+impl Health {
+    fn checks(&self, path: &str) -> Vec<(&'static str, bool)> {
+        let mut checks = vec![("ping", true), ("log", true), ("store", self.store.is_ok())];
+        if path.starts_with("/readyz") {
+            checks.push(("shutdown", !self.stopping));
+        }
+        checks
+    }
+
+    /// Serves a health endpoint. Returns `None` for any other path.
+    pub(crate) fn serve(&self, info: &RequestInfo) -> Option<Response<Body>> {
+        let endpoint = info.path.trim_start_matches('/').split('/').next()?;
+        if !matches!(endpoint, "healthz" | "livez" | "readyz") {
+            return None;
+        }
+        let excluded = |name: &str| info.query.iter().any(|(key, value)| key == "exclude" && value == name);
+        let mut checks = self.checks(&info.path);
+        match health_check(&info.path) {
+            Some(wanted) => checks.retain(|(name, _)| *name == wanted),
+            None => checks.retain(|(name, _)| !excluded(name)),
+        }
+        if checks.is_empty() {
+            return Some(respond::status_error(&ApiError::no_such_path()));
+        }
+        let failed = checks.iter().any(|(_, ok)| !ok);
+        let status = if failed { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::OK };
+        let verbose = failed || info.query("verbose").is_some_and(is_truthy);
+        if !verbose {
+            return Some(respond::with_content_type(status, "text/plain; charset=utf-8", "ok"));
+        }
+        let mut text: String = checks
+            .iter()
+            .map(
+                |(name, ok)| {
+                    if *ok { format!("[+]{name} ok\n") } else { format!("[-]{name} failed: reason withheld\n") }
+                },
+            )
+            .collect();
+        text.push_str(&format!("{endpoint} check {}\n", if failed { "failed" } else { "passed" }));
+        Some(respond::with_content_type(status, "text/plain; charset=utf-8", text))
+    }
+}
+
+/// Serves `/version`, discovery and OpenAPI. `prefix` is the request's `/clusters/<name>`, or empty.
+pub(crate) async fn serve(
+    served: &ApiDocuments,
+    prefix: &str,
+    info: &RequestInfo,
+    headers: &HeaderMap,
+) -> Result<Response<Body>, ApiError> {
+    if info.verb != "get" && info.verb != "head" {
+        return Err(ApiError::new(
+            405,
+            "MethodNotAllowed",
+            "the server does not allow this method on the requested resource",
+        ));
+    }
+    let path = info.path.as_str();
+    match path {
+        "/" => return Ok(respond::json(StatusCode::OK, &index(served))),
+        "/version" => return Ok(respond::json(StatusCode::OK, &version())),
+        _ => {}
+    }
+    if path.starts_with("/openapi/") {
+        return openapi(Arc::clone(&served.openapi), prefix.to_owned(), info, headers).await;
+    }
+    let documents = &served.documents;
+    let (found, media_type) = match documents.aggregated(path) {
+        Some(found) if wants_aggregated(headers) => (found, AGGREGATED),
+        _ => (documents.at(path).ok_or_else(ApiError::no_such_path)?, "application/json"),
+    };
+    let mut response = with_etag(headers, &found.etag, media_type, found.json.clone());
+    response.headers_mut().append(header::VARY, HeaderValue::from_static("Accept"));
+    Ok(response)
+}
+
+async fn openapi(
+    openapi: Arc<OpenApi>,
+    prefix: String,
+    info: &RequestInfo,
+    headers: &HeaderMap,
+) -> Result<Response<Body>, ApiError> {
+    let path = info.path.clone();
+    let protobuf = path == "/openapi/v2" && wants_protobuf(headers);
+    // Documents are generated on first use, which is CPU-heavy.
+    let generated = runtime::spawn_blocking(move || match path.as_str() {
+        "/openapi/v2" if protobuf => Some((openapi.v2_protobuf(), Some(openapi.v2().hash))),
+        "/openapi/v2" => Some((openapi.v2().json, Some(openapi.v2().hash))),
+        "/openapi/v3" => Some((openapi.v3_index(&prefix), None)),
+        other => {
+            let document = openapi.v3(other.strip_prefix("/openapi/v3/")?)?;
+            Some((document.json, Some(document.hash)))
+        }
+    });
+    let generated = generated.await.map_err(|_| ApiError::internal("failed to generate the document"))?;
+    let (document, hash) = generated.ok_or_else(ApiError::no_such_path)?;
+    if !protobuf && !accepts_json(headers) {
+        return Err(ApiError::not_acceptable(&["application/json"]));
+    }
+    let media_type = if protobuf { OPENAPI_PROTOBUF } else { "application/json" };
+    let bytes = bytes::Bytes::from_owner(document);
+    let Some(hash) = hash else { return Ok(respond::with_content_type(StatusCode::OK, media_type, bytes)) };
+    let mut response = with_etag(headers, &format!("\"{hash}\""), media_type, bytes);
+    if info.query("hash") == Some(&*hash) {
+        response
+            .headers_mut()
+            .insert(header::CACHE_CONTROL, HeaderValue::from_static("public, immutable, max-age=31536000"));
+    }
+    Ok(response)
+}
+
+/// Responds with a document and its `ETag`, or with 304 if `If-None-Match` matches.
+pub(crate) fn with_etag(
+    headers: &HeaderMap,
+    etag: &str,
+    media_type: &'static str,
+    json: bytes::Bytes,
+) -> Response<Body> {
+    let known = headers.get_all(header::IF_NONE_MATCH).iter().any(|value| {
+        value.to_str().is_ok_and(|text| text.split(',').any(|tag| tag.trim() == etag || tag.trim() == "*"))
+    });
+    let mut response = if known {
+        respond::with_content_type(StatusCode::NOT_MODIFIED, media_type, bytes::Bytes::new())
+    } else {
+        respond::with_content_type(StatusCode::OK, media_type, json)
+    };
+    if let Ok(etag) = HeaderValue::from_str(etag) {
+        response.headers_mut().insert(header::ETAG, etag);
+    }
+    response
+}
+
+/// Whether the client prefers aggregated discovery.
+fn wants_aggregated(headers: &HeaderMap) -> bool {
+    for range in accepted(headers) {
+        let mut parts = range.split(';').map(str::trim);
+        if !matches!(parts.next(), Some("application/json" | "application/*" | "*/*")) {
+            continue;
+        }
+        let parameters: Vec<&str> = parts.collect();
+        let aggregated = parameters.contains(&"as=APIGroupDiscoveryList");
+        if !aggregated {
+            return false;
+        }
+        if parameters.contains(&"g=apidiscovery.k8s.io") && parameters.contains(&"v=v2") {
+            return true;
+        }
+    }
+    false
+}
+
+/// Whether the client prefers OpenAPI v2 in protobuf.
+fn wants_protobuf(headers: &HeaderMap) -> bool {
+    let media = |range: &str| range.split(';').next().unwrap_or_default().trim().to_owned();
+    let known = |media: &String| {
+        media == OPENAPI_PROTOBUF
+            || media == OPENAPI_PROTOBUF_OLD
+            || matches!(media.as_str(), "application/json" | "application/*" | "*/*")
+    };
+    accepted(headers).map(media).find(known).is_some_and(|media| media.contains("protobuf"))
+}
+
+fn accepts_json(headers: &HeaderMap) -> bool {
+    let mut ranges = accepted(headers).peekable();
+    ranges.peek().is_none()
+        || ranges.any(|range| {
+            let media = range.split(';').next().unwrap_or_default().trim();
+            matches!(media, "application/json" | "application/*" | "*/*")
+                || media.starts_with("application/com.github.proto-openapi") && media.ends_with("+json")
+        })
+}
+
+fn accepted(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    headers
+        .get_all(header::ACCEPT)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|text| text.split(','))
+        .map(str::trim)
+}
+
+fn version() -> serde_json::Value {
+    json!({
+        "major": "1", "minor": MINOR,
+        "emulationMajor": "1", "emulationMinor": MINOR,
+        "minCompatibilityMajor": "1", "minCompatibilityMinor": MINOR,
+        "gitVersion": GIT_VERSION, "gitCommit": "", "gitTreeState": "clean", "buildDate": "1970-01-01T00:00:00Z",
+        "goVersion": "", "compiler": "rustc", "platform": format!("{}/{}", std::env::consts::OS, architecture()),
+    })
+}
+
+/// The CPU architecture as a `GOARCH` value.
+fn architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}
+
+fn index(served: &ApiDocuments) -> serde_json::Value {
+    let mut paths: Vec<String> = served.documents.paths().map(str::to_owned).collect();
+    paths.extend(["/healthz", "/livez", "/openapi/v2", "/openapi/v3", "/readyz", "/version"].map(str::to_owned));
+    paths.extend([openid::CONFIGURATION, openid::KEYS].map(str::to_owned));
+    paths.sort();
+    json!({ "paths": paths })
+}
+
+/// The `/clusters/<name>` prefix of a path, or an empty string.
+pub(crate) fn prefix(uri: &http::Uri) -> String {
+    let mut segments = uri.path().split('/').skip(1);
+    match (segments.next(), segments.next()) {
+        (Some("clusters"), Some(name)) => format!("/clusters/{name}"),
+        _ => String::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn only_health_and_version_are_public() {
+        for open in ["/healthz", "/livez/ping", "/readyz", "/version"] {
+            assert!(is_public(open), "{open}");
+        }
+        for closed in ["/", "/api", "/apis/apps/v1", "/openapi/v3", "/api/v1/pods", "/metrics", "/versions"] {
+            assert!(!is_public(closed), "{closed}");
+        }
+    }
+
+    #[test]
+    fn negotiates_aggregated_discovery() {
+        let wants = |accept: &str| {
+            let mut headers = HeaderMap::new();
+            headers.insert(header::ACCEPT, accept.parse().unwrap());
+            wants_aggregated(&headers)
+        };
+        assert!(wants(AGGREGATED));
+        assert!(wants(&format!(
+            "{AGGREGATED},application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json"
+        )));
+        assert!(wants(&format!(
+            "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,{AGGREGATED},application/json"
+        )));
+        assert!(!wants("application/json"));
+        assert!(!wants("application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json"));
+        assert!(!wants("*/*"));
+    }
+}

@@ -1,0 +1,122 @@
+//! HTTP handlers for the standard verbs of every stored kind.
+//!
+//! A handler decodes the query and the body, calls the registry or storage, and encodes the result.
+
+mod accept;
+mod call;
+mod get;
+mod list;
+mod options;
+mod patch;
+mod render;
+mod scale;
+mod subresource;
+mod watch;
+mod write;
+
+use crate::admission::RequestScope;
+use crate::http_util::respond::with_warnings;
+use crate::registry::{Registry, custom_objects};
+use crate::request::{ClusterScope, RequestContext};
+use crate::storage::{Kind, LogicalClusterRecord, Part, no_such_cluster};
+use apimachinery::status::ApiError;
+use bytes::Bytes;
+use call::Call;
+use controller_runtime::Body;
+use http::{HeaderMap, Response};
+use std::sync::Arc;
+
+/// The `Content-Type` of a server-side apply request.
+pub(super) const APPLY_MEDIA_TYPE: &str = "application/apply-patch+yaml";
+
+// Defined here because it takes and returns HTTP types, which the registry layer does not use.
+impl Registry {
+    /// Serves an authorized resource request.
+    ///
+    /// # Errors
+    /// The error is meant to be sent as a `Status` response.
+    pub async fn serve(
+        &self,
+        context: &RequestContext,
+        headers: &HeaderMap,
+        body: Bytes,
+    ) -> Result<Response<Body>, ApiError> {
+        let info = &context.info;
+        let request = info.resource.as_ref().ok_or_else(ApiError::no_such_path)?;
+        let (group, version, resource) = (&request.group, &request.version, &request.resource);
+        if info.cluster == ClusterScope::Every && group == api::GROUP && resource == custom_objects::RESOURCE {
+            return match info.verb.as_str() {
+                "list" => list::serve_custom_objects(self, info).await,
+                "watch" => watch::serve_custom_objects(self, info).await,
+                verb => Err(ApiError::method_not_supported(api::GROUP, resource, verb)),
+            };
+        }
+        let record = match &info.cluster {
+            ClusterScope::One(cluster) => {
+                Some(self.logical_cluster(cluster).await?.ok_or_else(|| no_such_cluster(cluster))?)
+            }
+            _ => None,
+        };
+        let kind = match &record {
+            Some(record) => self.storage().kind(record, group, version, resource).await?,
+            None => self.definitions().find(group, version, resource).cloned(),
+        };
+        let served = |kind: &Arc<Kind>| kind.is_stored() || subresource::is_binding(kind);
+        let kind = kind.filter(served).ok_or_else(ApiError::no_such_path)?;
+        let response = dispatch(self, context, headers, &body, record, &kind).await?;
+        Ok(with_warnings(response, kind.deprecation.as_slice()))
+    }
+}
+
+/// Calls the handler for the request's verb. `record` is `None` for a request across all clusters.
+async fn dispatch(
+    registry: &Registry,
+    context: &RequestContext,
+    headers: &HeaderMap,
+    body: &Bytes,
+    record: Option<Arc<LogicalClusterRecord>>,
+    kind: &Arc<Kind>,
+) -> Result<Response<Body>, ApiError> {
+    let info = &context.info;
+    let request = info.resource.as_ref().ok_or_else(ApiError::no_such_path)?;
+    let method_error = || ApiError::method_not_supported(&request.group, &request.resource, &info.verb);
+    if request.subresource.is_none() && kind.is_built_in() && !kind.verbs.contains(&info.verb) {
+        return Err(method_error());
+    }
+    if request.namespace.is_some() && !kind.is_namespaced() {
+        return Err(ApiError::no_such_path());
+    }
+    let Some(record) = record else {
+        return match (info.verb.as_str(), &request.subresource) {
+            ("list", None) => list::serve(registry, kind, None, request, info, headers).await,
+            ("watch", None) => watch::serve(registry, kind, None, request, info, headers).await,
+            _ => Err(method_error()),
+        };
+    };
+    if !matches!(info.verb.as_str(), "get" | "list" | "watch") {
+        // Check `Accept` first, so that a write does not succeed and then fail to encode its response.
+        accept::Accept::negotiate(headers, kind)?;
+        registry.storage().compile_rules(&record, kind).await?;
+    }
+    match (info.verb.as_str(), &request.subresource) {
+        ("list", None) => return list::serve(registry, kind, Some(&record), request, info, headers).await,
+        ("watch", None) => return watch::serve(registry, kind, Some(&record), request, info, headers).await,
+        _ => {}
+    }
+    if kind.is_namespaced() && request.namespace.is_none() {
+        return Err(if request.name.is_some() { ApiError::no_such_path() } else { method_error() });
+    }
+    let call = Call { registry, scope: RequestScope::new(context, &record, kind, request), headers, body };
+    let target = request.name.as_deref().map(|name| call.target(name));
+    match (info.verb.as_str(), request.subresource.as_deref(), target) {
+        ("create", None, None) if subresource::is_binding(kind) => subresource::serve_binding(&call).await,
+        ("create", None, None) => write::create(&call).await,
+        ("deletecollection", None, None) => write::delete_collection(&call, request).await,
+        ("get", None | Some("status"), Some(target)) => get::serve(&call, &target).await,
+        ("update", None, Some(target)) => write::update(&call, &target, Part::Main).await,
+        ("patch", None, Some(target)) => patch::serve(&call, &target, Part::Main).await,
+        ("delete", None, Some(target)) => write::delete(&call, &target).await,
+        (_, Some(subresource), Some(target)) => subresource::serve(&call, &target, subresource).await,
+        _ => Err(method_error()),
+    }
+}

@@ -1,0 +1,26 @@
+//! The `get` verb.
+
+use super::accept::Accept;
+use super::call::Call;
+use super::render;
+use crate::request::query;
+use crate::storage::Target;
+use apimachinery::status::ApiError;
+use controller_runtime::Body;
+use http::{Response, StatusCode};
+
+pub(super) async fn serve(call: &Call<'_>, target: &Target<'_>) -> Result<Response<Body>, ApiError> {
+    if let Some(requested) = query::non_empty(call.info, "resourceVersion") {
+        call.registry.storage().require_revision(query::revision(requested)?)?;
+    }
+    let accept = Accept::negotiate(call.headers, call.kind)?;
+    let slot = call.registry.storage().raw_slot(target).await?;
+    let Some((object, revision)) = slot.object else { return Err(target.not_found()) };
+    if accept.is_plain_json() {
+        let mut bytes = Vec::new();
+        object.write(&mut bytes, revision, None);
+        return Ok(render::json_bytes(StatusCode::OK, bytes));
+    }
+    let value = object.value(revision, None)?;
+    render::object(StatusCode::OK, call.kind, call.info, call.headers, &value, &[])
+}

@@ -1,0 +1,127 @@
+//! The `patch` verb: JSON Patch, merge patch, strategic merge patch and server-side apply.
+
+use super::call::{Call, summary};
+use super::{APPLY_MEDIA_TYPE, render};
+use crate::http_util::bodies;
+use crate::registry::apply::Configuration;
+use crate::registry::input;
+use crate::registry::update::{Attempts, UpdateOptions, check_names};
+use crate::request::media_type;
+use crate::request::query::{self, FieldValidation};
+use crate::storage::{Kind, Part, Target, meta};
+use apimachinery::parse;
+use apimachinery::patch::{json_patch, merge_patch, strategic_merge};
+use apimachinery::status::{ApiError, FieldError, FieldErrorKind};
+use controller_runtime::Body;
+use http::Response;
+use serde_json::Value;
+
+/// The body of a patch request other than an apply.
+pub(super) enum Patch<'a> {
+    Json(&'a [u8]),
+    Merge(Value),
+    Strategic(Value),
+}
+
+impl<'a> Patch<'a> {
+    /// Parses the body according to its `Content-Type`. `strategic` is whether the kind supports strategic merge patch.
+    pub(super) fn read(call: &Call<'a>, strategic: bool) -> Result<Self, ApiError> {
+        call.check_size()?;
+        match media_type(call.headers).as_str() {
+            "application/json-patch+json" => Ok(Self::Json(call.body)),
+            "application/merge-patch+json" => Ok(Self::Merge(parse_json(call)?)),
+            "application/strategic-merge-patch+json" if strategic => Ok(Self::Strategic(parse_json(call)?)),
+            _ => {
+                let all = [
+                    "application/json-patch+json",
+                    "application/merge-patch+json",
+                    APPLY_MEDIA_TYPE,
+                    "application/strategic-merge-patch+json",
+                ];
+                Err(ApiError::unsupported_media_type(if strategic { &all } else { &all[..3] }))
+            }
+        }
+    }
+
+    /// The object with the patch applied.
+    pub(super) fn apply(&self, object: &Value, kind: &Kind) -> Result<Value, ApiError> {
+        match self {
+            Self::Json(patch) => json_patch(object, patch),
+            Self::Merge(patch) => merge_patch(object, patch),
+            Self::Strategic(patch) => strategic_merge(object, patch, &kind.schema),
+        }
+    }
+}
+
+fn parse_json(call: &Call<'_>) -> Result<Value, ApiError> {
+    parse::value(call.body)
+        .map(|(value, _)| value)
+        .map_err(|why| ApiError::bad_request(format!("error decoding patch: {why}")))
+}
+
+/// Reports an undecodable patch result as 422 Invalid, like kube-apiserver, so that `kubectl edit` reopens the editor.
+fn invalid_patch(call: &Call<'_>, why: &ApiError) -> ApiError {
+    let detail = why.message.split_once(" cannot be handled as a ").and_then(|(_, why)| why.split_once(": "));
+    let error = FieldError {
+        kind: FieldErrorKind::Invalid,
+        field: "patch".into(),
+        value: Some(summary(call.body).into()),
+        detail: detail.map_or(why.message.as_str(), |(_, why)| why).to_owned(),
+    };
+    ApiError::invalid("", "", "", &[error])
+}
+
+pub(super) async fn serve(call: &Call<'_>, target: &Target<'_>, part: Part) -> Result<Response<Body>, ApiError> {
+    if media_type(call.headers) == APPLY_MEDIA_TYPE {
+        return serve_apply(call, target, part).await;
+    }
+    let dry_run = query::dry_run(call.info)?;
+    let manager = call.update_manager()?;
+    let validation = FieldValidation::parse(call.info)?;
+    let patch = Patch::read(call, call.kind.is_built_in())?;
+    let change = UpdateOptions { part, attempts: Attempts::Many, dry_run, manager: &manager };
+    let replaced = call.registry.replace(call, target, change, |old| {
+        let patched = patch.apply(old, call.kind)?;
+        let input = input::decode(call.kind, patched, &[], validation).map_err(|why| invalid_patch(call, &why))?;
+        check_names(target, &input.object)?;
+        Ok(input)
+    });
+    render::write_result(call, replaced.await?)
+}
+
+async fn serve_apply(call: &Call<'_>, target: &Target<'_>, part: Part) -> Result<Response<Body>, ApiError> {
+    let dry_run = query::dry_run(call.info)?;
+    let validation = FieldValidation::parse(call.info)?;
+    let manager = call.apply_manager()?;
+    let (object, duplicates) = read_apply_body(call, &call.kind.gvk.api_version()).await?;
+    let configuration =
+        Configuration { object, part, manager: &manager, force: query::flag(call.info, "force"), validation };
+    render::write_result(call, call.registry.apply(call, target, &configuration, &duplicates, dry_run).await?)
+}
+
+/// Parses an apply configuration. Also returns the paths of duplicate fields.
+pub(super) async fn read_apply_body(call: &Call<'_>, expected: &str) -> Result<(Value, Vec<String>), ApiError> {
+    call.check_size()?;
+    // Try JSON first: it is a subset of YAML and faster to parse.
+    let (object, duplicates) = match parse::strict(call.body) {
+        Ok(read) => read,
+        Err(_) => {
+            let undecodable = |why| ApiError::bad_request(format!("error decoding YAML: {why}"));
+            let json = bodies::from_yaml(call.body.clone()).await.map_err(undecodable)?;
+            parse::strict(&json).map_err(undecodable)?
+        }
+    };
+    if !object.is_object() {
+        return Err(ApiError::bad_request("error decoding YAML: the configuration is not an object"));
+    }
+    let given = meta::text(&object, "apiVersion");
+    if given != expected {
+        return Err(ApiError::bad_request(format!(
+            "Incorrect version specified in apply patch. Specified patch version: {given}, expected: {expected}"
+        )));
+    }
+    if object["metadata"].get("managedFields").is_some_and(|managed| !managed.is_null()) {
+        return Err(ApiError::bad_request("metadata.managedFields must be nil"));
+    }
+    Ok((object, duplicates))
+}

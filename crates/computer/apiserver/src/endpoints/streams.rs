@@ -1,0 +1,49 @@
+//! The Pod subresources `log`, `exec`, `attach` and `portforward`.
+//!
+//! Nodes have no inbound port. Each agent opens one connection to the [`TunnelHub`], and the server sends its requests
+//! through that tunnel. Clients use WebSocket (KEP-4006). Port forwarding uses SPDY/3.1, either directly or inside a
+//! WebSocket, as kubectl does.
+
+mod command;
+mod log;
+mod pod;
+mod port_forward;
+mod spdy;
+mod websocket;
+
+pub use crate::backends::tunnel::{StreamOptions, TunnelHub};
+pub use log::{RetainedLog, RetainedLogs};
+pub use node_api::tunnel::LogOptions;
+
+use crate::connect::ConnectHandler;
+use std::sync::Arc;
+
+/// The `log` subresource of Pods.
+#[must_use]
+pub fn log(hub: &Arc<TunnelHub>) -> Arc<dyn ConnectHandler> {
+    Arc::new(log::Log { hub: hub.clone(), retained: None })
+}
+
+/// Like [`log()`], and serves the logs of finished Pods from `retained` when their node is not available.
+#[must_use]
+pub fn log_with_retained(hub: &Arc<TunnelHub>, retained: Arc<dyn RetainedLogs>) -> Arc<dyn ConnectHandler> {
+    Arc::new(log::Log { hub: hub.clone(), retained: Some(retained) })
+}
+
+/// The `exec` subresource of Pods.
+#[must_use]
+pub fn exec(hub: &Arc<TunnelHub>) -> Arc<dyn ConnectHandler> {
+    Arc::new(command::RemoteCommand { hub: hub.clone(), verb: command::Verb::Exec })
+}
+
+/// The `attach` subresource of Pods.
+#[must_use]
+pub fn attach(hub: &Arc<TunnelHub>) -> Arc<dyn ConnectHandler> {
+    Arc::new(command::RemoteCommand { hub: hub.clone(), verb: command::Verb::Attach })
+}
+
+/// The `portforward` subresource of Pods.
+#[must_use]
+pub fn port_forward(hub: &Arc<TunnelHub>) -> Arc<dyn ConnectHandler> {
+    Arc::new(port_forward::PortForward(hub.clone()))
+}

@@ -1,0 +1,130 @@
+//! `GET pods/<name>/log`.
+
+use super::pod::{Target, flag};
+use crate::backends::tunnel::{TunnelHub, empty};
+use crate::connect::ConnectHandler;
+use crate::request::RequestContext;
+use apimachinery::status::ApiError;
+use async_trait::async_trait;
+use controller_runtime::Body;
+use http::{Request, Response, header};
+use http_body_util::{BodyExt, Full};
+use node_api::tunnel::LogOptions;
+use serde_json::Value;
+use std::sync::Arc;
+
+const TRUNCATED_WARNING: &str = "299 - \"the Pod's node is gone, and only the end of this log was retained\"";
+
+/// Copies of the logs of finished Pods.
+#[async_trait]
+pub trait RetainedLogs: Send + Sync + 'static {
+    /// Reads the lines of a container's log that `options` select. Returns `None` if there is no copy.
+    async fn read(
+        &self,
+        cluster: &str,
+        pod_uid: &str,
+        container: &str,
+        options: &LogOptions,
+    ) -> Result<Option<RetainedLog>, ApiError>;
+}
+
+/// The result of [`RetainedLogs::read`].
+#[derive(Clone, Debug, Default)]
+pub struct RetainedLog {
+    /// The response body.
+    pub text: Vec<u8>,
+    /// Whether the copy lacks the oldest lines. The client gets a warning.
+    pub truncated: bool,
+}
+
+impl RetainedLog {
+    fn into_response(self) -> Result<Response<Body>, ApiError> {
+        let mut response = text(Full::from(self.text).map_err(|never| match never {}).boxed_unsync())?;
+        if self.truncated {
+            response.headers_mut().append(header::WARNING, header::HeaderValue::from_static(TRUNCATED_WARNING));
+        }
+        Ok(response)
+    }
+}
+
+pub(super) struct Log {
+    pub(super) hub: Arc<TunnelHub>,
+    pub(super) retained: Option<Arc<dyn RetainedLogs>>,
+}
+
+#[async_trait]
+impl ConnectHandler for Log {
+    async fn connect(
+        &self,
+        context: &RequestContext,
+        pod: Value,
+        _request: Request<Body>,
+    ) -> Result<Response<Body>, ApiError> {
+        let target = Target::new(context, &pod)?;
+        let options = options(context)?;
+        let container = target.container(context.info.query("container"))?;
+        // As in Kubernetes, an unscheduled Pod has an empty log.
+        let Some(node) = target.node else { return text(empty()) };
+        let path = target.path("logs", Some(&container), &options);
+        let request = Request::get(path).body(empty()).map_err(ApiError::internal)?;
+        let from_node = async {
+            let node_response = self.hub.send(target.cluster, node, request).await?;
+            text(node_response.into_body().map_err(Into::into).boxed_unsync())
+        };
+        let is_finished = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+        let Some(retained) = self.retained.as_ref().filter(|_| is_finished) else { return from_node.await };
+        let from_copy = retained.read(target.cluster, target.uid, &container, &options);
+        // The node is preferred, because the copy may be truncated.
+        if self.hub.is_connected(target.cluster, node) {
+            return match from_node.await {
+                Ok(response) => Ok(response),
+                Err(error) => from_copy.await?.ok_or(error)?.into_response(),
+            };
+        }
+        if let Some(log) = from_copy.await? {
+            return log.into_response();
+        }
+        // The node may be about to reconnect.
+        from_node.await.map_err(|error| match error.code {
+            503 => ApiError::unavailable(format!(
+                "node {node:?} is not connected, and this log of container {container:?} was not retained: it never \
+                 existed, was lost with the node, or was deleted to make room for newer logs"
+            )),
+            _ => error,
+        })
+    }
+}
+
+fn text(body: Body) -> Result<Response<Body>, ApiError> {
+    Response::builder().header(header::CONTENT_TYPE, "text/plain").body(body).map_err(ApiError::internal)
+}
+
+/// Reads `PodLogOptions` from the query.
+fn options(context: &RequestContext) -> Result<LogOptions, ApiError> {
+    let number = |name: &str, min: u64| -> Result<Option<u64>, ApiError> {
+        let Some(value) = context.info.query(name) else { return Ok(None) };
+        match value.parse::<u64>() {
+            Ok(number) if number >= min => Ok(Some(number)),
+            _ => Err(ApiError::bad_request(format!("{name}: Invalid value: {value:?}: must be an integer >= {min}"))),
+        }
+    };
+    let since_time = context.info.query("sinceTime").map(str::to_owned);
+    if let Some(time) = &since_time {
+        time.parse::<jiff::Timestamp>().map_err(|_| {
+            ApiError::bad_request(format!("sinceTime: Invalid value: {time:?}: must be an RFC 3339 time"))
+        })?;
+    }
+    let options = LogOptions {
+        follow: flag(context, "follow"),
+        previous: flag(context, "previous"),
+        timestamps: flag(context, "timestamps"),
+        tail_lines: number("tailLines", 0)?,
+        since_seconds: number("sinceSeconds", 1)?,
+        since_time,
+        limit_bytes: number("limitBytes", 1)?,
+    };
+    if options.since_seconds.is_some() && options.since_time.is_some() {
+        return Err(ApiError::bad_request("at most one of `sinceTime` or `sinceSeconds` may be specified"));
+    }
+    Ok(options)
+}

@@ -1,0 +1,165 @@
+//! The filters that a request passes before it reaches its endpoint.
+//!
+//! They run in this order: authentication, audit, impersonation, flow control with the request deadline, and
+//! authorization. In-process requests carry their identity, and skip authentication, impersonation and flow control.
+
+pub mod audit;
+mod authentication;
+mod authorization;
+mod deadline;
+mod flow_control;
+mod impersonation;
+mod nodes;
+
+use crate::auth::authentication::{Authenticator, Peer};
+use crate::auth::authorization::Authorizer;
+use crate::concurrency::limiter::ConcurrencyLimiter;
+use crate::endpoints::Endpoints;
+use crate::http_util::{bodies, respond};
+use crate::options::Options;
+use crate::request::{ClusterScope, ROOT_CLUSTER, RequestContext, RequestInfo, parse};
+use crate::storage::Reader;
+use apimachinery::auth::UserInfo;
+use apimachinery::status::ApiError;
+use audit::{AuditDetails, AuditRecord, AuditRequest, Auditor};
+use controller_runtime::Body;
+use flow_control::is_long_running;
+use http::{HeaderMap, HeaderValue, Request, Response, header};
+use runtime::Shutdown;
+use std::sync::Arc;
+
+/// The origin of a request.
+pub(crate) enum Caller<'a> {
+    Local(&'a UserInfo),
+    Network(&'a Peer),
+}
+
+/// The entry point for all requests.
+pub(crate) struct FilterChain {
+    pub(crate) endpoints: Endpoints,
+    pub(crate) reader: Reader,
+    pub(crate) authenticator: Arc<Authenticator>,
+    pub(crate) authorizer: Arc<Authorizer>,
+    pub(crate) auditor: Option<Auditor>,
+    pub(crate) options: Options,
+    /// Requests in flight. A watch counts only while it starts.
+    pub(crate) requests: ConcurrencyLimiter,
+    /// Watches and streams.
+    pub(crate) streams: ConcurrencyLimiter,
+    /// Requests that are blocked on their tenant and have given up their seat in `requests`.
+    pub(crate) blocked: ConcurrencyLimiter,
+    /// Ends watches and streams when the server shuts down.
+    pub(crate) stopping: Shutdown,
+}
+
+impl FilterChain {
+    /// Serves a request. Errors become `Status` responses.
+    pub(crate) async fn serve(&self, caller: Caller<'_>, request: Request<Body>) -> Response<Body> {
+        let accepts = request.headers().get(header::ACCEPT_ENCODING).cloned();
+        let network = matches!(caller, Caller::Network(_));
+        let head = request.method() == http::Method::HEAD;
+        let encoding = respond::accepted_encoding(request.headers());
+        let id = if network || self.auditor.is_some() { audit::id(request.headers()) } else { String::new() };
+        let response = match self.handle(caller, &id, request).await {
+            Ok(response) => response,
+            Err(error) => respond::status_error_in(encoding, &error),
+        };
+        if !network {
+            return response;
+        }
+        let mut headers = HeaderMap::new();
+        if let Some(accepts) = accepts {
+            headers.insert(header::ACCEPT_ENCODING, accepts);
+        }
+        let mut response = respond::compress(&headers, response, self.options.gzip_threshold).await;
+        if let Ok(id) = HeaderValue::try_from(id) {
+            response.headers_mut().insert("audit-id", id);
+        }
+        if head { respond::head(response) } else { response }
+    }
+
+    async fn handle(&self, caller: Caller<'_>, id: &str, request: Request<Body>) -> Result<Response<Body>, ApiError> {
+        let parsed = parse(request.method(), request.uri())?;
+        let (user, info, peer) = match caller {
+            Caller::Local(user) => (Ok(user.clone()), parsed.resolve(ROOT_CLUSTER), None),
+            Caller::Network(peer) => {
+                if let (Some(path), Some(ClusterScope::One(cluster))) = (&parsed.node, &parsed.cluster) {
+                    let (path, cluster) = (path.clone(), cluster.clone());
+                    return self.serve_node(peer, &cluster, &path, parsed, request).await;
+                }
+                let (user, info) = self.identify(peer, parsed, request.headers()).await;
+                (user, info, Some(peer))
+            }
+        };
+        let record = match &self.auditor {
+            Some(auditor) => {
+                let unknown_user = UserInfo::default();
+                let audit_request = AuditRequest {
+                    id,
+                    uri: request.uri(),
+                    headers: request.headers(),
+                    address: peer.and_then(Peer::address),
+                    info: &info,
+                    user: user.as_ref().unwrap_or(&unknown_user),
+                };
+                auditor.begin(&audit_request).await
+            }
+            None => None,
+        };
+        let mut audit_details = AuditDetails::default();
+        let Some(mut record) = record else {
+            return self.serve_authenticated(peer, user?, info, request, &mut audit_details).await;
+        };
+        audit_details.annotations = record.annotations();
+        let stopping = is_long_running(&info).then_some(&self.stopping);
+        let result = async {
+            let user = user?;
+            let request = self.audit_request_body(&mut record, &info, request).await?;
+            self.serve_authenticated(peer, user, info, request, &mut audit_details).await
+        };
+        let result = result.await;
+        record.complete(audit_details, result, stopping).await
+    }
+
+    /// Copies the request body to the audit event if the audit level includes it.
+    async fn audit_request_body(
+        &self,
+        record: &mut AuditRecord,
+        info: &RequestInfo,
+        request: Request<Body>,
+    ) -> Result<Request<Body>, ApiError> {
+        let writes = matches!(info.verb.as_str(), "create" | "update" | "patch" | "delete" | "deletecollection");
+        if !writes || is_long_running(info) || !record.wants_request() {
+            return Ok(request);
+        }
+        let request =
+            if bodies::needs_conversion(request.headers()) { self.endpoints.as_json(request).await? } else { request };
+        let (parts, body) = request.into_parts();
+        let body = self.endpoints.read_body(Request::from_parts(parts.clone(), body)).await?;
+        record.record_request(&body);
+        Ok(Request::from_parts(parts, respond::full_body(body)))
+    }
+
+    /// Runs the filters that follow authentication and audit.
+    async fn serve_authenticated(
+        &self,
+        peer: Option<&Peer>,
+        user: UserInfo,
+        info: RequestInfo,
+        request: Request<Body>,
+        audit_details: &mut AuditDetails,
+    ) -> Result<Response<Body>, ApiError> {
+        let notes = audit_details.annotations.clone();
+        let mut context = RequestContext { info, user, create_refusal: None, signer: None, notes };
+        if peer.is_some() {
+            if let Some(other) = self.impersonated_user(&context, request.headers()).await? {
+                audit_details.impersonated_user = Some(other.clone());
+                context.user = other;
+            }
+            return self.with_flow_control(context, request, audit_details).await;
+        }
+        let long = is_long_running(&context.info);
+        let work = self.authorize_and_serve(context, request, audit_details);
+        if long { work.await } else { deadline::within(self.options.request_timeout, work).await }
+    }
+}

@@ -1,0 +1,47 @@
+//! Tests log rotation and queueing.
+
+use super::*;
+
+fn options(directory: &Path) -> Options {
+    Options {
+        max_bytes: 100,
+        max_backups: 2,
+        queue_bytes: 1000,
+        patience: Duration::from_secs(60),
+        ..Options::new("policy".into(), directory.join("audit.log"))
+    }
+}
+
+#[tokio::test]
+async fn rotates_full_files_and_deletes_the_oldest() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("audit-other.log"), "not ours").unwrap();
+    let log = Log::open(&options(directory.path())).unwrap();
+    for number in 0..20 {
+        log.write(format!("{number:049}\n").into_bytes()).await;
+        log.flush().await;
+    }
+    let read = |path: &Path| std::fs::read_to_string(path).unwrap();
+    let mut files: Vec<PathBuf> = std::fs::read_dir(directory.path()).unwrap().map(|e| e.unwrap().path()).collect();
+    files.sort();
+    assert_eq!(files.len(), 4, "the file, two backups and an unrelated file: {files:?}");
+    let numbers: Vec<usize> = [&files[0], &files[1], &directory.path().join("audit.log")]
+        .into_iter()
+        .flat_map(|path| read(path).lines().map(|line| line.parse().unwrap()).collect::<Vec<usize>>())
+        .collect();
+    assert_eq!(numbers, [14, 15, 16, 17, 18, 19]);
+    drop(log);
+    let log = Log::open(&options(directory.path())).unwrap();
+    log.try_write(b"more\n".to_vec());
+    log.flush().await;
+    assert_eq!(read(&directory.path().join("audit.log")), "more\n", "the full one was renamed");
+}
+
+#[tokio::test]
+async fn a_line_longer_than_the_queue_is_written_too() {
+    let directory = tempfile::tempdir().unwrap();
+    let log = Log::open(&options(directory.path())).unwrap();
+    log.write(vec![b'x'; 5000]).await;
+    log.flush().await;
+    assert_eq!(std::fs::metadata(directory.path().join("audit.log")).unwrap().len(), 5000);
+}

@@ -1,0 +1,66 @@
+//! The flow control filter: limits concurrency so that one cluster or user cannot starve the others.
+
+use super::audit::AuditDetails;
+use super::{FilterChain, deadline};
+use crate::concurrency::limiter::{self, FlowKey};
+use crate::endpoints::paths;
+use crate::http_util::respond::GuardedBody;
+use crate::http_util::streaming::StreamingBodyGuard;
+use crate::request::{ClusterScope, ROOT_CLUSTER, RequestContext, RequestInfo};
+use apimachinery::auth::{GROUP_MASTERS, UserInfo};
+use apimachinery::status::ApiError;
+use controller_runtime::Body;
+use http::{Request, Response};
+
+/// Subresources whose responses last as long as the client wants.
+const STREAMS: [&str; 5] = ["log", "exec", "attach", "portforward", "proxy"];
+
+impl FilterChain {
+    /// Serves a network request once it has the permits that it needs.
+    pub(super) async fn with_flow_control(
+        &self,
+        context: RequestContext,
+        request: Request<Body>,
+        audit_details: &mut AuditDetails,
+    ) -> Result<Response<Body>, ApiError> {
+        let flow = FlowKey::from_request(&context.info, &context.user);
+        let exempt = is_exempt(&context.info, &context.user);
+        let long_running = is_long_running(&context.info);
+        // A watch needs a seat while it starts; other streams need none.
+        let needs_seat = !exempt && (!long_running || context.info.verb == "watch");
+        let timeout = deadline::from_request(&context.info, self.options.request_timeout);
+        let work = async {
+            let routed = self.authorize_and_serve(context, request, audit_details);
+            if !needs_seat {
+                return routed.await;
+            }
+            let (response, seat) = limiter::run_seated(&self.requests, &self.blocked, flow.clone(), routed).await?;
+            if let Some(streaming) = response.extensions().get::<StreamingBodyGuard>() {
+                streaming.hold(seat);
+            }
+            Ok(response)
+        };
+        if !long_running {
+            return deadline::within(timeout?, work).await;
+        }
+        let stream = self.streams.acquire(flow.clone()).await?;
+        let response = work.await?;
+        Ok(response.map(|body| GuardedBody::wrap(body, stream, &self.stopping)))
+    }
+}
+
+/// Health checks and administrators of the root workspace bypass the queue. Administrators of other clusters do not.
+fn is_exempt(info: &RequestInfo, user: &UserInfo) -> bool {
+    let operator = info.cluster == ClusterScope::One(ROOT_CLUSTER.to_owned()) && user.in_group(GROUP_MASTERS);
+    operator || paths::is_health(&info.path)
+}
+
+/// Whether a request is a watch or a stream, which has no deadline.
+pub(super) fn is_long_running(info: &RequestInfo) -> bool {
+    info.verb == "watch"
+        || info
+            .resource
+            .as_ref()
+            .and_then(|resource| resource.subresource.as_deref())
+            .is_some_and(|s| STREAMS.contains(&s))
+}

@@ -1,0 +1,85 @@
+//! Authentication and flow control for `/clusters/<cluster>/nodes/<node>/...`, which is outside the Kubernetes API.
+
+use super::audit::AuditAnnotations;
+use super::{FilterChain, deadline};
+use crate::auth::authentication::Peer;
+use crate::auth::authorization::node;
+use crate::concurrency::limiter::{self, FlowKey};
+use crate::endpoints::nodes::JoiningNode;
+use crate::http_util::respond::{self, GuardedBody};
+use crate::request::{NodePath, Parsed, ROOT_CLUSTER, RequestContext, RequestInfo};
+use apimachinery::auth::UserInfo;
+use apimachinery::status::ApiError;
+use controller_runtime::Body;
+use http::{Request, Response};
+use serde_json::Value;
+
+impl FilterChain {
+    /// Serves a request to a node endpoint.
+    pub(super) async fn serve_node(
+        &self,
+        peer: &Peer,
+        cluster: &str,
+        path: &NodePath,
+        parsed: Parsed,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, ApiError> {
+        match path.endpoint.as_str() {
+            "join" if request.method() == http::Method::POST => {
+                let headers = request.headers().clone();
+                let work = async {
+                    // All unauthenticated clients share this seat, so it must not be held while the body arrives.
+                    let seat = self.requests.acquire(FlowKey::anonymous()).await?;
+                    let joiner =
+                        JoiningNode::authenticate(&self.authenticator, cluster, &path.node, peer, &headers).await?;
+                    drop(seat);
+                    let join = Box::pin(async {
+                        self.endpoints.joins.join(cluster, joiner, &self.endpoints.read_body(request).await?).await
+                    });
+                    Ok(limiter::run_seated(&self.requests, &self.blocked, FlowKey::cluster(cluster), join).await?.0)
+                };
+                deadline::within(self.options.request_timeout, work).await
+            }
+            "tunnel" => self.tunnel(peer, cluster, &path.node, parsed.resolve(ROOT_CLUSTER), request).await,
+            service if request.method() == http::Method::POST => {
+                let handler = self.endpoints.node_requests.as_ref().ok_or_else(ApiError::no_such_path)?;
+                let user = self.authenticate_node(peer, cluster, &path.node).await?;
+                // These requests may wait for an image registry or a disk, so they count as long-running.
+                let _permit = self.streams.acquire(FlowKey::from_request(&parsed.resolve(ROOT_CLUSTER), &user)).await?;
+                let work = async {
+                    let response =
+                        handler.handle(cluster, &path.node, service, self.endpoints.read_body(request).await?).await?;
+                    Ok(respond::with_content_type(http::StatusCode::OK, "application/json", response))
+                };
+                deadline::within(self.options.request_timeout, work).await
+            }
+            _ => Err(ApiError::no_such_path()),
+        }
+    }
+
+    /// Verifies that the peer has the client certificate of this node.
+    async fn authenticate_node(&self, peer: &Peer, cluster: &str, node: &str) -> Result<UserInfo, ApiError> {
+        let identity = self.authenticator.certificate(peer).await?.ok_or_else(ApiError::unauthorized)?;
+        if identity.cluster != cluster || node::node_name(&identity.user) != Some(node) {
+            return Err(ApiError::unauthorized());
+        }
+        Ok(identity.user)
+    }
+
+    async fn tunnel(
+        &self,
+        peer: &Peer,
+        cluster: &str,
+        node: &str,
+        info: RequestInfo,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, ApiError> {
+        let handler = self.endpoints.tunnel.as_ref().ok_or_else(ApiError::no_such_path)?;
+        let user = self.authenticate_node(peer, cluster, node).await?;
+        let stream = self.streams.acquire(FlowKey::from_request(&info, &user)).await?;
+        let notes = AuditAnnotations::default();
+        let context = RequestContext { info, user, create_refusal: None, signer: None, notes };
+        let response = handler.connect(&context, Value::Null, request).await?;
+        Ok(response.map(|body| GuardedBody::wrap(body, stream, &self.stopping)))
+    }
+}

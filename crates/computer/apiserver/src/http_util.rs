@@ -1,0 +1,6 @@
+//! Helpers for HTTP bodies, headers and responses that do not depend on a resource kind.
+
+pub(crate) mod bodies;
+pub(crate) mod headers;
+pub(crate) mod respond;
+pub(crate) mod streaming;

@@ -1,0 +1,45 @@
+//! The built-in strategies and the table that registers them.
+
+mod admission_configuration;
+pub(crate) mod api_services;
+mod certificate_requests;
+mod classes;
+mod clusters;
+mod crds;
+pub(crate) mod namespaces;
+mod nodes;
+pub(crate) mod pod_actions;
+mod pod_security;
+mod pods;
+mod quotas;
+mod services;
+mod token_secrets;
+mod volume_claims;
+
+use super::{Options, Strategy};
+use crate::concurrency::keyed_mutex::KeyedMutex;
+use std::sync::Arc;
+
+/// Returns all strategies in the order in which they run.
+pub(super) fn all(options: &Options) -> Vec<Arc<dyn Strategy>> {
+    let mut strategies: Vec<Arc<dyn Strategy>> = vec![
+        Arc::new(admission_configuration::AdmissionConfiguration),
+        Arc::new(api_services::ApiServices),
+        Arc::new(certificate_requests::CertificateRequests { max_lifetime: options.certificate_lifetime }),
+        Arc::new(classes::DefaultClass),
+        Arc::new(classes::PriorityClasses),
+        Arc::new(clusters::Clusters { resource: options.hosts.clone() }),
+        Arc::new(crds::Crds),
+        Arc::new(namespaces::Namespaces),
+        Arc::new(nodes::Nodes),
+        Arc::new(pods::Pods { default_grace_seconds: options.default_grace_seconds }),
+        Arc::new(services::Services),
+        Arc::new(token_secrets::TokenSecrets { keys: options.keys.clone() }),
+        Arc::new(volume_claims::VolumeClaims),
+        // These span many kinds and must see the results of the strategies above.
+        Arc::new(pod_security::PodSecurity),
+        Arc::new(quotas::Quotas { locks: KeyedMutex::default() }),
+    ];
+    strategies.extend(options.strategies.iter().cloned());
+    strategies
+}

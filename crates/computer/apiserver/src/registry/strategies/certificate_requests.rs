@@ -1,0 +1,127 @@
+//! CertificateSigningRequests: records the requester, and implements the built-in signers.
+//!
+//! A certificate is issued with the cluster's client CA in the write that approves the request, so no controller is
+//! needed.
+
+use crate::admission::RequestScope;
+use crate::pki::{self, Requested, Usage};
+use crate::registry::{Strategy, WriteContext};
+use crate::storage::{LogicalClusterRecord, Part, meta};
+use apimachinery::builtin::admission::signers;
+use apimachinery::builtin::certificates;
+use apimachinery::definition::GroupResource;
+use apimachinery::status::{ApiError, FieldError, FieldErrorKind};
+use async_trait::async_trait;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
+use std::time::Duration;
+
+#[derive(Debug)]
+pub(super) struct CertificateRequests {
+    /// Maximum lifetime of an issued certificate.
+    pub(super) max_lifetime: Duration,
+}
+
+#[async_trait]
+impl Strategy for CertificateRequests {
+    fn applies_to(&self, resource: &GroupResource) -> bool {
+        signers::is_request(resource)
+    }
+
+    async fn admit_create(&self, context: &mut WriteContext<'_>, object: &mut Value) -> Result<(), ApiError> {
+        admit_new(context, object)
+    }
+
+    async fn admit_update(&self, context: &mut WriteContext<'_>, old: &Value, new: &mut Value) -> Result<(), ApiError> {
+        check_signer_permission(context.scope, context.part, old, new)
+            .map_err(|reason| context.forbidden(new, &reason))?;
+        sign_if_approved(context, old, new, self.max_lifetime);
+        Ok(())
+    }
+}
+
+fn parse(request: &Value) -> Result<Requested, String> {
+    let pem = STANDARD.decode(meta::text(&request["spec"], "request")).map_err(|error| error.to_string())?;
+    pki::requested(&String::from_utf8_lossy(&pem)).map_err(|error| error.to_string())
+}
+
+/// Records the requesting user in a new CSR, and checks its signature and subject.
+fn admit_new(context: &WriteContext<'_>, request: &mut Value) -> Result<(), ApiError> {
+    certificates::requested_by(request, context.user);
+    let name = meta::field(request, "name").to_owned();
+    let parsed = parse(request).and_then(|parsed| match parsed.is_signed {
+        Some(false) => Err("the request is not signed with its own key".to_owned()),
+        _ => Ok(parsed),
+    });
+    let parsed = parsed.map_err(|detail| {
+        let value = request["spec"]["request"].clone();
+        let error =
+            FieldError { kind: FieldErrorKind::Invalid, field: "spec.request".into(), value: Some(value), detail };
+        ApiError::invalid(signers::GROUP, &context.kind.gvk.kind, &name, &[error])
+    })?;
+    signers::check_subject(request, &parsed.subject)
+        .map_err(|why| ApiError::forbidden(signers::GROUP, &context.kind.resource().resource, &name, &why))
+}
+
+/// Checks that the user may approve or sign for the CSR's signer, like the Kubernetes admission plugins
+/// `CertificateApproval` and `CertificateSigning`.
+fn check_signer_permission(scope: &RequestScope<'_>, part: Part, old: &Value, new: &Value) -> Result<(), String> {
+    let signer = meta::text(&old["spec"], "signerName");
+    let what = match part {
+        Part::Edit(_) => "approve",
+        Part::Status if new["status"] != old["status"] => "sign",
+        _ => return Ok(()),
+    };
+    match scope.signer {
+        Some(own) if own != signer => Err(format!("user not permitted to {what} requests with signerName {signer:?}")),
+        _ => Ok(()),
+    }
+}
+
+/// Fills in missing condition timestamps, and issues the certificate if this write approves a CSR for a built-in
+/// signer.
+fn sign_if_approved(context: &WriteContext<'_>, old: &Value, new: &mut Value, max_lifetime: Duration) {
+    let now = meta::rfc3339(meta::now());
+    set_condition_times(new, old, &now);
+    let approving = matches!(context.part, Part::Edit(_)) && !context.dry_run;
+    if !approving || !signers::is_due(new) {
+        return;
+    }
+    match sign(context.record, new, max_lifetime) {
+        Ok(certificate) => signers::answer(new, &certificate),
+        Err(why) => signers::fail(new, &why, &now),
+    }
+}
+
+fn set_condition_times(new: &mut Value, old: &Value, now: &str) {
+    let existing = old["status"]["conditions"].as_array().cloned().unwrap_or_default();
+    for condition in new["status"]["conditions"].as_array_mut().into_iter().flatten() {
+        let is = |existing: &&Value| existing["type"] == condition["type"] && existing["status"] == condition["status"];
+        let since = existing.iter().find(is).map(|existing| meta::text(existing, "lastTransitionTime").to_owned());
+        let since = since.filter(|since| !since.is_empty()).unwrap_or_else(|| now.to_owned());
+        for (field, time) in [("lastUpdateTime", now), ("lastTransitionTime", &since)] {
+            if meta::text(condition, field).is_empty() {
+                condition[field] = time.into();
+            }
+        }
+    }
+}
+
+/// Issues the requested certificate, and returns it as base64-encoded PEM.
+fn sign(record: &LogicalClusterRecord, request: &Value, max_lifetime: Duration) -> Result<String, String> {
+    let requested = parse(request)?;
+    signers::check(request, &requested.subject)?;
+    if requested.is_signed != Some(true) {
+        return Err("keys of this type are not supported".into());
+    }
+    if !requested.is_plain {
+        // An ambiguous subject could be read as a different user.
+        return Err("the subject must have one common name, and names must be text".into());
+    }
+    let usages = request["spec"]["usages"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let usages: Vec<Usage> = usages.filter_map(Usage::parse).collect();
+    let lifetime = signers::lifetime(request, max_lifetime);
+    let certificate = record.authority.grant(&requested, &usages, lifetime).map_err(|error| error.to_string())?;
+    Ok(STANDARD.encode(pki::certificate_pem(&certificate)))
+}

@@ -1,0 +1,152 @@
+//! The `binding` and `eviction` subresources of Pods. Both return the warnings of admission.
+
+use crate::admission::{Operation, RequestScope, Reviewer};
+use crate::registry::Registry;
+use crate::registry::delete::DeleteOptions;
+use crate::registry::field_manager::Tracking;
+use crate::storage::{Target, meta};
+use apimachinery::builtin::disruption;
+use apimachinery::definition::GroupResource;
+use apimachinery::status::ApiError;
+use serde_json::{Value, json};
+
+/// Assigns a Pod to a node.
+pub(crate) async fn bind(
+    registry: &Registry,
+    scope: &RequestScope<'_>,
+    target: &Target<'_>,
+    mut binding: Value,
+    dry_run: bool,
+) -> Result<Vec<String>, ApiError> {
+    check_type(&mut binding, "v1", "Binding")?;
+    if !matches!(meta::field(&binding, "name"), name if name.is_empty() || name == target.name) {
+        return Err(ApiError::bad_request("name in URL does not match name in Binding object"));
+    }
+    let node = meta::text(&binding["target"], "name").to_owned();
+    let kind = meta::text(&binding["target"], "kind");
+    if node.is_empty() || !matches!(kind, "" | "Node") {
+        return Err(ApiError::bad_request("target.name and target.kind must name a Node"));
+    }
+    let reviewer = registry.reviewer(scope, Operation::Create, target.name).await?;
+    let (binding, warnings) = admit_action(reviewer.as_ref(), binding).await?;
+    let uid = meta::field(&binding, "uid");
+    let annotations = binding["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
+    let conflict = |why: String| ApiError::conflict("", "pods/binding", target.name, &why);
+    registry
+        .modify(target, dry_run, &Tracking::Internal, |pod, _| {
+            target.check_uid(uid, pod)?;
+            if meta::is_deleting(pod) {
+                return Err(conflict(format!("pod {} is being deleted, cannot be assigned to a host", target.name)));
+            }
+            let present = meta::text(&pod["spec"], "nodeName");
+            if !present.is_empty() {
+                return Err(conflict(format!("pod {} is already assigned to node {present:?}", target.name)));
+            }
+            if pod["spec"]["schedulingGates"].as_array().is_some_and(|gates| !gates.is_empty()) {
+                return Err(conflict(format!("pod {} has non-empty .spec.schedulingGates", target.name)));
+            }
+            meta::object_mut(pod, "spec").insert("nodeName".into(), node.as_str().into());
+            if !annotations.is_empty() {
+                let metadata = &mut pod["metadata"];
+                meta::object_mut(metadata, "annotations").extend(annotations.clone());
+            }
+            set_condition(pod, json!({"type": "PodScheduled"}));
+            Ok(())
+        })
+        .await?;
+    Ok(warnings)
+}
+
+/// Deletes a Pod if its PodDisruptionBudget allows it.
+pub(crate) async fn evict(
+    registry: &Registry,
+    scope: &RequestScope<'_>,
+    target: &Target<'_>,
+    mut eviction: Value,
+) -> Result<Vec<String>, ApiError> {
+    if meta::text(&eviction, "apiVersion") == "policy/v1beta1" {
+        // Older clients send v1beta1, which has the same fields.
+        eviction["apiVersion"] = "policy/v1".into();
+    }
+    check_type(&mut eviction, "policy/v1", "Eviction")?;
+    let name = meta::field(&eviction, "name");
+    if !name.is_empty() && name != target.name {
+        return Err(ApiError::bad_request("name in URL does not match name in Eviction object"));
+    }
+    let reviewer = registry.reviewer(scope, Operation::Create, target.name).await?;
+    let (eviction, warnings) = admit_action(reviewer.as_ref(), eviction).await?;
+    let options = DeleteOptions::from_eviction(scope, &eviction)?;
+    let pod = registry.storage().slot(target).await?.value.ok_or_else(|| target.not_found())?;
+    charge_disruption_budget(registry, target, &pod, options.is_dry_run()).await?;
+    if !meta::is_deleting(&pod) {
+        // Record why the Pod is terminating.
+        let reason = json!({
+            "type": "DisruptionTarget", "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting",
+        });
+        registry
+            .modify(target, options.is_dry_run(), &Tracking::Internal, |pod, _| {
+                set_condition(pod, reason.clone());
+                Ok(())
+            })
+            .await?;
+    }
+    // As in kube-apiserver, admission sees the eviction but not the resulting delete.
+    registry.delete_object(target, &options, None).await?;
+    Ok(warnings)
+}
+
+/// Charges the eviction to the PodDisruptionBudget that selects the Pod, if there is one.
+async fn charge_disruption_budget(
+    registry: &Registry,
+    target: &Target<'_>,
+    pod: &Value,
+    dry_run: bool,
+) -> Result<(), ApiError> {
+    let resource = GroupResource { group: "policy".into(), resource: "poddisruptionbudgets".into() };
+    let Some(kind) = registry.definitions().resource(&resource) else { return Ok(()) };
+    let budgets = registry.storage().list_values(kind, target.record, target.namespace).await?;
+    let Some(budget) = disruption::budget_of(pod, &budgets)? else { return Ok(()) };
+    let budget_target = Target { kind, name: meta::field(budget, "name"), ..*target };
+    let now = meta::rfc3339(meta::now());
+    let taken = registry
+        .modify(&budget_target, dry_run, &Tracking::Internal, |budget, _| disruption::take(budget, target.name, &now));
+    match taken.await {
+        // The budget was deleted concurrently.
+        Err(error) if error.reason == "NotFound" => Ok(()),
+        taken => taken.map(|_| ()),
+    }
+}
+
+/// Runs admission on a Binding or an Eviction. Returns the mutated object and warnings.
+async fn admit_action(reviewer: Option<&Reviewer<'_>>, mut action: Value) -> Result<(Value, Vec<String>), ApiError> {
+    let Some(reviewer) = reviewer else { return Ok((action, Vec::new())) };
+    let mut warnings = reviewer.mutate_with_reinvocation(None, &mut action).await?;
+    warnings.extend(reviewer.validate(None, Some(&action)).await?);
+    Ok((action, warnings))
+}
+
+/// Checks the body's `apiVersion` and `kind`, and fills them in if they are missing.
+fn check_type(object: &mut Value, api_version: &str, kind: &str) -> Result<(), ApiError> {
+    let (given_version, given_kind) = (meta::text(object, "apiVersion"), meta::text(object, "kind"));
+    let fits = |given: &str, desired: &str| given.is_empty() || given == desired;
+    if object.is_object() && fits(given_version, api_version) && fits(given_kind, kind) {
+        object["apiVersion"] = api_version.into();
+        object["kind"] = kind.into();
+        return Ok(());
+    }
+    Err(ApiError::bad_request(format!(
+        "{given_kind} in version {given_version:?} cannot be handled as a {kind} in version {api_version:?}"
+    )))
+}
+
+/// Sets a Pod condition to `True`, with the current time as its transition time.
+fn set_condition(pod: &mut Value, mut condition: Value) {
+    condition["status"] = "True".into();
+    condition["lastTransitionTime"] = meta::rfc3339(meta::now()).into();
+    let status = meta::object_mut(pod, "status");
+    let conditions = status.entry("conditions").or_insert_with(|| json!([]));
+    if let Some(conditions) = conditions.as_array_mut() {
+        conditions.retain(|existing| meta::text(existing, "type") != meta::text(&condition, "type"));
+        conditions.push(condition);
+    }
+}

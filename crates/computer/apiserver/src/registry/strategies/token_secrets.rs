@@ -1,0 +1,89 @@
+//! Secrets of type `kubernetes.io/service-account-token`.
+//!
+//! The token is added in the write that creates or updates the Secret, so no controller has to watch for new ones. A
+//! controller deletes the Secrets of deleted ServiceAccounts.
+
+use crate::auth::authentication::tokens::{self, AUDIENCE, Bound, Claims, Reference};
+use crate::pki::ServerKeys;
+use crate::registry::{Strategy, WriteContext};
+use crate::storage::kinds::{core, is_core};
+use crate::storage::meta;
+use apimachinery::definition::GroupResource;
+use apimachinery::status::ApiError;
+use async_trait::async_trait;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
+use std::sync::Arc;
+
+/// Annotations that name the account.
+const ACCOUNT_NAME_ANNOTATION: &str = "kubernetes.io/service-account.name";
+const ACCOUNT_UID_ANNOTATION: &str = "kubernetes.io/service-account.uid";
+
+#[derive(Debug)]
+pub(super) struct TokenSecrets {
+    /// Without keys, token Secrets stay empty.
+    pub(super) keys: Option<Arc<ServerKeys>>,
+}
+
+#[async_trait]
+impl Strategy for TokenSecrets {
+    fn applies_to(&self, resource: &GroupResource) -> bool {
+        is_core(resource, "secrets")
+    }
+
+    async fn admit_create(&self, context: &mut WriteContext<'_>, object: &mut Value) -> Result<(), ApiError> {
+        self.populate(context, object).await
+    }
+
+    async fn admit_update(
+        &self,
+        context: &mut WriteContext<'_>,
+        _old: &Value,
+        new: &mut Value,
+    ) -> Result<(), ApiError> {
+        self.populate(context, new).await
+    }
+}
+
+impl TokenSecrets {
+    /// Sets `ca.crt`, `namespace` and the account's UID annotation, and issues a token if the Secret has none.
+    async fn populate(&self, context: &WriteContext<'_>, secret: &mut Value) -> Result<(), ApiError> {
+        let Some(keys) =
+            self.keys.as_ref().filter(|_| secret["type"] == tokens::SECRET_TYPE && !meta::is_deleting(secret))
+        else {
+            return Ok(());
+        };
+        let annotations = &secret["metadata"]["annotations"];
+        let (name, existing) = (
+            meta::text(annotations, ACCOUNT_NAME_ANNOTATION).to_owned(),
+            meta::text(annotations, ACCOUNT_UID_ANNOTATION),
+        );
+        let namespace = meta::field(secret, "namespace").to_owned();
+        let account =
+            context.reader().get_in(context.record, &core("serviceaccounts"), Some(&namespace), Some(&name)).await?;
+        let uid = account.map(|account| meta::field(&account, "uid").to_owned()).unwrap_or_default();
+        if uid.is_empty() || !(existing.is_empty() || existing == uid) {
+            return Ok(());
+        }
+        let mut desired = vec![("ca.crt", keys.certificate_authority()), ("namespace", namespace.clone())];
+        if meta::text(&secret["data"], "token").is_empty() {
+            let own =
+                Reference { name: meta::field(secret, "name").to_owned(), uid: meta::field(secret, "uid").to_owned() };
+            let bound = Bound {
+                namespace,
+                serviceaccount: Reference { name, uid: uid.clone() },
+                secret: Some(own),
+                ..Bound::default()
+            };
+            let claims = Claims::for_service_account(&context.record.name, bound, vec![AUDIENCE.to_owned()], None);
+            desired.push(("token", tokens::sign(keys.signing(), &claims).map_err(ApiError::internal)?));
+        }
+        let data = meta::object_mut(secret, "data");
+        for (key, value) in desired {
+            data.insert(key.to_owned(), STANDARD.encode(value).into());
+        }
+        meta::object_mut(&mut secret["metadata"], "annotations").insert(ACCOUNT_UID_ANNOTATION.to_owned(), uid.into());
+        Ok(())
+    }
+}

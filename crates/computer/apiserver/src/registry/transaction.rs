@@ -1,0 +1,121 @@
+//! Commits the write of one object together with the keys that its strategies add.
+
+use super::{Extensions, Registry};
+use crate::storage::encoding::{Object, Stored};
+use crate::storage::logical_clusters::{check_cluster_name, new_authority};
+use crate::storage::objects::{CommitResult, Slot};
+use crate::storage::{LogicalClusterKind, LogicalClusterRecord, Reader, Target, meta, store_error};
+use apimachinery::status::ApiError;
+use bytes::Bytes;
+use serde_json::Value;
+use store::{Condition, Entry, Op, Revision, Txn};
+
+/// The store transaction of one attempt to write an object.
+pub struct Transaction<'a> {
+    /// The object that is written.
+    pub target: Target<'a>,
+    /// Whether the transaction will be discarded.
+    pub dry_run: bool,
+    /// The conditions and operations so far. If a condition fails, the registry treats the write as a conflict and
+    /// retries it where the verb allows.
+    pub txn: Txn,
+    /// State that lives until the commit has finished, such as lock guards.
+    pub extensions: Extensions,
+    pub(super) registry: &'a Registry,
+    conflict_errors: Vec<(Bytes, ApiError)>,
+}
+
+pub(super) enum Outcome {
+    DryRun,
+    /// `stored` is `None` if the object was removed.
+    Committed {
+        revision: Revision,
+        stored: Option<Object>,
+    },
+    /// The condition on this key failed.
+    Conflict(Bytes),
+}
+
+impl<'a> Transaction<'a> {
+    pub(super) fn new(registry: &'a Registry, target: Target<'a>, dry_run: bool) -> Self {
+        Self {
+            target,
+            dry_run,
+            txn: Txn::default(),
+            extensions: Extensions::default(),
+            registry,
+            conflict_errors: Vec::new(),
+        }
+    }
+
+    /// Reads other objects. These reads add no conditions to the transaction.
+    #[must_use]
+    pub fn reader(&self) -> &'a Reader {
+        self.registry.reader()
+    }
+
+    /// Reads a key, and adds the condition that it is unchanged at commit time.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub async fn read_key(&mut self, key: Bytes) -> Result<Option<Entry>, ApiError> {
+        let entry = self.registry.store().get(&key, None).await.map_err(store_error)?;
+        let condition = entry.as_ref().map_or(Condition::Absent, |entry| Condition::ModifiedAt(entry.modified));
+        self.txn.conditions.push((key, condition));
+        Ok(entry)
+    }
+
+    /// Fails the request with `error`, instead of retrying it, if the condition on `key` does not hold.
+    pub fn fail_on_conflict(&mut self, key: Bytes, error: ApiError) {
+        self.conflict_errors.push((key, error));
+    }
+
+    /// Creates a logical cluster with a new client CA in this transaction. It conflicts if the name was ever used.
+    ///
+    /// # Errors
+    /// If the name is not a DNS label or the CA cannot be generated.
+    pub fn create_logical_cluster(&mut self, name: &str, kind: LogicalClusterKind) -> Result<(), ApiError> {
+        check_cluster_name(name)?;
+        if !self.dry_run {
+            let creation = LogicalClusterRecord::new(name, meta::new_uid(), kind, new_authority(name)?).create_txn()?;
+            self.txn.conditions.extend(creation.conditions);
+            self.txn.ops.extend(creation.ops);
+        }
+        Ok(())
+    }
+
+    /// Replaces the content of `slot` with `new`, or removes the object if `new` is `None`.
+    pub(super) async fn commit(mut self, slot: &Slot, mut new: Option<&mut Value>) -> Result<Outcome, ApiError> {
+        let (registry, target, old) = (self.registry, self.target, slot.value.as_ref());
+        let key = target.key();
+        self.txn.conditions.push((key.clone(), slot.condition));
+        let mut stored = None;
+        if let Some(new) = new.as_deref_mut() {
+            for strategy in registry.strategies(target.kind) {
+                strategy.before_encode(&mut self, old, new).await?;
+            }
+            if !self.dry_run {
+                let value = registry.storage().encode_for_storage(target.kind, target.record, new).await?;
+                stored = Stored::decode(&value)?.object();
+                self.txn.ops.push(Op::Put { key, value });
+            }
+        } else if !self.dry_run {
+            self.txn.ops.push(registry.storage().removal_op(&target, slot));
+        }
+        for strategy in registry.strategies(target.kind) {
+            strategy.before_commit(&mut self, old, new.as_deref()).await?;
+        }
+        if self.dry_run {
+            return Ok(Outcome::DryRun);
+        }
+        match registry.storage().commit(target.record, self.txn).await? {
+            CommitResult::Done(revision) => Ok(Outcome::Committed { revision, stored }),
+            CommitResult::Conflict(conflict) => {
+                match self.conflict_errors.into_iter().find(|(key, _)| *key == conflict) {
+                    Some((_, error)) => Err(error),
+                    None => Ok(Outcome::Conflict(conflict)),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Validates an object against the rules and the schema of its kind.
+
+use super::ExpressionCheck;
+use super::{Registry, Strategy};
+use crate::storage::defaulting::to_storage_kind;
+use crate::storage::kinds::StorageVersion;
+use crate::storage::{Kind, LogicalClusterRecord, meta};
+use apimachinery::builtin::knows_finalizers;
+use apimachinery::definition::Edit;
+use apimachinery::status::{ApiError, FieldError, FieldErrorKind};
+use apimachinery::table::JsonPath;
+use apimachinery::validation::{validate_new_finalizers, validate_object_meta};
+use serde_json::Value;
+use std::sync::Arc;
+
+/// Validates an object that is about to be stored. Fails with 422 and all field errors.
+pub(super) async fn validate(
+    registry: &Registry,
+    record: &LogicalClusterRecord,
+    kind: &Kind,
+    new: &Value,
+    old: Option<&Value>,
+) -> Result<(), ApiError> {
+    let checks: Vec<_> = registry.strategies(kind).filter_map(Strategy::expression_check).collect();
+    // Compiling expressions is CPU-heavy, so it runs on the executor.
+    if !checks.is_empty()
+        && let Some(shared_kind) = registry.definitions().find(&kind.gvk.group, &kind.gvk.version, &kind.names.plural)
+    {
+        let (shared_kind, object, old) = (Arc::clone(shared_kind), new.clone(), old.cloned());
+        let bytes = object.to_string().len();
+        let check = move || violations(&shared_kind, &checks, &object, old.as_ref());
+        return invalid(kind, new, &registry.storage().executor().run(&record.name, bytes, check).await?);
+    }
+    invalid(kind, new, &violations(kind, &checks, new, old))
+}
+
+/// Validates a write through an [`Edit`] subresource, ignoring errors that the old object already had.
+pub(super) fn validate_edit(kind: &Kind, edit: &Edit, new: &Value, old: &Value) -> Result<(), ApiError> {
+    let mut errors = (edit.validate)(new, old);
+    let old_errors = violations(kind, &[], old, None);
+    errors.extend(violations(kind, &[], new, None).into_iter().filter(|error| !old_errors.contains(error)));
+    invalid(kind, new, &errors)
+}
+
+/// Fails with 422 Invalid unless `errors` is empty.
+pub(super) fn invalid(kind: &Kind, object: &Value, errors: &[FieldError]) -> Result<(), ApiError> {
+    if errors.is_empty() {
+        return Ok(());
+    }
+    Err(ApiError::invalid(&kind.gvk.group, &kind.gvk.kind, meta::field(object, "name"), errors))
+}
+
+/// Collects the errors from the metadata, the kind's validation function, its schema and its storage kind.
+fn violations(kind: &Kind, expression_checks: &[ExpressionCheck], new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    let mut errors = validate_object_meta(&new["metadata"], kind.is_namespaced(), kind.name_rule());
+    if kind.is_built_in() && knows_finalizers(kind.resource()) {
+        errors.extend(validate_new_finalizers(&new["metadata"], old.map(|old| &old["metadata"])));
+    }
+    if let Some(validate) = kind.rules.validate {
+        errors.extend(apimachinery::definition::new_violations(validate, new, old));
+    }
+    errors.extend(check_replicas(kind, new, old));
+    let mut more = kind.schema.validate_update(new, old);
+    if errors.is_empty() && more.is_empty() {
+        more = kind.schema_rules().map(|rules| rules.check(new, old)).unwrap_or_default();
+        more.extend(expression_checks.iter().flat_map(|check| check(new, old)));
+    }
+    // For each field, prefer the error from the validation function, whose message matches Kubernetes.
+    more.retain(|error| !errors.iter().any(|existing| existing.field == error.field));
+    errors.extend(more);
+    if let StorageVersion::Other { kind, conversion } = kind.storage_version() {
+        let mut more = violations(
+            kind,
+            &[],
+            &to_storage_kind(conversion, new),
+            old.map(|old| to_storage_kind(conversion, old)).as_ref(),
+        );
+        more.retain(|error| !errors.iter().any(|existing| existing.field == error.field));
+        errors.extend(more);
+    }
+    errors
+}
+
+/// Validates the replica counts of a custom resource with a scale subresource, which autoscalers rely on.
+fn check_replicas(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    let scale = kind.subresources.scale.as_ref().filter(|_| !kind.is_built_in());
+    let paths = scale.into_iter().flat_map(|scale| [&scale.spec_replicas, &scale.status_replicas]);
+    let wrong = |path: &String| {
+        let read = JsonPath::parse(path).ok()?;
+        let value = read.first(new).filter(|value| old.and_then(|old| read.first(old)) != Some(*value))?;
+        let detail = match value.as_i64()? {
+            ..0 => "should be a non-negative integer".to_owned(),
+            number if number > i32::MAX.into() => format!("should be less than or equal to {}", i32::MAX),
+            _ => return None,
+        };
+        Some(FieldError { kind: FieldErrorKind::Invalid, field: path.clone(), value: Some(value.clone()), detail })
+    };
+    paths.filter_map(wrong).collect()
+}

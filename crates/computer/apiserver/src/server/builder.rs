@@ -1,0 +1,201 @@
+//! Assembles a [`Server`] from its layers.
+
+use super::Server;
+use super::administration::Administration;
+use crate::audit;
+use crate::auth::authentication::Authenticator;
+use crate::auth::authentication::oidc::{self, Issuers};
+use crate::auth::authorization::Authorizer;
+use crate::concurrency::keyed_mutex::KeyedMutex;
+use crate::concurrency::limiter::ConcurrencyLimiter;
+use crate::connect::{ConnectHandler, NodeRequestHandler};
+use crate::endpoints::aggregation::Aggregator;
+use crate::endpoints::discovery::Catalog;
+use crate::endpoints::nodes::NodeJoinHandler;
+use crate::endpoints::token_request::TokenRequests;
+use crate::endpoints::{Endpoints, proxy};
+use crate::filters::FilterChain;
+use crate::filters::audit::Auditor;
+use crate::options::Options;
+use crate::pki::{self, ServerKeys};
+use crate::registry::{self, Registry};
+use crate::request::ROOT_CLUSTER;
+use crate::storage::LogicalClusterKind;
+use apimachinery::definition::{GroupResource, ResourceDefinition};
+use runtime::Shutdown;
+use serde_json::Value;
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use store::Store;
+
+/// An error from [`ServerBuilder::open`].
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// The server's keys could not be loaded or generated.
+    #[error("the server's keys could not be loaded or generated")]
+    Keys(#[from] pki::Error),
+    /// The registry could not be opened.
+    #[error("the registry could not be opened")]
+    Registry(#[from] registry::OpenError),
+    /// The authentication configuration could not be loaded.
+    #[error("the authentication configuration could not be loaded")]
+    Issuers(#[from] oidc::Error),
+    /// The audit log could not be set up.
+    #[error("the audit log could not be set up")]
+    Audit(#[from] audit::Error),
+    /// The root workspace could not be read or created.
+    #[error("the workspace {ROOT_CLUSTER:?} could not be read or created: {0}")]
+    Root(String),
+}
+
+/// Configures and builds a [`Server`].
+pub struct ServerBuilder {
+    registry: Registry,
+    keys: Arc<ServerKeys>,
+    definitions: Vec<ResourceDefinition>,
+    options: Options,
+    issuers: Issuers,
+    auditor: Option<Auditor>,
+    handlers: HashMap<(GroupResource, String), Arc<dyn ConnectHandler>>,
+    tunnel: Option<Arc<dyn ConnectHandler>>,
+    node_requests: Option<Arc<dyn NodeRequestHandler>>,
+}
+
+impl std::fmt::Debug for ServerBuilder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ServerBuilder").field("options", &self.options).finish_non_exhaustive()
+    }
+}
+
+impl ServerBuilder {
+    /// Loads the server's keys, opens the registry on `store`, and creates the workspace `root` if it is missing.
+    ///
+    /// `base` receives the serving CA certificate as PEM and returns the objects of the base layer. To add a kind, pass
+    /// its definition in `definitions` and its write logic in [`registry::Options::strategies`].
+    ///
+    /// # Errors
+    /// If the store fails, stored data is corrupt, or a configuration file is invalid.
+    pub async fn open(
+        store: Arc<dyn Store>,
+        definitions: Vec<ResourceDefinition>,
+        base: impl FnOnce(&str) -> Vec<Value>,
+        options: Options,
+        registry_options: registry::Options,
+    ) -> Result<Self, OpenError> {
+        let issuers = Issuers::open(&options)?;
+        let auditor = options.audit.as_ref().map(Auditor::open).transpose()?;
+        let keys = Arc::new(ServerKeys::open(Arc::clone(&store), &options).await?);
+        let base = base(&keys.certificate_authority());
+        let registry_options = registry::Options { keys: Some(Arc::clone(&keys)), ..registry_options };
+        let registry = Registry::open(store, definitions.clone(), base, registry_options)?;
+        let root = registry.logical_cluster(ROOT_CLUSTER).await.map_err(|error| OpenError::Root(error.to_string()))?;
+        if root.is_none() {
+            let authority = pki::new_client_authority(ROOT_CLUSTER)?;
+            registry
+                .create_logical_cluster(ROOT_CLUSTER, LogicalClusterKind::Workspace, authority)
+                .await
+                .map_err(|error| OpenError::Root(error.to_string()))?;
+        }
+        let accounts = GroupResource { group: String::new(), resource: "serviceaccounts".into() };
+        let tokens = TokenRequests {
+            registry: registry.clone(),
+            keys: Arc::clone(&keys),
+            max_lifetime: options.max_token_lifetime,
+        };
+        let builder = Self {
+            registry,
+            keys,
+            definitions,
+            options,
+            issuers,
+            auditor,
+            handlers: HashMap::new(),
+            tunnel: None,
+            node_requests: None,
+        };
+        Ok(builder.connect(accounts, "token", Arc::new(tokens)))
+    }
+
+    /// The registry, for use by in-process handlers.
+    #[must_use]
+    pub fn registry(&self) -> Registry {
+        self.registry.clone()
+    }
+
+    /// A handle to manage logical clusters and issue credentials.
+    #[must_use]
+    pub fn administration(&self) -> Administration {
+        Administration::new(self.registry.clone(), Arc::clone(&self.keys), &self.options)
+    }
+
+    /// Sets the handler of a connect subresource. A subresource without a handler is not served.
+    #[must_use]
+    pub fn connect(mut self, resource: GroupResource, subresource: &str, handler: Arc<dyn ConnectHandler>) -> Self {
+        self.handlers.insert((resource, subresource.to_owned()), handler);
+        self
+    }
+
+    /// Sets the handler that accepts node tunnels. It receives a null object, and the user `system:node:<name>`.
+    #[must_use]
+    pub fn node_tunnel(mut self, handler: Arc<dyn ConnectHandler>) -> Self {
+        self.tunnel = Some(handler);
+        self
+    }
+
+    /// Sets the handler of the requests that nodes send outside the Kubernetes API.
+    #[must_use]
+    pub fn node_requests(mut self, handler: Arc<dyn NodeRequestHandler>) -> Self {
+        self.node_requests = Some(handler);
+        self
+    }
+
+    /// Builds the server.
+    #[must_use]
+    pub fn build(self) -> Server {
+        let administration = self.administration();
+        let Self { registry, keys, definitions, options, issuers, auditor, handlers, tunnel, node_requests } = self;
+        let mut handled: HashSet<_> = handlers.keys().cloned().collect();
+        if registry.options().nodes.is_some() {
+            let core = |resource: &str| GroupResource { group: String::new(), resource: resource.to_owned() };
+            handled.extend(proxy::RESOURCES.map(|resource| (core(resource), proxy::SUBRESOURCE.to_owned())));
+        }
+        let catalog = Catalog::new(&definitions, &handled);
+        let reader = registry.reader().clone();
+        let authenticator = Arc::new(Authenticator::new(reader.clone(), Arc::clone(&keys), issuers, &options));
+        let authorizer = Arc::new(Authorizer::new(reader.clone(), &options));
+        let stopping = Shutdown::new();
+        let endpoints = Endpoints {
+            keys: Arc::clone(&keys),
+            authenticator: Arc::clone(&authenticator),
+            authorizer: Arc::clone(&authorizer),
+            catalog,
+            aggregator: Aggregator { registry: registry.clone(), keys: Arc::clone(&keys) },
+            handlers,
+            tunnel,
+            node_requests,
+            joins: NodeJoinHandler { registry: registry.clone(), lifetime: options.node_certificate_lifetime },
+            max_body_bytes: options.max_body_bytes,
+            grants: KeyedMutex::default(),
+            stopping: stopping.clone(),
+            registry,
+        };
+        let filters = FilterChain {
+            endpoints,
+            reader,
+            authenticator,
+            authorizer,
+            auditor,
+            requests: ConcurrencyLimiter::with_throttling(
+                options.max_requests_in_flight,
+                options.max_requests_waiting,
+                options.max_wait,
+                options.min_requests_in_flight,
+            ),
+            streams: ConcurrencyLimiter::without_queue(options.max_long_running),
+            blocked: ConcurrencyLimiter::without_queue(options.max_requests_blocked),
+            stopping,
+            options,
+        };
+        Server::new(Arc::new(filters), keys, administration)
+    }
+}

@@ -1,0 +1,156 @@
+//! Object storage on top of the key-value store: key layout, encoding, version conversion and the base layer.
+//!
+//! [`Storage`] reads and commits without validation or admission, so object writes go through the registry.
+//! Components that only need to look up objects get a [`Reader`].
+//!
+//! An idle logical cluster uses no memory here. Its record and its custom kinds are loaded on demand and evicted
+//! when unused.
+
+pub(crate) mod base;
+pub(crate) mod conversion;
+pub(crate) mod custom_kinds;
+pub(crate) mod defaulting;
+pub(crate) mod encoding;
+pub(crate) mod expire;
+pub(crate) mod keys;
+pub(crate) mod kinds;
+pub(crate) mod list;
+pub(crate) mod logical_clusters;
+pub(crate) mod meta;
+pub(crate) mod objects;
+mod reader;
+pub(crate) mod selection;
+#[cfg(test)]
+mod tests;
+
+pub use encoding::CLUSTER_ANNOTATION;
+pub use kinds::{Definitions, Kind, Part};
+pub use logical_clusters::{LogicalClusterKind, LogicalClusterRecord};
+pub use objects::Target;
+pub use reader::Reader;
+
+use crate::cache::IdleCache;
+use crate::concurrency::executor::FairExecutor;
+use apimachinery::definition::ResourceDefinition;
+use apimachinery::status::ApiError;
+use base::Base;
+use conversion::ConversionWebhookFactory;
+use custom_kinds::CustomKinds;
+use serde_json::Value;
+use std::sync::Arc;
+use std::time::Duration;
+use store::Store;
+
+/// An inconsistency in the definitions or base objects with which a registry is opened.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum OpenError {
+    /// A version of this resource is defined twice.
+    #[error("two definitions of {0}")]
+    DuplicateDefinition(String),
+    /// The storage version of this resource is not registered.
+    #[error("the storage version of {0} is not registered")]
+    KeptAsNothing(String),
+    /// A base object is invalid.
+    #[error("base object: {0}")]
+    BaseObject(String),
+}
+
+/// Limits of the storage layer. The registry's options document the fields of the same names.
+pub(crate) struct Limits {
+    pub(crate) max_body_bytes: usize,
+    pub(crate) page_entries: usize,
+    pub(crate) purge_entries: usize,
+    pub(crate) expire_entries: usize,
+    pub(crate) max_custom_kinds: usize,
+    pub(crate) custom_kind_idle: Duration,
+    pub(crate) max_records: usize,
+}
+
+/// Read and write access to the objects of all logical clusters. Clones share the same state.
+#[derive(Clone)]
+pub(crate) struct Storage(Arc<Inner>);
+
+struct Inner {
+    store: Arc<dyn Store>,
+    definitions: Definitions,
+    base: Base,
+    /// Compiled CRDs, by digest.
+    custom: IdleCache<Arc<CustomKinds>>,
+    records: IdleCache<Arc<LogicalClusterRecord>>,
+    executor: FairExecutor,
+    conversion_webhooks: ConversionWebhookFactory,
+    limits: Limits,
+}
+
+impl Storage {
+    pub(crate) fn open(
+        store: Arc<dyn Store>,
+        definitions: Vec<ResourceDefinition>,
+        base: Vec<Value>,
+        executor: FairExecutor,
+        conversion_webhooks: ConversionWebhookFactory,
+        limits: Limits,
+    ) -> Result<Self, OpenError> {
+        let definitions = Definitions::new(definitions)?;
+        let base = Base::new(base, &definitions)?;
+        let (custom, records) = (IdleCache::new(limits.max_custom_kinds), IdleCache::new(limits.max_records));
+        Ok(Self(Arc::new(Inner { store, definitions, base, custom, records, executor, conversion_webhooks, limits })))
+    }
+
+    pub(crate) fn definitions(&self) -> &Definitions {
+        &self.0.definitions
+    }
+
+    pub(crate) fn store(&self) -> &Arc<dyn Store> {
+        &self.0.store
+    }
+
+    pub(crate) fn base(&self) -> &Base {
+        &self.0.base
+    }
+
+    /// The executor that compiles CRDs and admission policies.
+    pub(crate) fn executor(&self) -> &FairExecutor {
+        &self.0.executor
+    }
+
+    fn limits(&self) -> &Limits {
+        &self.0.limits
+    }
+
+    /// Evicts idle custom kinds and logical cluster records.
+    pub(crate) fn sweep(&self) {
+        self.0.custom.sweep(self.limits().custom_kind_idle);
+        self.0.records.sweep(logical_clusters::RECORD_IDLE_TIMEOUT);
+    }
+}
+
+pub(crate) fn no_such_cluster(cluster: &str) -> ApiError {
+    ApiError::new(404, "NotFound", format!("logical cluster {cluster:?} not found"))
+}
+
+/// Converts a store error to an API error.
+pub(crate) fn store_error(error: store::Error) -> ApiError {
+    match error {
+        store::Error::Compacted { requested, oldest } => {
+            ApiError::expired(format!("too old resource version: {requested} ({oldest})"))
+        }
+        store::Error::Future { requested, newest } => {
+            ApiError::new(504, "Timeout", format!("Too large resource version: {requested}, current: {newest}"))
+                .with_details(serde_json::json!({
+                    "causes": [{"reason": "ResourceVersionTooLarge", "message": "Too large resource version"}],
+                    "retryAfterSeconds": 1,
+                }))
+        }
+        store::Error::OutOfSpace => {
+            ApiError::new(507, "InsufficientStorage", "the server has no room left to store the object")
+        }
+        store::Error::TooLarge { limit, .. } => ApiError::too_large(limit),
+        store::Error::WatchLagged => ApiError::expired("the watch fell behind"),
+        store::Error::Closed => ApiError::unavailable("the server is shutting down"),
+        error => {
+            tracing::error!(%error, "the store failed");
+            ApiError::internal("the store failed")
+        }
+    }
+}

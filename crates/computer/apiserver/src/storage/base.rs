@@ -1,0 +1,127 @@
+//! The base layer: objects that exist in every cluster without being stored.
+//!
+//! A stored object or a tombstone with the same key hides the base object.
+
+use super::encoding::Object;
+use super::kinds::{Definitions, Kind};
+use super::logical_clusters::LogicalClusterRecord;
+use super::{OpenError, keys, meta};
+use apimachinery::definition::GroupResource;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ops::Bound;
+use uuid::Uuid;
+
+/// Namespaces that cannot be deleted.
+pub(crate) const PROTECTED_NAMESPACES: [&str; 3] = ["default", "kube-public", "kube-system"];
+
+/// Objects that Pods depend on, and that Kubernetes recreates when they are deleted from the protected namespaces.
+const RECREATED_OBJECTS: [(&str, &str); 5] = [
+    ("configmaps", "kube-root-ca.crt"),
+    ("serviceaccounts", "default"),
+    ("services", "kubernetes"),
+    ("endpoints", "kubernetes"),
+    ("endpointslices", "kubernetes"),
+];
+
+/// The base objects, by kind and `<namespace>/<name>`.
+#[derive(Debug, Default)]
+pub(crate) struct Base {
+    kinds: HashMap<GroupResource, BTreeMap<String, Value>>,
+    addresses: HashSet<String>,
+}
+
+impl Base {
+    pub(crate) fn new(objects: Vec<Value>, definitions: &Definitions) -> Result<Self, OpenError> {
+        let mut base = Self::default();
+        for mut object in objects {
+            let (api_version, kind) = (meta::text(&object, "apiVersion"), meta::text(&object, "kind"));
+            let kind = definitions
+                .iter()
+                .find(|known| known.gvk.kind == kind && known.gvk.api_version() == api_version)
+                .ok_or_else(|| OpenError::BaseObject(format!("{api_version} {kind} is not served")))?
+                .clone();
+            kind.schema.apply_defaults(&mut object);
+            if let Some(default) = kind.rules.default {
+                default(&mut object);
+            }
+            let metadata = &object["metadata"];
+            let (namespace, name) = (meta::text(metadata, "namespace"), meta::text(metadata, "name"));
+            if name.is_empty() || namespace.is_empty() == kind.is_namespaced() {
+                return Err(OpenError::BaseObject(format!(
+                    "{} {namespace}/{name} has no name, or its namespace does not match the kind's scope",
+                    kind.gvk.kind
+                )));
+            }
+            let namespace = (!namespace.is_empty()).then_some(namespace);
+            let key = keys::relative(namespace, name);
+            if kind.resource().group.is_empty() && kind.resource().resource == "services" {
+                let addresses = object["spec"]["clusterIPs"].as_array().into_iter().flatten();
+                base.addresses.extend(addresses.filter_map(Value::as_str).map(str::to_owned));
+            }
+            base.kinds.entry(kind.storage_resource().clone()).or_default().insert(key, object);
+        }
+        Ok(base)
+    }
+
+    /// Whether a base Service has this cluster IP.
+    pub(crate) fn has_address(&self, address: &str) -> bool {
+        self.addresses.contains(address)
+    }
+
+    pub(crate) fn contains(&self, kind: &Kind, relative: &str) -> bool {
+        self.kinds.get(kind.storage_resource()).is_some_and(|objects| objects.contains_key(relative))
+    }
+
+    /// Returns a base object as it appears in one cluster.
+    pub(crate) fn get(&self, kind: &Kind, record: &LogicalClusterRecord, relative: &str) -> Option<Object> {
+        let object = self.kinds.get(kind.storage_resource())?.get(relative)?;
+        Some(in_cluster(kind, record, relative, object))
+    }
+
+    /// Returns a fresh copy of a deleted object if it is one of [`RECREATED_OBJECTS`].
+    pub(crate) fn recreate(&self, kind: &Kind, relative: &str) -> Option<Object> {
+        let (namespace, name) = relative.split_once('/')?;
+        let is_recreated = PROTECTED_NAMESPACES.contains(&namespace)
+            && RECREATED_OBJECTS.contains(&(kind.resource().resource.as_str(), name));
+        let mut object = self.kinds.get(kind.storage_resource()).filter(|_| is_recreated)?.get(relative)?.clone();
+        object["metadata"]["uid"] = json!(meta::new_uid());
+        object["metadata"]["creationTimestamp"] = json!(meta::rfc3339(meta::now()));
+        Some(kind.encode(&object))
+    }
+
+    /// Iterates in key order over the objects whose relative key starts with `prefix` and is at least `from`.
+    pub(crate) fn range<'a>(
+        &'a self,
+        kind: &'a Kind,
+        prefix: &'a str,
+        from: &'a str,
+    ) -> impl Iterator<Item = (&'a str, &'a Value)> + 'a {
+        let from = from.max(prefix);
+        self.kinds
+            .get(kind.storage_resource())
+            .into_iter()
+            .flat_map(move |objects| objects.range::<str, _>((Bound::Included(from), Bound::Unbounded)))
+            .map(|(key, object)| (key.as_str(), object))
+            .take_while(move |(key, _)| key.starts_with(prefix))
+    }
+}
+
+/// Fills in the cluster-specific fields of a base object.
+pub(crate) fn in_cluster(kind: &Kind, record: &LogicalClusterRecord, relative: &str, object: &Value) -> Object {
+    let mut object = object.clone();
+    let cluster = Uuid::try_parse(&record.uid).unwrap_or(Uuid::NAMESPACE_OID);
+    let uid = Uuid::new_v5(&cluster, format!("{}{relative}", kind.prefix()).as_bytes());
+    object["metadata"]["uid"] = json!(uid.to_string());
+    let created = json!(meta::rfc3339(record.created));
+    // The `extension-apiserver-authentication` ConfigMap holds the cluster's client CA, and the conditions of local
+    // APIServices date from the cluster's creation.
+    if let Some(authority) = object.pointer_mut("/data/client-ca-file") {
+        *authority = record.authority.certificate_pem().into();
+    }
+    if let Some(condition) = object.pointer_mut("/status/conditions/0") {
+        condition["lastTransitionTime"] = created.clone();
+    }
+    object["metadata"]["creationTimestamp"] = created;
+    kind.encode(&object)
+}

@@ -1,0 +1,160 @@
+//! Converts objects between their storage version and the version that a request uses.
+//!
+//! Custom resources are also pruned and defaulted on read if their CRD has changed since they were written.
+
+use super::custom_kinds::DIGEST;
+use super::encoding::Object;
+use super::kinds::{Kind, StorageVersion};
+use super::logical_clusters::LogicalClusterRecord;
+use super::{Reader, Storage, meta};
+use apimachinery::builtin::custom::Conversion;
+use apimachinery::status::ApiError;
+use async_trait::async_trait;
+use bytes::Bytes;
+use serde_json::Value;
+
+/// The conversion strategy of a CRD.
+#[derive(Debug)]
+pub(crate) enum Converter {
+    /// Only `apiVersion` changes.
+    Rename,
+    Webhook(Box<dyn ConversionWebhook>),
+}
+
+/// The client of a CRD's conversion webhook.
+///
+/// Calling a webhook involves looking up its Service in storage, so a higher layer provides the implementation.
+#[async_trait]
+pub(crate) trait ConversionWebhook: std::fmt::Debug + Send + Sync {
+    /// Converts `objects` in place to `api_version`.
+    async fn convert(
+        &self,
+        reader: &Reader,
+        record: &LogicalClusterRecord,
+        api_version: &str,
+        objects: &mut [&mut Value],
+    ) -> Result<(), ApiError>;
+}
+
+/// Creates a [`ConversionWebhook`] from a CRD's `clientConfig`.
+pub(crate) type ConversionWebhookFactory = Box<dyn Fn(&Value) -> Box<dyn ConversionWebhook> + Send + Sync>;
+
+impl Converter {
+    pub(crate) fn new(conversion: &Conversion, new_webhook: &ConversionWebhookFactory) -> Self {
+        match conversion {
+            Conversion::None => Self::Rename,
+            Conversion::Webhook(webhook) => Self::Webhook(new_webhook(&webhook["clientConfig"])),
+        }
+    }
+}
+
+impl Kind {
+    pub(crate) fn has_conversion_webhook(&self) -> bool {
+        matches!(self.storage_version(), StorageVersion::Custom { converter, .. } if matches!(**converter, Converter::Webhook(_)))
+    }
+
+    /// Whether a stored object can be served as this kind without conversion.
+    pub(crate) fn is_served_as_stored(&self, object: &Object) -> bool {
+        match self.storage_version() {
+            StorageVersion::Same => true,
+            StorageVersion::Other { .. } => false,
+            StorageVersion::Custom { schema_id, .. } => object.field(DIGEST) == Some(schema_id),
+        }
+    }
+}
+
+impl Storage {
+    /// Converts a stored object to `kind`. `record` is required for custom resources.
+    pub(crate) async fn convert_from_storage(
+        &self,
+        kind: &Kind,
+        record: Option<&LogicalClusterRecord>,
+        mut object: Object,
+    ) -> Result<Object, ApiError> {
+        if !kind.is_served_as_stored(&object) {
+            self.convert_all_from_storage(kind, record, vec![&mut object]).await?;
+        }
+        Ok(object)
+    }
+
+    /// Converts stored objects to `kind` in place. A webhook receives them in batches of at most `max_body_bytes`.
+    pub(crate) async fn convert_all_from_storage(
+        &self,
+        kind: &Kind,
+        record: Option<&LogicalClusterRecord>,
+        mut objects: Vec<&mut Object>,
+    ) -> Result<(), ApiError> {
+        objects.retain(|object| !kind.is_served_as_stored(object));
+        let mut objects = objects.into_iter().peekable();
+        while objects.peek().is_some() {
+            let (mut part, mut values, mut size) = (Vec::new(), Vec::new(), 0);
+            while let Some(object) =
+                objects.next_if(|object| size == 0 || size + object.len() <= self.limits().max_body_bytes)
+            {
+                size += object.len();
+                values.push(object.parse()?);
+                part.push(object);
+            }
+            match kind.storage_version() {
+                StorageVersion::Same => {}
+                StorageVersion::Other { conversion, .. } => values.iter_mut().for_each(conversion.show),
+                StorageVersion::Custom { converter, .. } => self.convert(kind, record, converter, &mut values).await?,
+            }
+            for (object, value) in part.into_iter().zip(&values) {
+                *object = kind.encode(value);
+            }
+        }
+        Ok(())
+    }
+
+    /// Converts an object to its storage version and encodes it.
+    pub(crate) async fn encode_for_storage(
+        &self,
+        kind: &Kind,
+        record: &LogicalClusterRecord,
+        object: &Value,
+    ) -> Result<Bytes, ApiError> {
+        let stored = match kind.storage_version() {
+            StorageVersion::Same | StorageVersion::Custom { stored: None, .. } => {
+                return Ok(kind.encode(object).bytes());
+            }
+            StorageVersion::Other { kind, conversion } => {
+                let mut value = object.clone();
+                (conversion.keep)(&mut value);
+                kind.encode(&value)
+            }
+            StorageVersion::Custom { stored: Some(stored), converter, .. } => {
+                let mut value = [object.clone()];
+                self.convert(stored, Some(record), converter, &mut value).await?;
+                stored.encode(&value[0])
+            }
+        };
+        Ok(stored.bytes())
+    }
+
+    /// Converts custom resources to the version of `kind`, then prunes and defaults them with its current schema.
+    async fn convert(
+        &self,
+        kind: &Kind,
+        record: Option<&LogicalClusterRecord>,
+        converter: &Converter,
+        objects: &mut [Value],
+    ) -> Result<(), ApiError> {
+        let target_version = kind.gvk.api_version();
+        let mut to_convert: Vec<&mut Value> =
+            objects.iter_mut().filter(|object| meta::text(object, "apiVersion") != target_version).collect();
+        match (converter, record) {
+            _ if to_convert.is_empty() => {}
+            (Converter::Webhook(client), Some(record)) => {
+                client.convert(&Reader::new(self.clone()), record, &target_version, &mut to_convert).await?;
+            }
+            _ => to_convert.iter_mut().for_each(|object| object["apiVersion"] = target_version.as_str().into()),
+        }
+        for object in objects {
+            kind.schema.prune(object);
+            kind.schema.drop_nulls(object);
+            kind.schema.apply_defaults(object);
+        }
+        Ok(())
+    }
+}

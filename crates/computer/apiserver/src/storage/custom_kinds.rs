@@ -1,0 +1,201 @@
+//! The kinds that CustomResourceDefinitions (CRDs) define.
+//!
+//! A CRD is compiled on first use and cached by its digest, so clusters with identical CRDs share the result.
+
+use super::conversion::{ConversionWebhookFactory, Converter};
+use super::encoding::{Object, Stored};
+use super::kinds::{Definitions, Kind};
+use super::logical_clusters::LogicalClusterRecord;
+use super::{Storage, keys, meta, store_error};
+use apimachinery::builtin::custom::{self, Version, brought, is_established};
+use apimachinery::definition::GroupResource;
+use apimachinery::status::ApiError;
+use serde_json::{Value, json};
+use std::fmt::Write as _;
+use std::sync::Arc;
+use store::{KeyRange, RangeOptions};
+
+/// The name of a field in the stored header. For a CRD, it holds the CRD's [`digest`]. For a custom resource, it
+/// identifies the schema with which the object was written.
+pub(crate) const DIGEST: &str = "digest";
+
+/// A compiled CRD, with one kind per served version.
+#[derive(Debug)]
+pub(crate) struct CustomKinds {
+    kinds: Vec<Arc<Kind>>,
+    digest: String,
+}
+
+/// A hash of the parts of a CRD that determine its kinds. Empty until the CRD is established.
+pub(crate) fn digest(definition: &Value) -> String {
+    if !is_established(definition) {
+        return String::new();
+    }
+    let terminating = meta::is_deleting(definition);
+    let content = json!([definition["spec"], definition["status"]["acceptedNames"], terminating]).to_string();
+    let digest = ring::digest::digest(&ring::digest::SHA256, content.as_bytes());
+    let mut text = String::with_capacity(32);
+    for byte in digest.as_ref().iter().take(16) {
+        // Writing to a String cannot fail.
+        let _ = write!(text, "{byte:02x}");
+    }
+    text
+}
+
+impl Storage {
+    fn crd_kind(&self) -> Option<&Arc<Kind>> {
+        let resource = GroupResource { group: custom::GROUP.into(), resource: custom::PLURAL.into() };
+        self.definitions().resource(&resource)
+    }
+
+    /// Finds a registered or custom kind that a cluster serves.
+    pub(crate) async fn kind(
+        &self,
+        record: &LogicalClusterRecord,
+        group: &str,
+        version: &str,
+        resource: &str,
+    ) -> Result<Option<Arc<Kind>>, ApiError> {
+        if let Some(kind) = self.definitions().find(group, version, resource) {
+            return Ok(kind.is_served_in(record.kind).then(|| kind.clone()));
+        }
+        let versions = self.custom_versions(record, group, resource).await?;
+        Ok(versions.and_then(|crd| crd.kinds.iter().find(|kind| kind.gvk.version == version).cloned()))
+    }
+
+    /// Loads and compiles the CRD `<resource>.<group>`.
+    async fn custom_versions(
+        &self,
+        record: &LogicalClusterRecord,
+        group: &str,
+        resource: &str,
+    ) -> Result<Option<Arc<CustomKinds>>, ApiError> {
+        let Some(definitions) = self.crd_kind().filter(|_| !group.is_empty()) else { return Ok(None) };
+        let key = keys::object(definitions.storage_resource(), &record.name, None, &format!("{resource}.{group}"));
+        let Some(entry) = self.store().get(&key, None).await.map_err(store_error)? else { return Ok(None) };
+        self.compile_crd(record, Stored::decode(&entry.value)?).await
+    }
+
+    /// Returns the other groups and versions in which a cluster serves the objects of `kind`.
+    pub(crate) async fn equivalents(
+        &self,
+        record: &LogicalClusterRecord,
+        kind: &Kind,
+    ) -> Result<Vec<Arc<Kind>>, ApiError> {
+        let is_other =
+            |other: &&Arc<Kind>| other.storage_resource() == kind.storage_resource() && other.gvk != kind.gvk;
+        if self.definitions().resource(kind.resource()).is_some() {
+            return Ok(self.definitions().served_in(record.kind).filter(is_other).cloned().collect());
+        }
+        let versions = self.custom_versions(record, &kind.gvk.group, &kind.names.plural).await?;
+        Ok(versions.map(|crd| crd.kinds.iter().filter(is_other).cloned().collect()).unwrap_or_default())
+    }
+
+    /// Returns all custom kinds of a cluster, and the concatenated digests of their CRDs.
+    pub(crate) async fn custom_kinds(
+        &self,
+        record: &LogicalClusterRecord,
+    ) -> Result<(Vec<Arc<Kind>>, String), ApiError> {
+        let Some(definitions) = self.crd_kind() else { return Ok(Default::default()) };
+        let range = KeyRange::prefix(keys::cluster_prefix(definitions.storage_resource(), &record.name, None));
+        let found = self.store().range(&range, RangeOptions::default()).await.map_err(store_error)?;
+        let (mut kinds, mut digest) = (Vec::new(), String::new());
+        for entry in found.entries {
+            if let Some(crd) = self.compile_crd(record, Stored::decode(&entry.value)?).await? {
+                kinds.extend(crd.kinds.iter().cloned());
+                digest.push_str(&crd.digest);
+            }
+        }
+        Ok((kinds, digest))
+    }
+
+    async fn compile_crd(
+        &self,
+        record: &LogicalClusterRecord,
+        stored: Stored,
+    ) -> Result<Option<Arc<CustomKinds>>, ApiError> {
+        let Some(definition) = stored.object() else { return Ok(None) };
+        let Some(digest) = definition.field(DIGEST).filter(|digest| !digest.is_empty()) else { return Ok(None) };
+        if let Some(cached) = self.0.custom.get(digest) {
+            return Ok(Some(cached));
+        }
+        let (storage, digest, bytes) = (self.clone(), digest.to_owned(), definition.len());
+        let compile = move || {
+            // Another request may have compiled the same CRD while this one was queued.
+            if let Some(cached) = storage.0.custom.get(&digest) {
+                return Ok(cached);
+            }
+            let kinds = compile_kinds(&definition, &digest, &storage.0.conversion_webhooks)?;
+            let compiled = Arc::new(CustomKinds { kinds, digest: digest.clone() });
+            storage.0.custom.insert(&digest, Arc::clone(&compiled));
+            Ok(compiled)
+        };
+        self.executor().run(&record.name, bytes, compile).await?.map(Some)
+    }
+
+    /// Compiles a custom kind's CEL rules on the executor, so that validation does not compile them inline.
+    pub(crate) async fn compile_rules(&self, record: &LogicalClusterRecord, kind: &Arc<Kind>) -> Result<(), ApiError> {
+        if kind.rules_are_compiled() {
+            return Ok(());
+        }
+        let (kind, bytes) = (Arc::clone(kind), kind.bytes());
+        let compile = move || {
+            kind.schema_rules();
+        };
+        self.executor().run(&record.name, bytes, compile).await
+    }
+
+    /// The key ranges of a cluster's custom resources.
+    pub(crate) async fn custom_ranges(&self, cluster: &str) -> Result<Vec<KeyRange>, ApiError> {
+        let Some(definitions) = self.crd_kind() else { return Ok(Vec::new()) };
+        let prefix = keys::cluster_prefix(definitions.storage_resource(), cluster, None);
+        let range = KeyRange::prefix(prefix.clone());
+        let found = self.store().range(&range, RangeOptions::default()).await.map_err(store_error)?;
+        let range_of = |key: &[u8]| {
+            let relative = std::str::from_utf8(key).ok()?.strip_prefix(&prefix)?;
+            let (resource, group) = relative.split_once('/')?.1.split_once('.')?;
+            let resource = GroupResource { group: group.to_owned(), resource: resource.to_owned() };
+            Some(KeyRange::prefix(keys::cluster_prefix(&resource, cluster, None)))
+        };
+        Ok(found.entries.iter().filter_map(|entry| range_of(&entry.key)).collect())
+    }
+}
+
+/// Whether a key belongs to a custom resource.
+pub(crate) fn is_custom(definitions: &Definitions, key: &[u8]) -> bool {
+    let Some(mut parts) = std::str::from_utf8(key).ok().and_then(|key| key.strip_prefix("r/")).map(|k| k.split('/'))
+    else {
+        return false;
+    };
+    let (Some(group), Some(resource)) = (parts.next(), parts.next()) else { return false };
+    let group = if group == "core" { "" } else { group };
+    definitions.resource(&GroupResource { group: group.to_owned(), resource: resource.to_owned() }).is_none()
+}
+
+pub(crate) fn is_crd(resource: &GroupResource) -> bool {
+    resource.group == custom::GROUP && resource.resource == custom::PLURAL
+}
+
+fn compile_kinds(
+    definition: &Object,
+    digest: &str,
+    new_webhook: &ConversionWebhookFactory,
+) -> Result<Vec<Arc<Kind>>, ApiError> {
+    let crd = brought(&definition.parse()?);
+    let bytes = definition.len();
+    let schema_id = |version: &Version| format!("{digest}/{}", version.definition.gvk.version);
+    let converter = Arc::new(Converter::new(&crd.conversion, new_webhook));
+    let stored = crd.versions.iter().find(|version| version.kept).map(|version| {
+        Arc::new(Kind::custom(version.definition.clone(), schema_id(version), bytes, Arc::clone(&converter), None))
+    });
+    let served = crd.versions.into_iter().filter(|version| version.served);
+    Ok(served
+        .map(|version| match &stored {
+            Some(stored) if version.kept => Arc::clone(stored),
+            stored => {
+                let schema_id = schema_id(&version);
+                Arc::new(Kind::custom(version.definition, schema_id, bytes, Arc::clone(&converter), stored.clone()))
+            }
+        })
+        .collect())
+}

@@ -1,0 +1,90 @@
+//! Normalizes objects and applies the defaults of their kind.
+//!
+//! A kind that is stored as another kind also gets the defaults of that kind.
+
+use super::Kind;
+use super::kinds::StorageVersion;
+use apimachinery::definition::KeptAs;
+use apimachinery::schema::object_meta;
+use serde_json::Value;
+
+impl Kind {
+    /// Applies the schema defaults and the kind's defaulting function.
+    pub(crate) fn apply_defaults(&self, object: &mut Value) {
+        self.schema.apply_defaults(object);
+        if let Some(default) = self.rules.default {
+            default(object);
+        }
+        self.with_storage_kind(object, None, &|kind, object, _| kind.apply_defaults(object));
+    }
+
+    /// Clears or sets the fields that clients cannot choose.
+    pub(crate) fn prepare(&self, new: &mut Value, old: Option<&Value>) {
+        if let Some(prepare) = self.rules.prepare {
+            prepare(new, old);
+        }
+        self.with_storage_kind(new, old, &|kind, new, old| kind.prepare(new, old));
+    }
+
+    /// Describes a type mismatch that prevents decoding. For a custom resource only the metadata is checked here, and
+    /// schema validation covers the rest.
+    pub(crate) fn decode_error(&self, object: &Value) -> Option<String> {
+        let (schema, part) =
+            if self.is_built_in() { (&self.schema, object) } else { (object_meta(), &object["metadata"]) };
+        schema.decode_error(part, &self.gvk.kind, &self.gvk.version)
+    }
+
+    /// Normalizes an object as a typed decoder would: drops nulls and converts times to UTC.
+    pub(crate) fn normalise(&self, object: &mut Value) {
+        if self.is_built_in() { self.schema.normalise(object) } else { self.schema.drop_nulls(object) }
+    }
+
+    /// Normalizes a server-side apply configuration.
+    pub(crate) fn normalise_wanted(&self, configuration: &mut Value) {
+        if self.is_built_in() {
+            self.schema.normalise_wanted(configuration)
+        } else {
+            self.schema.drop_nulls(configuration)
+        }
+    }
+
+    /// Decodes, prunes and defaults an object that a mutating webhook has patched.
+    ///
+    /// # Errors
+    /// If it is no longer an object of this kind.
+    pub(crate) fn decode_mutated(&self, mut object: Value) -> Result<Value, String> {
+        if !object["metadata"].is_object() {
+            return Err(format!("{} has no metadata", self.gvk.kind));
+        }
+        object["apiVersion"] = self.gvk.api_version().into();
+        object["kind"] = self.gvk.kind.as_str().into();
+        if let Some(why) = self.decode_error(&object) {
+            return Err(why);
+        }
+        self.normalise(&mut object);
+        self.schema.prune(&mut object);
+        self.apply_defaults(&mut object);
+        Ok(object)
+    }
+
+    /// If this kind is stored as another kind, converts the object to it, calls `apply`, and converts the object back.
+    fn with_storage_kind(
+        &self,
+        object: &mut Value,
+        old: Option<&Value>,
+        apply: &dyn Fn(&Self, &mut Value, Option<&Value>),
+    ) {
+        if let StorageVersion::Other { kind, conversion } = self.storage_version() {
+            (conversion.keep)(object);
+            apply(kind, object, old.map(|old| to_storage_kind(conversion, old)).as_ref());
+            (conversion.show)(object);
+        }
+    }
+}
+
+/// Returns a copy of `object` converted to its storage kind.
+pub(crate) fn to_storage_kind(conversion: &KeptAs, object: &Value) -> Value {
+    let mut object = object.clone();
+    (conversion.keep)(&mut object);
+    object
+}

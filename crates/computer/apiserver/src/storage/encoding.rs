@@ -1,0 +1,306 @@
+//! The storage encoding: a small binary header that selectors can read, followed by the object's JSON.
+//!
+//! ```text
+//! tombstone   0
+//! object      1, splice: u32, json: u32, labels: pairs, fields: pairs, JSON bytes
+//! pairs       count: u32, then two strings per pair, each as length: u32 and bytes
+//! ```
+//!
+//! `json` is the offset of the JSON. `splice` is the offset after the opening brace of `metadata`, where reads insert
+//! the resource version and the cluster annotation without parsing the JSON.
+
+use crate::codec::TYPICAL_OBJECT_BYTES;
+use apimachinery::selector::Labels;
+use apimachinery::status::ApiError;
+use bytes::Bytes;
+use serde_json::{Map, Value};
+use std::io::Write as _;
+use store::Revision;
+
+/// The annotation that identifies an object's logical cluster in lists and watches across all clusters.
+pub const CLUSTER_ANNOTATION: &str = "kcp.io/cluster";
+
+const TOMBSTONE: u8 = 0;
+const OBJECT: u8 = 1;
+const HEADER_BYTES: usize = 9;
+
+/// The value at an object's key.
+#[derive(Clone, Debug)]
+pub(crate) enum Stored {
+    Object(Object),
+    /// Marks a base object as deleted.
+    Tombstone,
+}
+
+/// An object in the storage encoding.
+#[derive(Clone, Debug)]
+pub(crate) struct Object {
+    bytes: Bytes,
+    splice: usize,
+    json: usize,
+}
+
+/// The encoded [`Stored::Tombstone`].
+pub(crate) fn tombstone() -> Bytes {
+    Bytes::from_static(&[TOMBSTONE])
+}
+
+impl Stored {
+    /// Checks the header of a stored value. Does not parse the JSON.
+    pub(crate) fn decode(bytes: &Bytes) -> Result<Self, ApiError> {
+        match bytes.first() {
+            Some(&TOMBSTONE) => Ok(Self::Tombstone),
+            Some(&OBJECT) => {
+                let number = |at| u32_at(bytes, at).ok_or_else(corrupt);
+                let (splice, json) = (number(1)?, number(5)?);
+                if json > splice || splice > bytes.len() {
+                    return Err(corrupt());
+                }
+                Ok(Self::Object(Object { bytes: bytes.clone(), splice, json }))
+            }
+            _ => Err(corrupt()),
+        }
+    }
+
+    /// The object, unless it is a tombstone.
+    pub(crate) fn object(self) -> Option<Object> {
+        match self {
+            Self::Object(object) => Some(object),
+            Self::Tombstone => None,
+        }
+    }
+}
+
+impl Object {
+    /// Encodes `object`. `fields` are stored in the header.
+    pub(crate) fn encode<'a>(object: &Value, fields: impl IntoIterator<Item = (&'a str, String)>) -> Self {
+        let mut bytes = Vec::with_capacity(TYPICAL_OBJECT_BYTES);
+        bytes.resize(HEADER_BYTES, 0);
+        let labels = object["metadata"]["labels"].as_object();
+        let labels: Vec<(&str, &str)> =
+            labels.into_iter().flatten().filter_map(|(key, value)| Some((key.as_str(), value.as_str()?))).collect();
+        pairs(&mut bytes, &labels);
+        let fields: Vec<(&str, String)> = fields.into_iter().collect();
+        pairs(&mut bytes, &fields);
+        let json = bytes.len();
+        let splice = write_json(&mut bytes, object);
+        bytes[0] = OBJECT;
+        // A body is bounded far below 4 GiB.
+        bytes[1..5].copy_from_slice(&u32::try_from(splice).unwrap_or(u32::MAX).to_be_bytes());
+        bytes[5..9].copy_from_slice(&u32::try_from(json).unwrap_or(u32::MAX).to_be_bytes());
+        // Caches may retain the buffer for a long time.
+        bytes.shrink_to_fit();
+        Self { bytes: bytes.into(), splice, json }
+    }
+
+    /// The complete encoded value.
+    pub(crate) fn bytes(&self) -> Bytes {
+        self.bytes.clone()
+    }
+
+    /// The size of the JSON.
+    pub(crate) fn len(&self) -> usize {
+        self.bytes.len() - self.json
+    }
+
+    /// Looks up `key` in the header's fields, or in its labels if `fields` is false.
+    fn pair(&self, fields: bool, key: &str) -> Option<&str> {
+        let mut at = HEADER_BYTES;
+        if fields {
+            at = skip(&self.bytes, at)?;
+        }
+        let count = u32_at(&self.bytes, at)?;
+        at += 4;
+        for _ in 0..count {
+            let (name, next) = text_at(&self.bytes, at)?;
+            let (value, next) = text_at(&self.bytes, next)?;
+            if name == key.as_bytes() {
+                return std::str::from_utf8(value).ok();
+            }
+            at = next;
+        }
+        None
+    }
+
+    /// A cheap substring test. If it returns false, the JSON has no field with this name.
+    pub(crate) fn mentions(&self, field: &str) -> bool {
+        std::str::from_utf8(&self.bytes[self.json..]).map_or(true, |json| json.contains(field))
+    }
+
+    /// Looks up a field in the header.
+    pub(crate) fn field(&self, path: &str) -> Option<&str> {
+        self.pair(true, path)
+    }
+
+    /// Appends the JSON with its resource version. For an all-cluster read, pass `cluster`: the output then has the
+    /// cluster annotation and omits `managedFields`, which controllers would cache but never use.
+    pub(crate) fn write(&self, out: &mut Vec<u8>, revision: Revision, cluster: Option<&str>) {
+        const ANNOTATIONS: &[u8] = b"\"annotations\":{";
+        let (before, after) = (&self.bytes[self.json..self.splice], &self.bytes[self.splice..]);
+        out.reserve(before.len() + after.len() + 128);
+        out.extend_from_slice(before);
+        // Writing to a Vec cannot fail.
+        let _ = write!(out, "\"resourceVersion\":\"{revision}\"");
+        let (mut after, rest) = match cluster {
+            Some(_) => split_at_managed_fields(after),
+            None => (after, [].as_slice()),
+        };
+        if let Some(cluster) = cluster {
+            let _ = write!(out, ",\"annotations\":{{\"{CLUSTER_ANNOTATION}\":\"{cluster}\"");
+            match after.strip_prefix(ANNOTATIONS) {
+                Some(others) => after = others,
+                None => out.push(b'}'),
+            }
+        }
+        if after.first().or(rest.first()) != Some(&b'}') {
+            out.push(b',');
+        }
+        out.extend_from_slice(after);
+        out.extend_from_slice(rest);
+    }
+
+    /// Parses the JSON, which has no resource version.
+    pub(crate) fn parse(&self) -> Result<Value, ApiError> {
+        serde_json::from_slice(&self.bytes[self.json..]).map_err(|_| corrupt())
+    }
+
+    /// Parses the output of [`Self::write`].
+    pub(crate) fn value(&self, revision: Revision, cluster: Option<&str>) -> Result<Value, ApiError> {
+        let mut json = Vec::new();
+        self.write(&mut json, revision, cluster);
+        serde_json::from_slice(&json).map_err(|_| corrupt())
+    }
+}
+
+impl Labels for Object {
+    fn label(&self, key: &str) -> Option<&str> {
+        self.pair(false, key)
+    }
+}
+
+/// Writes the JSON without the resource version and the cluster annotation. Returns the splice offset.
+fn write_json(out: &mut Vec<u8>, object: &Value) -> usize {
+    let empty = Map::new();
+    let fields = object.as_object().unwrap_or(&empty);
+    out.push(b'{');
+    for key in ["apiVersion", "kind"] {
+        if let Some(value) = fields.get(key) {
+            // Writing to a Vec cannot fail.
+            let _ = write!(out, "\"{key}\":{value},");
+        }
+    }
+    out.extend_from_slice(b"\"metadata\":{");
+    let splice = out.len();
+    let metadata = fields.get("metadata").and_then(Value::as_object).unwrap_or(&empty);
+    let mut first = true;
+    for (key, value) in metadata.iter().filter(|(key, _)| *key != "resourceVersion") {
+        let value = match (key.as_str(), value.as_object()) {
+            ("annotations", Some(annotations)) if annotations.contains_key(CLUSTER_ANNOTATION) => {
+                let mut annotations = annotations.clone();
+                annotations.remove(CLUSTER_ANNOTATION);
+                if annotations.is_empty() {
+                    continue;
+                }
+                &Value::Object(annotations)
+            }
+            _ => value,
+        };
+        member(out, &mut first, key, value);
+    }
+    out.push(b'}');
+    first = false;
+    for (key, value) in fields.iter().filter(|(key, _)| !matches!(key.as_str(), "apiVersion" | "kind" | "metadata")) {
+        member(out, &mut first, key, value);
+    }
+    out.push(b'}');
+    splice
+}
+
+/// Returns the bytes before and after the `managedFields` member. `json` starts at the first member of `metadata`.
+fn split_at_managed_fields(json: &[u8]) -> (&[u8], &[u8]) {
+    const NAME: &[u8] = b"\"managedFields\":";
+    let mut at = 0;
+    while json.get(at) == Some(&b'"') {
+        let end = end_of_member(json, at);
+        let last = json.get(end) != Some(&b',');
+        if json[at..].starts_with(NAME) {
+            // Also drop one adjacent comma.
+            return if last { (&json[..at.saturating_sub(1)], &json[end..]) } else { (&json[..at], &json[end + 1..]) };
+        }
+        if last {
+            break;
+        }
+        at = end + 1;
+    }
+    (json, &[])
+}
+
+/// The end offset of the object member that starts at `at`. The JSON must be compact.
+fn end_of_member(json: &[u8], mut at: usize) -> usize {
+    let (mut depth, mut quoted) = (0, false);
+    while let Some(byte) = json.get(at) {
+        match byte {
+            b'\\' if quoted => at += 1,
+            b'"' => quoted = !quoted,
+            _ if quoted => {}
+            b',' | b'}' if depth == 0 => break,
+            b'{' | b'[' => depth += 1,
+            b'}' | b']' => depth -= 1,
+            _ => {}
+        }
+        at += 1;
+    }
+    at.min(json.len())
+}
+
+fn member(out: &mut Vec<u8>, first: &mut bool, key: &str, value: &Value) {
+    let leading = std::mem::take(first);
+    if !leading {
+        out.push(b',');
+    }
+    // Serializing a JSON value to a Vec cannot fail.
+    let _ = serde_json::to_writer(&mut *out, key);
+    out.push(b':');
+    let _ = serde_json::to_writer(&mut *out, value);
+}
+
+fn pairs(out: &mut Vec<u8>, pairs: &[(impl AsRef<str>, impl AsRef<str>)]) {
+    number(out, pairs.len());
+    for (key, value) in pairs {
+        for text in [key.as_ref(), value.as_ref()] {
+            number(out, text.len());
+            out.extend_from_slice(text.as_bytes());
+        }
+    }
+}
+
+/// Counts and lengths are bounded by the size of a body, far below 4 GiB.
+fn number(out: &mut Vec<u8>, number: usize) {
+    out.extend_from_slice(&u32::try_from(number).unwrap_or(u32::MAX).to_be_bytes());
+}
+
+fn u32_at(bytes: &[u8], at: usize) -> Option<usize> {
+    let bytes = bytes.get(at..at.checked_add(4)?)?;
+    usize::try_from(u32::from_be_bytes(bytes.try_into().ok()?)).ok()
+}
+
+fn text_at(bytes: &[u8], at: usize) -> Option<(&[u8], usize)> {
+    let length = u32_at(bytes, at)?;
+    let start = at + 4;
+    let end = start.checked_add(length)?;
+    Some((bytes.get(start..end)?, end))
+}
+
+/// The end offset of the pairs that start at `at`.
+fn skip(bytes: &[u8], at: usize) -> Option<usize> {
+    let mut next = at + 4;
+    for _ in 0..u32_at(bytes, at)? {
+        next = text_at(bytes, text_at(bytes, next)?.1)?.1;
+    }
+    Some(next)
+}
+
+fn corrupt() -> ApiError {
+    tracing::error!("a stored object is corrupt");
+    ApiError::internal("a stored object is corrupt")
+}

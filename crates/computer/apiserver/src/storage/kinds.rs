@@ -1,0 +1,337 @@
+//! Resource definitions, with the derived data needed to store and serve their objects.
+
+use super::OpenError;
+use super::conversion::Converter;
+use super::custom_kinds::{self, DIGEST};
+use super::encoding::Object;
+use super::expire::Expiring;
+use super::logical_clusters::LogicalClusterKind;
+use crate::expressions::SchemaRules;
+use apimachinery::definition::{Audience, GroupResource, GroupVersionKind, KeptAs, ResourceDefinition, Scope};
+use apimachinery::managed::{Element, FieldSet};
+use apimachinery::schema::{Schema, object_meta};
+use apimachinery::validation::NameRule;
+use serde_json::Value;
+use std::collections::HashMap;
+use std::ops::Deref;
+use std::sync::{Arc, OnceLock};
+
+/// One served version of a resource. Dereferences to its definition.
+#[derive(Debug)]
+pub struct Kind {
+    definition: Arc<ResourceDefinition>,
+    resource: GroupResource,
+    /// The resource under whose keys the objects are stored.
+    storage_resource: GroupResource,
+    storage_version: StorageVersion,
+    prefix: String,
+    name_rule: NameRule,
+    expires: Option<Expiring>,
+    is_crd: bool,
+    managed_schema: Arc<Schema>,
+    /// The fields that field management ignores in writes to the main resource, to `status` and to other subresources.
+    ignored: [FieldSet; 3],
+    /// The CEL rules of a custom kind, compiled on the first write.
+    schema_rules: OnceLock<SchemaRules>,
+    fields: Vec<Selectable>,
+}
+
+/// A field that field selectors can use.
+#[derive(Debug)]
+struct Selectable {
+    name: String,
+    /// The paths to read. The first non-empty value is used.
+    paths: Vec<String>,
+    /// The value of an absent field.
+    absent: &'static str,
+}
+
+impl Selectable {
+    fn new(definition: &ResourceDefinition, resource: &GroupResource, name: &str) -> Self {
+        let source_paths = apimachinery::builtin::selected_from(resource, name);
+        let paths = if source_paths.is_empty() { &[name] } else { source_paths };
+        let absent = paths.first().map_or("", |path| absent(&definition.schema, path));
+        Self { name: name.to_owned(), paths: paths.iter().map(|path| (*path).to_owned()).collect(), absent }
+    }
+
+    fn value(&self, object: &Value) -> String {
+        let mut values = self.paths.iter().filter_map(|path| field(object, path));
+        values.find(|value| !value.is_empty()).unwrap_or_else(|| self.absent.to_owned())
+    }
+}
+
+/// The version in which a kind's objects are stored.
+#[derive(Debug)]
+pub(crate) enum StorageVersion {
+    /// The kind is its own storage version.
+    Same,
+    /// Objects are converted to another registered kind.
+    Other { kind: Arc<Kind>, conversion: KeptAs },
+    /// A version of a CRD. Each stored object records the `schema_id` with which it was written.
+    Custom {
+        schema_id: String,
+        /// The size of the CRD.
+        bytes: usize,
+        converter: Arc<Converter>,
+        /// The CRD's storage version, or `None` if it is this one.
+        stored: Option<Arc<Kind>>,
+    },
+}
+
+impl Deref for Kind {
+    type Target = ResourceDefinition;
+
+    fn deref(&self) -> &ResourceDefinition {
+        &self.definition
+    }
+}
+
+impl Kind {
+    /// Creates one version of a custom kind.
+    pub(crate) fn custom(
+        definition: ResourceDefinition,
+        schema_id: String,
+        bytes: usize,
+        converter: Arc<Converter>,
+        stored: Option<Arc<Self>>,
+    ) -> Self {
+        Self::new(definition, StorageVersion::Custom { schema_id, bytes, converter, stored })
+    }
+
+    pub(crate) fn new(definition: ResourceDefinition, storage_version: StorageVersion) -> Self {
+        let resource = definition.group_resource();
+        let fields = definition.selectable_fields.iter();
+        let fields = fields.map(|name| Selectable::new(&definition, &resource, name)).collect();
+        let name_rule = apimachinery::builtin::name_rule(&resource);
+        let storage_resource = match &storage_version {
+            StorageVersion::Other { kind, .. } => kind.storage_resource.clone(),
+            _ => resource.clone(),
+        };
+        Self {
+            prefix: super::keys::kind(&storage_resource),
+            managed_schema: managed_schema(&definition.schema),
+            ignored: ignored(&definition),
+            definition: Arc::new(definition),
+            expires: Expiring::of(&storage_resource),
+            is_crd: custom_kinds::is_crd(&resource),
+            storage_version,
+            storage_resource,
+            resource,
+            name_rule,
+            schema_rules: OnceLock::new(),
+            fields,
+        }
+    }
+
+    /// The group and the plural name.
+    #[must_use]
+    pub fn resource(&self) -> &GroupResource {
+        &self.resource
+    }
+
+    /// The resource under whose keys the objects are stored.
+    pub(crate) fn storage_resource(&self) -> &GroupResource {
+        &self.storage_resource
+    }
+
+    pub(crate) fn storage_version(&self) -> &StorageVersion {
+        &self.storage_version
+    }
+
+    pub(crate) fn definition(&self) -> &Arc<ResourceDefinition> {
+        &self.definition
+    }
+
+    /// Whether its objects live in namespaces.
+    #[must_use]
+    pub fn is_namespaced(&self) -> bool {
+        self.definition.scope == Scope::Namespaced
+    }
+
+    /// Whether this type of logical cluster serves the kind.
+    #[must_use]
+    pub fn is_served_in(&self, cluster: LogicalClusterKind) -> bool {
+        self.definition.audience == Audience::Every || cluster == LogicalClusterKind::Workspace
+    }
+
+    /// Whether objects are persisted. This is false for create-only kinds such as TokenReview.
+    #[must_use]
+    pub fn is_stored(&self) -> bool {
+        self.definition.verbs.iter().any(|verb| verb == "get")
+    }
+
+    pub(crate) fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
+    pub(crate) fn name_rule(&self) -> NameRule {
+        self.name_rule
+    }
+
+    /// The schema for field management. Unlike a CRD's own schema, it describes `metadata`.
+    pub(crate) fn managed_schema(&self) -> &Arc<Schema> {
+        &self.managed_schema
+    }
+
+    /// The size of the kind's CRD, or zero for a registered kind.
+    pub(crate) fn bytes(&self) -> usize {
+        if let StorageVersion::Custom { bytes, .. } = self.storage_version { bytes } else { 0 }
+    }
+
+    /// Whether [`Self::schema_rules`] returns without compiling.
+    pub(crate) fn rules_are_compiled(&self) -> bool {
+        !matches!(self.storage_version, StorageVersion::Custom { .. }) || self.schema_rules.get().is_some()
+    }
+
+    /// The CEL validation rules. Only custom kinds have them.
+    pub(crate) fn schema_rules(&self) -> Option<&SchemaRules> {
+        let custom = matches!(self.storage_version, StorageVersion::Custom { .. });
+        custom.then(|| self.schema_rules.get_or_init(|| SchemaRules::new(&self.definition.schema)))
+    }
+
+    /// The fields that a write of `part` cannot change, which field management ignores.
+    pub(crate) fn ignored(&self, part: Part) -> &FieldSet {
+        let [main, status, none] = &self.ignored;
+        match part {
+            Part::Status => status,
+            Part::Edit(_) => none,
+            Part::Main | Part::Internal => main,
+        }
+    }
+
+    /// Encodes an object of this version for storage.
+    pub(crate) fn encode(&self, object: &Value) -> Object {
+        let fields = self.fields.iter().map(|field| (field.name.as_str(), field.value(object)));
+        let digest = match &self.storage_version {
+            StorageVersion::Custom { schema_id, .. } => Some((DIGEST, schema_id.clone())),
+            _ => self.is_crd.then(|| (DIGEST, custom_kinds::digest(object))),
+        };
+        let written = self.expires.and_then(|kind| kind.write_time_field(object));
+        Object::encode(object, fields.chain(written).chain(digest))
+    }
+}
+
+fn managed_schema(schema: &Arc<Schema>) -> Arc<Schema> {
+    if schema.field("metadata").is_some_and(|metadata| metadata.component.is_some()) {
+        return schema.clone();
+    }
+    let mut schema = (**schema).clone();
+    schema.properties.insert("metadata".into(), object_meta().clone());
+    Arc::new(schema)
+}
+
+fn ignored(definition: &ResourceDefinition) -> [FieldSet; 3] {
+    let top = |names: &mut dyn Iterator<Item = &str>| names.map(|name| vec![Element::field(name)]).collect();
+    if !definition.subresources.status {
+        return Default::default();
+    }
+    let non_status = definition.schema.properties.keys().map(String::as_str);
+    let mut non_status = non_status.filter(|name| !matches!(*name, "apiVersion" | "kind" | "metadata" | "status"));
+    [top(&mut std::iter::once("status")), top(&mut non_status), FieldSet::default()]
+}
+
+/// The Go zero value of a field, which field selectors use when the field is absent.
+fn absent(schema: &Schema, path: &str) -> &'static str {
+    let node = path.split('.').try_fold(schema, |schema, name| schema.field(name));
+    match node.map(|node| node.type_.as_str()) {
+        Some("boolean") => "false",
+        Some("integer" | "number") => "0",
+        _ => "",
+    }
+}
+
+fn field(object: &Value, path: &str) -> Option<String> {
+    match path.split('.').try_fold(object, |value, name| value.get(name))? {
+        Value::Null => None,
+        Value::String(text) => Some(text.clone()),
+        other => Some(other.to_string()),
+    }
+}
+
+/// The registered kinds, indexed by group, version and resource.
+#[derive(Debug)]
+pub struct Definitions {
+    kinds: Vec<Arc<Kind>>,
+    /// The indices in `kinds` of each resource's versions, with the storage version first.
+    by_resource: HashMap<GroupResource, Vec<usize>>,
+}
+
+impl Definitions {
+    pub(crate) fn new(definitions: Vec<ResourceDefinition>) -> Result<Self, OpenError> {
+        let stored: HashMap<GroupVersionKind, Arc<Kind>> = definitions
+            .iter()
+            .filter(|definition| definition.kept_as.is_none())
+            .map(|definition| (definition.gvk.clone(), Arc::new(Kind::new(definition.clone(), StorageVersion::Same))))
+            .collect();
+        let mut kinds: Vec<Arc<Kind>> = Vec::with_capacity(definitions.len());
+        let mut by_resource: HashMap<GroupResource, Vec<usize>> = HashMap::new();
+        for definition in definitions {
+            let kind = match definition.kept_as.clone() {
+                None => stored.get(&definition.gvk).cloned(),
+                Some(conversion) => stored.get(&conversion.gvk).map(|kind| {
+                    Arc::new(Kind::new(
+                        definition.clone(),
+                        StorageVersion::Other { kind: Arc::clone(kind), conversion },
+                    ))
+                }),
+            };
+            let kind = kind.ok_or_else(|| OpenError::KeptAsNothing(definition.group_resource().to_string()))?;
+            let versions = by_resource.entry(kind.resource.clone()).or_default();
+            if versions.iter().any(|at| kinds[*at].gvk.version == kind.gvk.version) {
+                return Err(OpenError::DuplicateDefinition(kind.resource.to_string()));
+            }
+            let at = if matches!(kind.storage_version, StorageVersion::Same) { 0 } else { versions.len() };
+            versions.insert(at, kinds.len());
+            kinds.push(kind);
+        }
+        Ok(Self { kinds, by_resource })
+    }
+
+    /// All kinds, in discovery order.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<Kind>> {
+        self.kinds.iter()
+    }
+
+    /// The kinds that one type of logical cluster serves, in discovery order.
+    pub fn served_in(&self, cluster: LogicalClusterKind) -> impl Iterator<Item = &Arc<Kind>> {
+        self.kinds.iter().filter(move |kind| kind.is_served_in(cluster))
+    }
+
+    /// Finds a resource, preferring its storage version.
+    #[must_use]
+    pub fn resource(&self, resource: &GroupResource) -> Option<&Arc<Kind>> {
+        self.by_resource.get(resource).and_then(|versions| self.kinds.get(*versions.first()?))
+    }
+
+    /// Finds a specific version of a resource.
+    #[must_use]
+    pub fn find(&self, group: &str, version: &str, resource: &str) -> Option<&Arc<Kind>> {
+        let resource = GroupResource { group: group.to_owned(), resource: resource.to_owned() };
+        let versions = self.by_resource.get(&resource)?;
+        versions.iter().filter_map(|at| self.kinds.get(*at)).find(|kind| kind.gvk.version == version)
+    }
+}
+
+/// The part of an object that a write may change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Part {
+    /// The main resource, excluding the status if that is a subresource.
+    Main,
+    /// The `status` subresource.
+    Status,
+    /// The fields of the named `Edit` subresource, such as `resize`.
+    Edit(&'static str),
+    /// Any field. Used when the server computes the change, as for `scale` and `binding`.
+    Internal,
+}
+
+/// Whether `kind` is `resource` in the core API group.
+pub(crate) fn is_core(kind: &GroupResource, resource: &str) -> bool {
+    kind.group.is_empty() && kind.resource == resource
+}
+
+/// Returns `resource` in the core API group.
+pub(crate) fn core(resource: &str) -> GroupResource {
+    GroupResource { group: String::new(), resource: resource.to_owned() }
+}

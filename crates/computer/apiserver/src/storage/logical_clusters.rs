@@ -1,0 +1,193 @@
+//! Creates, reads and purges logical clusters.
+
+use super::{Storage, keys, store_error};
+use crate::pki::{self, Authority};
+use apimachinery::status::ApiError;
+use bytes::Bytes;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::time::Duration;
+use store::{Commit, Condition, Entry, KeyRange, Op, RangeOptions, Revision, Txn};
+
+/// How long an unused record stays cached. This is short because decoding it again is cheap.
+pub(crate) const RECORD_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The type of a logical cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LogicalClusterKind {
+    /// A workspace, which contains `Cluster` objects.
+    Workspace,
+    /// The Kubernetes cluster that a `Cluster` object represents.
+    Cluster,
+}
+
+/// The stored record of a logical cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogicalClusterRecord {
+    /// Name, unique on the server.
+    #[serde(skip)]
+    pub name: String,
+    /// A unique ID.
+    pub uid: String,
+    /// When it was created.
+    pub created: Timestamp,
+    /// Whether it is a workspace or a cluster.
+    pub kind: LogicalClusterKind,
+    /// The CA that signs its client certificates.
+    pub authority: Authority,
+    /// The resource version of its base objects.
+    #[serde(skip)]
+    pub revision: u64,
+}
+
+impl LogicalClusterRecord {
+    pub(crate) fn new(name: &str, uid: String, kind: LogicalClusterKind, authority: Authority) -> Self {
+        Self { name: name.to_owned(), uid, created: super::meta::now(), kind, authority, revision: 0 }
+    }
+
+    fn decode(entry: &Entry) -> Result<Self, ApiError> {
+        let mut record: Self = serde_json::from_slice(&entry.value).map_err(|error| {
+            tracing::error!(%error, "the record of a logical cluster is corrupt");
+            ApiError::internal("the record of the logical cluster is corrupt")
+        })?;
+        let name = entry.key.strip_prefix(keys::LOGICAL_CLUSTERS.as_bytes()).unwrap_or_default();
+        record.name = String::from_utf8_lossy(name).into_owned();
+        record.revision = entry.modified.0;
+        Ok(record)
+    }
+
+    pub(crate) fn encode(&self) -> Result<Bytes, ApiError> {
+        serde_json::to_vec(self).map(Bytes::from).map_err(ApiError::internal)
+    }
+
+    pub(crate) fn revision(&self) -> Revision {
+        Revision(self.revision)
+    }
+
+    /// The transaction that stores this record, provided that its name has never been used.
+    pub(crate) fn create_txn(&self) -> Result<Txn, ApiError> {
+        let key = keys::logical_cluster(&self.name);
+        Ok(Txn {
+            conditions: vec![(key.clone(), Condition::Absent), (keys::purged(&self.name), Condition::Absent)],
+            ops: vec![Op::Put { key, value: self.encode()? }],
+        })
+    }
+}
+
+/// Generates a client CA. P-256 key generation is fast enough to run on the async runtime.
+pub(crate) fn new_authority(name: &str) -> Result<Authority, ApiError> {
+    pki::new_client_authority(name).map_err(|error| {
+        tracing::error!(%error, cluster = name, "failed to generate the client CA");
+        ApiError::internal("failed to generate the client CA")
+    })
+}
+
+impl Storage {
+    /// Returns the record of a logical cluster, or `None` if it does not exist or was purged.
+    pub(crate) async fn logical_cluster(&self, name: &str) -> Result<Option<Arc<LogicalClusterRecord>>, ApiError> {
+        if !valid_name(name) {
+            return Ok(None);
+        }
+        let Some(entry) = self.store().get(&keys::logical_cluster(name), None).await.map_err(store_error)? else {
+            return Ok(None);
+        };
+        if let Some(cached) = self.0.records.get(name).filter(|cached| cached.revision() == entry.modified) {
+            return Ok(Some(cached));
+        }
+        let record = Arc::new(LogicalClusterRecord::decode(&entry)?);
+        self.0.records.insert(name, record.clone());
+        Ok(Some(record))
+    }
+
+    pub(crate) async fn has_logical_cluster(&self, name: &str) -> Result<bool, ApiError> {
+        Ok(valid_name(name)
+            && self.store().get(&keys::logical_cluster(name), None).await.map_err(store_error)?.is_some())
+    }
+
+    /// Lists all logical clusters, sorted by name.
+    pub(crate) async fn logical_clusters(&self) -> Result<Vec<Arc<LogicalClusterRecord>>, ApiError> {
+        let range = KeyRange::prefix(keys::LOGICAL_CLUSTERS);
+        let found = self.store().range(&range, RangeOptions::default()).await.map_err(store_error)?;
+        found.entries.iter().map(|entry| LogicalClusterRecord::decode(entry).map(Arc::new)).collect()
+    }
+
+    /// Creates a logical cluster, or returns the existing one with that name.
+    pub(crate) async fn create_logical_cluster(
+        &self,
+        name: &str,
+        kind: LogicalClusterKind,
+        authority: Authority,
+    ) -> Result<Arc<LogicalClusterRecord>, ApiError> {
+        check_cluster_name(name)?;
+        let mut record = LogicalClusterRecord::new(name, super::meta::new_uid(), kind, authority);
+        match self.store().commit(record.create_txn()?).await.map_err(store_error)? {
+            Commit::Done { revision } => {
+                record.revision = revision.0;
+                Ok(Arc::new(record))
+            }
+            Commit::Conflict { key, current: Some(entry) } if key == keys::logical_cluster(name) => {
+                LogicalClusterRecord::decode(&entry).map(Arc::new)
+            }
+            Commit::Conflict { .. } => {
+                Err(ApiError::conflict("", "logicalclusters", name, "the logical cluster was purged"))
+            }
+        }
+    }
+
+    /// Deletes a cluster's record, which invalidates its credentials, and then its objects and `other_keys`.
+    /// Idempotent.
+    pub(crate) async fn purge_logical_cluster(&self, name: &str, other_keys: Vec<KeyRange>) -> Result<(), ApiError> {
+        if !valid_name(name) {
+            return Ok(());
+        }
+        let (key, purged) = (keys::logical_cluster(name), keys::purged(name));
+        if self.store().get(&key, None).await.map_err(store_error)?.is_some() {
+            let ops = vec![Op::Delete { key: key.clone() }, Op::Put { key: purged, value: Bytes::new() }];
+            // Every write to the cluster is conditional on the record, so none can commit after this.
+            self.store().commit(Txn { conditions: Vec::new(), ops }).await.map_err(store_error)?;
+            self.0.records.remove(name);
+        } else if self.store().get(&purged, None).await.map_err(store_error)?.is_none() {
+            return Ok(());
+        }
+        // Delete custom resources first, because a retry needs the CRDs to find them.
+        let custom = self.custom_ranges(name).await?;
+        let kinds = self.definitions().iter().filter(|kind| kind.is_stored());
+        let objects = kinds.map(|kind| KeyRange::prefix(keys::cluster_prefix(kind.storage_resource(), name, None)));
+        for range in custom.into_iter().chain(objects).chain(other_keys) {
+            self.remove_range(range).await?;
+        }
+        Ok(())
+    }
+
+    async fn remove_range(&self, mut range: KeyRange) -> Result<(), ApiError> {
+        let options = RangeOptions { at: None, limit: NonZeroUsize::new(self.limits().purge_entries.max(1)) };
+        loop {
+            let found = self.store().range(&range, options).await.map_err(store_error)?;
+            let Some(last) = found.entries.last() else { return Ok(()) };
+            let mut end = last.key.to_vec();
+            end.push(0);
+            let end = Bytes::from(end);
+            let part = KeyRange { start: range.start.clone(), end: Some(end.clone()) };
+            let txn = Txn { conditions: Vec::new(), ops: vec![Op::DeleteRange { range: part }] };
+            self.store().commit(txn).await.map_err(store_error)?;
+            if !found.more {
+                return Ok(());
+            }
+            range.start = end;
+        }
+    }
+}
+
+/// Names are used as key segments, so only DNS labels are allowed.
+fn valid_name(name: &str) -> bool {
+    apimachinery::validation::dns1123_label(name).is_empty()
+}
+
+pub(crate) fn check_cluster_name(name: &str) -> Result<(), ApiError> {
+    if valid_name(name) {
+        return Ok(());
+    }
+    Err(ApiError::bad_request(format!("{name:?} is not a valid logical cluster name")))
+}

@@ -1,0 +1,222 @@
+//! Reads single objects together with their preconditions, and commits transactions to a logical cluster.
+
+use super::encoding::{Object, Stored, tombstone};
+use super::kinds::Kind;
+use super::logical_clusters::LogicalClusterRecord;
+use super::{Storage, keys, meta, no_such_cluster, store_error};
+use apimachinery::definition::GroupResource;
+use apimachinery::status::ApiError;
+use bytes::Bytes;
+use serde_json::{Value, json};
+use std::sync::OnceLock;
+use store::{Commit, Condition, Op, Revision, Txn};
+
+/// Identifies one object.
+#[derive(Clone, Copy, Debug)]
+pub struct Target<'a> {
+    /// The logical cluster.
+    pub record: &'a LogicalClusterRecord,
+    /// The kind, in the version that the request uses.
+    pub kind: &'a Kind,
+    /// `None` for a cluster-scoped kind.
+    pub namespace: Option<&'a str>,
+    /// The object's name.
+    pub name: &'a str,
+}
+
+impl Target<'_> {
+    /// The object's key in the store.
+    #[must_use]
+    pub fn key(&self) -> Bytes {
+        keys::object(self.kind.storage_resource(), &self.record.name, self.namespace, self.name)
+    }
+
+    fn relative(&self) -> String {
+        keys::relative(self.namespace, self.name)
+    }
+
+    pub(crate) fn not_found(&self) -> ApiError {
+        let GroupResource { group, resource } = self.kind.resource();
+        ApiError::not_found(group, resource, self.name)
+    }
+
+    pub(crate) fn conflict(&self, why: &str) -> ApiError {
+        let GroupResource { group, resource } = self.kind.resource();
+        ApiError::conflict(group, resource, self.name, why)
+    }
+
+    /// The 409 error for a stale resource version.
+    pub(crate) fn modified(&self) -> ApiError {
+        let GroupResource { group, resource } = self.kind.resource();
+        ApiError::modified(group, resource, self.name)
+    }
+
+    /// Checks a UID precondition. An empty one always holds.
+    pub(crate) fn check_uid(&self, expected: &str, object: &Value) -> Result<(), ApiError> {
+        let found = meta::field(object, "uid");
+        if expected.is_empty() || expected == found {
+            return Ok(());
+        }
+        Err(self
+            .conflict(&format!("Precondition failed: UID in precondition: {expected}, UID in object meta: {found}")))
+    }
+
+    /// Checks a resource version precondition. An empty one or `0` always holds.
+    pub(crate) fn check_revision(&self, expected: &str, slot: &Slot) -> Result<(), ApiError> {
+        if expected.is_empty() || expected == "0" {
+            return Ok(());
+        }
+        let expected: u64 = expected.parse().map_err(|_| {
+            ApiError::bad_request(format!("metadata.resourceVersion: Invalid value: {expected:?}: must be a number"))
+        })?;
+        if Revision(expected) == slot.revision { Ok(()) } else { Err(self.modified()) }
+    }
+}
+
+/// Like [`Slot`], but the object's JSON is not parsed.
+pub(crate) struct RawSlot {
+    pub(crate) object: Option<(Object, Revision)>,
+    condition: Condition,
+    in_base: bool,
+}
+
+/// The current state of an object's key.
+pub(crate) struct Slot {
+    /// `None` if the object does not exist.
+    pub(crate) value: Option<Value>,
+    /// Its resource version.
+    pub(crate) revision: Revision,
+    /// The transaction condition that the key has not changed since this read.
+    pub(crate) condition: Condition,
+    /// Whether the base layer has such an object.
+    pub(crate) in_base: bool,
+}
+
+/// A Namespace that exists and is not terminating.
+pub(crate) struct ActiveNamespace {
+    pub(crate) namespace: Namespace,
+    /// The transaction condition that the Namespace has not changed.
+    pub(crate) condition: (Bytes, Condition),
+}
+
+/// A Namespace that is parsed on first use, because most creates do not need its content.
+pub(crate) struct Namespace {
+    object: Object,
+    revision: Revision,
+    value: OnceLock<Value>,
+}
+
+impl Namespace {
+    pub(crate) fn value(&self) -> Result<&Value, ApiError> {
+        if let Some(value) = self.value.get() {
+            return Ok(value);
+        }
+        let value = self.object.value(self.revision, None)?;
+        Ok(self.value.get_or_init(|| value))
+    }
+
+    fn is_deleting(&self) -> Result<bool, ApiError> {
+        Ok(self.object.mentions("deletionTimestamp") && meta::is_deleting(self.value()?))
+    }
+}
+
+/// The outcome of a transaction.
+pub(crate) enum CommitResult {
+    Done(Revision),
+    /// The condition on this key failed.
+    Conflict(Bytes),
+}
+
+impl Storage {
+    /// Reads an object without parsing it, falling back to the base layer.
+    pub(crate) async fn raw_slot(&self, target: &Target<'_>) -> Result<RawSlot, ApiError> {
+        let relative = target.relative();
+        let in_base = self.base().contains(target.kind, &relative);
+        let entry = self.store().get(&target.key(), None).await.map_err(store_error)?;
+        let (object, condition) = match entry {
+            Some(entry) => {
+                let object = match Stored::decode(&entry.value)?.object() {
+                    Some(object) => Some((
+                        self.convert_from_storage(target.kind, Some(target.record), object).await?,
+                        entry.modified,
+                    )),
+                    None => None,
+                };
+                (object, Condition::ModifiedAt(entry.modified))
+            }
+            None => {
+                let object = self.base().get(target.kind, target.record, &relative);
+                (object.map(|object| (object, target.record.revision())), Condition::Absent)
+            }
+        };
+        Ok(RawSlot { object, condition, in_base })
+    }
+
+    /// Reads and parses an object, falling back to the base layer.
+    pub(crate) async fn slot(&self, target: &Target<'_>) -> Result<Slot, ApiError> {
+        let RawSlot { object, condition, in_base } = self.raw_slot(target).await?;
+        let (value, revision) = match object {
+            Some((object, revision)) => (Some(object.value(revision, None)?), revision),
+            None => (None, Revision(0)),
+        };
+        Ok(Slot { value, revision, condition, in_base })
+    }
+
+    /// Reads the Namespace for a new object. Returns `None` if Namespaces are not a registered kind.
+    ///
+    /// # Errors
+    /// If the Namespace does not exist or is terminating.
+    pub(crate) async fn active_namespace(
+        &self,
+        record: &LogicalClusterRecord,
+        namespace: &str,
+        created: &Kind,
+        name: &str,
+    ) -> Result<Option<ActiveNamespace>, ApiError> {
+        let resource = GroupResource { group: String::new(), resource: "namespaces".into() };
+        let Some(kind) = self.definitions().resource(&resource) else { return Ok(None) };
+        let target = Target { record, kind, namespace: None, name: namespace };
+        let slot = self.raw_slot(&target).await?;
+        let (object, revision) = slot.object.ok_or_else(|| target.not_found())?;
+        let found = Namespace { object, revision, value: OnceLock::new() };
+        if found.is_deleting()? {
+            let why = format!("unable to create new content in namespace {namespace} because it is being terminated");
+            let mut error = ApiError::forbidden(&created.resource().group, &created.resource().resource, name, &why);
+            if let Some(details) = &mut error.details {
+                details["causes"] = json!([{
+                    "reason": "NamespaceTerminating",
+                    "message": format!("namespace {namespace} is being terminated"),
+                    "field": "metadata.namespace",
+                }]);
+            }
+            return Err(error);
+        }
+        Ok(Some(ActiveNamespace { namespace: found, condition: (target.key(), slot.condition) }))
+    }
+
+    /// The operation that removes an object. A base object is hidden by a tombstone, or recreated.
+    pub(crate) fn removal_op(&self, target: &Target<'_>, slot: &Slot) -> Op {
+        let key = target.key();
+        if !slot.in_base {
+            return Op::Delete { key };
+        }
+        let recreate = self.base().recreate(target.kind, &target.relative());
+        Op::Put { key, value: recreate.map_or_else(tombstone, |object| object.bytes()) }
+    }
+
+    /// Commits a transaction, on the additional condition that the logical cluster still exists.
+    pub(crate) async fn commit(&self, record: &LogicalClusterRecord, mut txn: Txn) -> Result<CommitResult, ApiError> {
+        let cluster = keys::logical_cluster(&record.name);
+        txn.conditions.push((cluster.clone(), Condition::Present));
+        match self.store().commit(txn).await.map_err(store_error)? {
+            Commit::Done { revision } => Ok(CommitResult::Done(revision)),
+            Commit::Conflict { key, .. } if key == cluster => Err(no_such_cluster(&record.name)),
+            Commit::Conflict { key, .. } => Ok(CommitResult::Conflict(key)),
+        }
+    }
+}
+
+pub(crate) fn with_resource_version(mut object: Value, revision: Revision) -> Value {
+    meta::metadata_mut(&mut object).insert("resourceVersion".into(), revision.to_string().into());
+    object
+}

@@ -1,0 +1,231 @@
+//! The read-only view of storage that authentication, authorization, admission and strategies use.
+
+use super::encoding::Stored;
+use super::kinds::Kind;
+use super::logical_clusters::LogicalClusterRecord;
+use super::objects::Target;
+use super::selection::Selection;
+use super::{Definitions, Storage, keys, meta, store_error};
+use apimachinery::definition::GroupResource;
+use apimachinery::selector::LabelSelector;
+use apimachinery::status::ApiError;
+use serde_json::Value;
+use std::sync::Arc;
+use store::{KeyRange, Revision, WatchStream};
+
+/// Looks up logical clusters and their objects, including those of the base layer. Cheap to clone.
+#[derive(Clone)]
+pub struct Reader(Storage);
+
+impl std::fmt::Debug for Reader {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Reader").finish_non_exhaustive()
+    }
+}
+
+impl Reader {
+    pub(crate) fn new(storage: Storage) -> Self {
+        Self(storage)
+    }
+
+    /// The kinds that were registered when the server started. Custom resources are not included.
+    #[must_use]
+    pub fn definitions(&self) -> &Definitions {
+        self.0.definitions()
+    }
+
+    /// Returns the record of a logical cluster, or `None` if it does not exist or was purged.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub async fn logical_cluster(&self, name: &str) -> Result<Option<Arc<LogicalClusterRecord>>, ApiError> {
+        self.0.logical_cluster(name).await
+    }
+
+    pub(crate) async fn has_logical_cluster(&self, name: &str) -> Result<bool, ApiError> {
+        self.0.has_logical_cluster(name).await
+    }
+
+    /// Reads one object. Returns `None` if the object or the cluster does not exist.
+    ///
+    /// # Errors
+    /// If the kind is not registered or the store fails.
+    pub async fn get(
+        &self,
+        cluster: &str,
+        resource: &GroupResource,
+        namespace: Option<&str>,
+        name: &str,
+    ) -> Result<Option<Value>, ApiError> {
+        let kind = self.definitions().resource(resource).ok_or_else(ApiError::no_such_path)?.clone();
+        let Some(record) = self.logical_cluster(cluster).await? else { return Ok(None) };
+        let target = Target { record: &record, kind: &kind, namespace, name };
+        Ok(self.0.slot(&target).await?.value)
+    }
+
+    /// Lists the objects of a kind, in one namespace or in all.
+    ///
+    /// # Errors
+    /// If the kind is not registered or the store fails.
+    pub async fn list(
+        &self,
+        cluster: &str,
+        resource: &GroupResource,
+        namespace: Option<&str>,
+    ) -> Result<Vec<Value>, ApiError> {
+        let kind = self.definitions().resource(resource).ok_or_else(ApiError::no_such_path)?.clone();
+        let Some(record) = self.logical_cluster(cluster).await? else { return Ok(Vec::new()) };
+        self.0.list_values(&kind, &record, namespace).await
+    }
+
+    /// Like [`Self::get`], for a cluster whose record is already loaded. Returns `None` if `name` is `None` or the kind
+    /// is not registered.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub async fn get_in(
+        &self,
+        record: &LogicalClusterRecord,
+        resource: &GroupResource,
+        namespace: Option<&str>,
+        name: Option<&str>,
+    ) -> Result<Option<Value>, ApiError> {
+        let (Some(name), Some(kind)) = (name, self.definitions().resource(resource)) else {
+            return Ok(None);
+        };
+        Ok(self.0.slot(&Target { record, kind, namespace, name }).await?.value)
+    }
+
+    /// Like [`Self::list`], for a cluster whose record is already loaded. An unregistered kind has no objects.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub async fn list_in(
+        &self,
+        record: &LogicalClusterRecord,
+        resource: &GroupResource,
+        namespace: Option<&str>,
+    ) -> Result<Vec<Value>, ApiError> {
+        match self.definitions().resource(resource) {
+            Some(kind) => self.0.list_values(kind, record, namespace).await,
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// Lists the Pods in a namespace that are bound to `node`.
+    pub(crate) async fn pods_on_node(
+        &self,
+        cluster: &str,
+        namespace: &str,
+        node: &str,
+    ) -> Result<Vec<Value>, ApiError> {
+        let pods = GroupResource { group: String::new(), resource: "pods".into() };
+        let kind = self.definitions().resource(&pods).ok_or_else(ApiError::no_such_path)?.clone();
+        let Some(record) = self.logical_cluster(cluster).await? else { return Ok(Vec::new()) };
+        let selection = Selection::of_field(namespace, "spec.nodeName", node)?;
+        self.0.select_values(&kind, &record, &selection).await
+    }
+
+    /// Lists the EndpointSlices of a Service.
+    pub(crate) async fn endpoint_slices(
+        &self,
+        record: &LogicalClusterRecord,
+        namespace: &str,
+        service: &str,
+    ) -> Result<Vec<Value>, ApiError> {
+        let slices = GroupResource { group: "discovery.k8s.io".into(), resource: "endpointslices".into() };
+        let kind = self.definitions().resource(&slices).ok_or_else(ApiError::no_such_path)?;
+        let selection = Selection::of_label(namespace, "kubernetes.io/service-name", service)?;
+        self.0.select_values(kind, record, &selection).await
+    }
+
+    /// Finds a registered or custom kind by its group, version and kind name.
+    pub(crate) async fn find_kind(
+        &self,
+        record: &LogicalClusterRecord,
+        group: &str,
+        version: &str,
+        kind: &str,
+    ) -> Result<Option<Arc<Kind>>, ApiError> {
+        let has_gvk = |known: &&Arc<Kind>| {
+            let gvk = &known.gvk;
+            gvk.kind == kind && gvk.group == group && gvk.version == version
+        };
+        if let Some(known) = self.definitions().served_in(record.kind).filter(|known| known.is_stored()).find(has_gvk) {
+            return Ok(Some(Arc::clone(known)));
+        }
+        Ok(self.0.custom_kinds(record).await?.0.iter().find(has_gvk).cloned())
+    }
+
+    /// Reads an object of a registered or custom kind.
+    pub(crate) async fn object(
+        &self,
+        record: &LogicalClusterRecord,
+        kind: &Kind,
+        namespace: Option<&str>,
+        name: &str,
+    ) -> Result<Option<Value>, ApiError> {
+        Ok(self.0.slot(&Target { record, kind, namespace, name }).await?.value)
+    }
+
+    /// Lists the objects that match a label selector.
+    pub(crate) async fn selected(
+        &self,
+        record: &LogicalClusterRecord,
+        kind: &Kind,
+        namespace: Option<&str>,
+        labels: &LabelSelector,
+    ) -> Result<Vec<Value>, ApiError> {
+        let mut objects = self.0.list_values(kind, record, namespace).await?;
+        objects.retain(|object| labels.matches(&object["metadata"]["labels"]));
+        Ok(objects)
+    }
+
+    /// Converts an object between two versions of a resource, by way of the storage version.
+    pub(crate) async fn convert_version(
+        &self,
+        record: &LogicalClusterRecord,
+        from: &Kind,
+        to: &Kind,
+        object: &Value,
+    ) -> Result<Value, ApiError> {
+        let stored = Stored::decode(&self.0.encode_for_storage(from, record, object).await?)?.object();
+        let stored = stored.ok_or_else(|| ApiError::internal("an encoded object decoded as a tombstone"))?;
+        let mut converted = self.0.convert_from_storage(to, Some(record), stored).await?.parse()?;
+        // The storage encoding does not include the resource version.
+        let version = object["metadata"].get("resourceVersion").cloned();
+        meta::set(meta::metadata_mut(&mut converted), "resourceVersion", version);
+        Ok(converted)
+    }
+
+    /// Finds a registered or custom kind by its plural name.
+    pub(crate) async fn kind(
+        &self,
+        record: &LogicalClusterRecord,
+        group: &str,
+        version: &str,
+        resource: &str,
+    ) -> Result<Option<Arc<Kind>>, ApiError> {
+        self.0.kind(record, group, version, resource).await
+    }
+
+    /// Returns the other groups and versions in which a cluster serves the objects of `kind`.
+    pub(crate) async fn equivalents(
+        &self,
+        record: &LogicalClusterRecord,
+        kind: &Kind,
+    ) -> Result<Vec<Arc<Kind>>, ApiError> {
+        self.0.equivalents(record, kind).await
+    }
+
+    /// The revision at which a cluster's admission webhooks or policies last changed, or `None` if it never had any.
+    pub(crate) async fn admission_revision(&self, cluster: &str) -> Result<Option<Revision>, ApiError> {
+        Ok(self.0.store().get(&keys::admission(cluster), None).await.map_err(store_error)?.map(|entry| entry.modified))
+    }
+
+    /// Watches the objects of an API group in all clusters, starting at the current revision.
+    pub(crate) async fn watch_group(&self, group: &str) -> Result<WatchStream, store::Error> {
+        let store = self.0.store();
+        store.watch(&KeyRange::prefix(format!("r/{group}/")), store.revision()).await
+    }
+}

@@ -1,0 +1,141 @@
+//! The parameters of a list: selectors, resource version and pagination.
+
+use super::encoding::Object;
+use super::keys::KeyParts;
+use apimachinery::selector::{FieldSelector, LabelSelector};
+use apimachinery::status::ApiError;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use store::Revision;
+
+/// The objects that a list or watch selects.
+#[derive(Clone, Debug)]
+pub(crate) struct Selection {
+    /// `None` selects all namespaces.
+    pub(crate) namespace: Option<String>,
+    pub(crate) labels: LabelSelector,
+    pub(crate) fields: FieldSelector,
+}
+
+impl Selection {
+    /// Selects all objects, in one namespace or in all.
+    pub(crate) fn everything(namespace: Option<&str>) -> Self {
+        Self {
+            namespace: namespace.map(str::to_owned),
+            labels: LabelSelector::everything(),
+            fields: FieldSelector::default(),
+        }
+    }
+
+    /// Selects the objects in `namespace` whose `field` equals `value`.
+    pub(crate) fn of_field(namespace: &str, field: &str, value: &str) -> Result<Self, ApiError> {
+        Self::everything(Some(namespace)).with(field, value)
+    }
+
+    /// Selects the objects in `namespace` whose `label` equals `value`.
+    pub(crate) fn of_label(namespace: &str, label: &str, value: &str) -> Result<Self, ApiError> {
+        let labels = LabelSelector::parse(&format!("{label}={value}"))?;
+        Ok(Self { labels, ..Self::everything(Some(namespace)) })
+    }
+
+    /// Restricts the selection to one name.
+    pub(crate) fn named(self, name: &str) -> Result<Self, ApiError> {
+        self.with("metadata.name", name)
+    }
+
+    fn with(mut self, field: &str, value: &str) -> Result<Self, ApiError> {
+        let others = self.fields.to_string();
+        let value = value.replace('\\', "\\\\").replace(',', "\\,").replace('=', "\\=");
+        let comma = if others.is_empty() { "" } else { "," };
+        self.fields = FieldSelector::parse(&format!("{field}={value}{comma}{others}"))?;
+        Ok(self)
+    }
+
+    /// Whether both the label selector and the field selector are empty.
+    pub(crate) fn is_everything(&self) -> bool {
+        self.labels.is_everything() && self.fields.is_everything()
+    }
+
+    /// The name that the field selector requires, if any.
+    pub(crate) fn exact_name(&self) -> Option<&str> {
+        self.fields.exact("metadata.name").filter(|name| !name.is_empty() && !name.contains('/'))
+    }
+
+    /// Whether the object is selected.
+    pub(crate) fn matches(&self, key_parts: KeyParts<'_>, object: &Object) -> bool {
+        self.namespace.as_deref().is_none_or(|namespace| key_parts.namespace == Some(namespace))
+            && self.labels.matches(object)
+            && self.fields.matches(|path| match path {
+                "metadata.name" => Some(key_parts.name.to_owned()),
+                "metadata.namespace" => key_parts.namespace.map(str::to_owned),
+                path => object.field(path).map(str::to_owned),
+            })
+    }
+}
+
+/// The decoded `continue` token of a paginated list.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Continue {
+    /// Version of the token.
+    v: String,
+    /// The revision of the list. -1 means the latest, and is used after the original revision was compacted.
+    rv: i64,
+    /// The first key of the next page, without the resource prefix.
+    pub(crate) start: String,
+}
+
+impl Continue {
+    pub(crate) fn new(revision: Revision, start: String) -> Self {
+        Self { v: "meta.k8s.io/v1".into(), rv: i64::try_from(revision.0).unwrap_or(-1), start }
+    }
+
+    /// The revision to read at, or `None` for the latest.
+    pub(crate) fn revision(&self) -> Option<Revision> {
+        u64::try_from(self.rv).ok().map(Revision)
+    }
+
+    /// The 410 error for a compacted revision. It includes a token that continues at the latest revision.
+    pub(crate) fn expired(&self) -> ApiError {
+        let rest = Self { rv: -1, ..self.clone() };
+        let mut error = ApiError::expired(
+            "The provided continue parameter is too old to display a consistent list result. You can start a new list \
+             without the continue parameter, or use the continue token in this response to retrieve the remainder of \
+             the results. Continuing with the provided token results in an inconsistent list - objects that were \
+             created, modified, or deleted between the time the first chunk was returned and now may show up in the \
+             list.",
+        );
+        error.continue_token = Some(rest.encode());
+        error
+    }
+
+    pub(crate) fn encode(&self) -> String {
+        URL_SAFE_NO_PAD.encode(json!(self).to_string())
+    }
+
+    pub(crate) fn decode(token: &str) -> Result<Self, ApiError> {
+        URL_SAFE_NO_PAD
+            .decode(token.trim_end_matches('='))
+            .ok()
+            .and_then(|json| serde_json::from_slice::<Self>(&json).ok())
+            .filter(|token| token.v == "meta.k8s.io/v1")
+            .ok_or_else(|| {
+                let why = "continue key is not valid: encoded version is unknown or damaged";
+                ApiError::bad_request(format!("invalid continue token: {why}"))
+            })
+    }
+}
+
+/// The consistency and pagination options of a list.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ListOptions {
+    /// The exact revision to read at. `None` means the latest.
+    pub(crate) at: Option<Revision>,
+    /// The minimum acceptable revision.
+    pub(crate) at_least: Option<Revision>,
+    /// Maximum number of objects.
+    pub(crate) limit: Option<usize>,
+    /// Continues an earlier page.
+    pub(crate) from: Option<Continue>,
+}
