@@ -138,7 +138,7 @@ impl Server {
                 expiry::run(registry, Expiring::Events, lifetime, &SystemClock, shutdown).await;
             }
         };
-        let requests = expiry::run(registry, Expiring::CertificateRequests, signers::KEPT, &SystemClock, shutdown);
+        let requests = expiry::run(registry, Expiring::CertificateRequests, signers::RETENTION, &SystemClock, shutdown);
         tokio::join!(events, requests);
     }
 

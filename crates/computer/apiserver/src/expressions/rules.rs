@@ -184,7 +184,7 @@ impl SchemaRules {
             }
             Value::Array(items) => {
                 let (Some(rules), Some(list)) = (&self.items, &self.list) else { return };
-                let before = list.items_before(items, previous.old);
+                let before = list.old_items(items, previous.old);
                 let is_correlated = previous.is_correlated && list.list_type == Some(ListType::Map);
                 for (index, item) in items.iter().enumerate() {
                     let previous = OldValue { old: before.of(index, item), is_correlated };

@@ -2,7 +2,7 @@
 
 use super::Error;
 use super::certificate::Alternative;
-use apimachinery::builtin::admission::signers::{Alternatives, Subject};
+use apimachinery::builtin::admission::signers::{AltNameCounts, Subject};
 use rcgen::{PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::cri_attributes::ParsedCriAttribute;
@@ -111,7 +111,7 @@ pub fn requested(pem: &str) -> Result<Requested, Error> {
         .filter_map(alternative)
         .collect();
     let count = |is: fn(&Alternative) -> bool| alternatives.iter().filter(|name| is(name)).count();
-    let counts = Alternatives {
+    let counts = AltNameCounts {
         dns: count(|name| matches!(name, Alternative::Dns(_))),
         email: count(|name| matches!(name, Alternative::Email(_))),
         ip: count(|name| matches!(name, Alternative::Ip(_))),

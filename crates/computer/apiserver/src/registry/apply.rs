@@ -122,7 +122,7 @@ impl Configuration<'_> {
         let write =
             Write { schema: kind.managed_schema(), manager: self.manager, ignored: kind.ignored(self.part), now: &now };
         let mut desired = self.object.clone();
-        kind.normalise_wanted(&mut desired);
+        kind.normalise_apply_config(&mut desired);
         let applied = match write.apply(&live, &desired, managed.clone(), self.force) {
             Err(ApplyError::Conflicts(conflicts)) if self.manager.name == KUBECTL => {
                 // Fields that kubectl set through client-side apply do not conflict.

@@ -60,7 +60,7 @@ pub(crate) fn decode(
         let unknown = kind.schema.unknown_fields(&object);
         prunes = !unknown.is_empty();
         if validation == FieldValidation::Warn {
-            warnings = parse::complaints(&unknown, duplicates);
+            warnings = parse::strict_errors(&unknown, duplicates);
         } else if let Some(why) = parse::strict_decoding_error(&unknown, duplicates) {
             return Err(ApiError::bad_request(format!(
                 "{} in version {:?} cannot be handled as a {}: {why}",

@@ -5,7 +5,7 @@ use super::{Registry, Strategy};
 use crate::storage::defaulting::to_storage_kind;
 use crate::storage::kinds::StorageVersion;
 use crate::storage::{Kind, LogicalClusterRecord, meta};
-use apimachinery::builtin::knows_finalizers;
+use apimachinery::builtin::validates_finalizers;
 use apimachinery::definition::Edit;
 use apimachinery::status::{ApiError, FieldError, FieldErrorKind};
 use apimachinery::table::JsonPath;
@@ -53,7 +53,7 @@ pub(super) fn invalid(kind: &Kind, object: &Value, errors: &[FieldError]) -> Res
 /// Collects the errors from the metadata, the kind's validation function, its schema and its storage kind.
 fn violations(kind: &Kind, expression_checks: &[ExpressionCheck], new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = validate_object_meta(&new["metadata"], kind.is_namespaced(), kind.name_rule());
-    if kind.is_built_in() && knows_finalizers(kind.resource()) {
+    if kind.is_built_in() && validates_finalizers(kind.resource()) {
         errors.extend(validate_new_finalizers(&new["metadata"], old.map(|old| &old["metadata"])));
     }
     if let Some(validate) = kind.rules.validate {

@@ -7,7 +7,7 @@ use super::encoding::Object;
 use super::kinds::{Kind, StorageVersion};
 use super::logical_clusters::LogicalClusterRecord;
 use super::{Reader, Storage, meta};
-use apimachinery::builtin::custom::Conversion;
+use apimachinery::builtin::apiextensions::Conversion;
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
 use bytes::Bytes;

@@ -7,7 +7,7 @@ use super::encoding::{Object, Stored};
 use super::kinds::{Definitions, Kind};
 use super::logical_clusters::LogicalClusterRecord;
 use super::{Storage, keys, meta, store_error};
-use apimachinery::builtin::custom::{self, Version, brought, is_established};
+use apimachinery::builtin::apiextensions::{self, Version, crd_versions, is_established};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use serde_json::{Value, json};
@@ -44,7 +44,7 @@ pub(crate) fn digest(definition: &Value) -> String {
 
 impl Storage {
     fn crd_kind(&self) -> Option<&Arc<Kind>> {
-        let resource = GroupResource { group: custom::GROUP.into(), resource: custom::PLURAL.into() };
+        let resource = GroupResource { group: apiextensions::GROUP.into(), resource: apiextensions::PLURAL.into() };
         self.definitions().resource(&resource)
     }
 
@@ -173,7 +173,7 @@ pub(crate) fn is_custom(definitions: &Definitions, key: &[u8]) -> bool {
 }
 
 pub(crate) fn is_crd(resource: &GroupResource) -> bool {
-    resource.group == custom::GROUP && resource.resource == custom::PLURAL
+    resource.group == apiextensions::GROUP && resource.resource == apiextensions::PLURAL
 }
 
 fn compile_kinds(
@@ -181,7 +181,7 @@ fn compile_kinds(
     digest: &str,
     new_webhook: &ConversionWebhookFactory,
 ) -> Result<Vec<Arc<Kind>>, ApiError> {
-    let crd = brought(&definition.parse()?);
+    let crd = crd_versions(&definition.parse()?);
     let bytes = definition.len();
     let schema_id = |version: &Version| format!("{digest}/{}", version.definition.gvk.version);
     let converter = Arc::new(Converter::new(&crd.conversion, new_webhook));

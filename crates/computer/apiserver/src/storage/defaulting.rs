@@ -4,7 +4,7 @@
 
 use super::Kind;
 use super::kinds::StorageVersion;
-use apimachinery::definition::KeptAs;
+use apimachinery::definition::StorageConversion;
 use apimachinery::schema::object_meta;
 use serde_json::Value;
 
@@ -40,9 +40,9 @@ impl Kind {
     }
 
     /// Normalizes a server-side apply configuration.
-    pub(crate) fn normalise_wanted(&self, configuration: &mut Value) {
+    pub(crate) fn normalise_apply_config(&self, configuration: &mut Value) {
         if self.is_built_in() {
-            self.schema.normalise_wanted(configuration)
+            self.schema.normalise_apply_config(configuration)
         } else {
             self.schema.drop_nulls(configuration)
         }
@@ -83,7 +83,7 @@ impl Kind {
 }
 
 /// Returns a copy of `object` converted to its storage kind.
-pub(crate) fn to_storage_kind(conversion: &KeptAs, object: &Value) -> Value {
+pub(crate) fn to_storage_kind(conversion: &StorageConversion, object: &Value) -> Value {
     let mut object = object.clone();
     (conversion.keep)(&mut object);
     object

@@ -46,7 +46,7 @@ impl Expiring {
     pub(crate) fn write_time_field(self, object: &Value) -> Option<(&'static str, String)> {
         let extra_retention = match self {
             Self::Events => Duration::ZERO,
-            Self::CertificateRequests => signers::kept_longer(object)?,
+            Self::CertificateRequests => signers::extra_retention(object)?,
         };
         let at = Timestamp::now().checked_add(extra_retention).ok()?;
         Some((WRITE_TIME_FIELD, at.as_nanosecond().to_string()))

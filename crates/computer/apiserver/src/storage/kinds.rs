@@ -7,7 +7,9 @@ use super::encoding::Object;
 use super::expire::Expiring;
 use super::logical_clusters::LogicalClusterKind;
 use crate::expressions::SchemaRules;
-use apimachinery::definition::{Audience, GroupResource, GroupVersionKind, KeptAs, ResourceDefinition, Scope};
+use apimachinery::definition::{
+    Audience, GroupResource, GroupVersionKind, ResourceDefinition, Scope, StorageConversion,
+};
 use apimachinery::managed::{Element, FieldSet};
 use apimachinery::schema::{Schema, object_meta};
 use apimachinery::validation::NameRule;
@@ -66,7 +68,7 @@ pub(crate) enum StorageVersion {
     /// The kind is its own storage version.
     Same,
     /// Objects are converted to another registered kind.
-    Other { kind: Arc<Kind>, conversion: KeptAs },
+    Other { kind: Arc<Kind>, conversion: StorageConversion },
     /// A version of a CRD. Each stored object records the `schema_id` with which it was written.
     Custom {
         schema_id: String,

@@ -3,7 +3,7 @@
 use super::policy::{Policy, PolicyBody, text};
 use crate::expressions::{Activation, CONFIGURATION, COST_BUDGET, Compiler, Expression, Inputs, PATCHES, Purpose};
 use apimachinery::managed::{atomics, merge};
-use apimachinery::patch::operate;
+use apimachinery::patch::apply_operations;
 use apimachinery::schema::Schema;
 use cel::Budget;
 use serde_json::Value;
@@ -68,7 +68,7 @@ impl Policy<Mutations> {
             PatchType::Configuration => {
                 merge_configuration(schema, inputs.object, result).map_err(|why| format!("error applying patch: {why}"))
             }
-            PatchType::Patch => match operate(inputs.object, result.as_array().map_or(&[], Vec::as_slice)) {
+            PatchType::Patch => match apply_operations(inputs.object, result.as_array().map_or(&[], Vec::as_slice)) {
                 // A failed `test` operation means that the patch does not apply to this object.
                 Err(failed) if failed.is_test => Ok(inputs.object.clone()),
                 Err(failed) => Err(format!("JSON Patch: {}", failed.why)),

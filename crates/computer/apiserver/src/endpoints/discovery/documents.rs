@@ -1,6 +1,6 @@
 //! The discovery documents: `/api`, `/apis`, per group and version, and aggregated.
 
-use apimachinery::builtin::custom::version_priority;
+use apimachinery::builtin::apiextensions::version_priority;
 use apimachinery::definition::{ResourceDefinition, Scope};
 use bytes::Bytes;
 use serde_json::{Map, Value, json};

@@ -89,7 +89,7 @@ fn sign_if_approved(context: &WriteContext<'_>, old: &Value, new: &mut Value, ma
         return;
     }
     match sign(context.record, new, max_lifetime) {
-        Ok(certificate) => signers::answer(new, &certificate),
+        Ok(certificate) => signers::set_certificate(new, &certificate),
         Err(why) => signers::fail(new, &why, &now),
     }
 }

@@ -19,10 +19,10 @@ impl Strategy for DefaultClass {
 
     async fn mutate_create(&self, context: &mut WriteContext<'_>, object: &mut Value) -> Result<(), ApiError> {
         if let Some(classified) = classes::Classified::of(context.kind.resource())
-            && classified.is_open(object)
+            && classified.needs_default(object)
         {
             let classes = context.reader().list_in(context.record, &classified.classes(), None).await?;
-            classified.complete(object, &classes);
+            classified.apply_default(object, &classes);
         }
         Ok(())
     }

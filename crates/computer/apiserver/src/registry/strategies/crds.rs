@@ -8,7 +8,7 @@ use crate::registry::validation::invalid;
 use crate::registry::{ExpressionCheck, Strategy, Transaction, WriteContext};
 use crate::storage::custom_kinds::is_crd;
 use crate::storage::{LogicalClusterKind, Target, keys, meta};
-use apimachinery::builtin::custom::accept_names;
+use apimachinery::builtin::apiextensions::accept_names;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::{ApiError, FieldError, FieldErrorKind};
 use async_trait::async_trait;

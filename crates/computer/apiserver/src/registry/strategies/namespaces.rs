@@ -45,7 +45,7 @@ impl Strategy for Namespaces {
             let mut pods = context.reader().list_in(context.record, &core("pods"), Some(name)).await?;
             let total = pods.len();
             pods.truncate(security::MAX_PODS);
-            context.warnings.extend(security::review(new, &pods, total));
+            context.warnings.extend(security::check_existing_pods(new, &pods, total));
         }
         Ok(())
     }

@@ -25,11 +25,11 @@ impl Strategy for Nodes {
 
     async fn admit_create(&self, context: &mut WriteContext<'_>, object: &mut Value) -> Result<(), ApiError> {
         let Some(node) = node_name(context.user) else { return Ok(()) };
-        admission::check_own(node, object, &Value::Null).map_err(|reason| context.forbidden(object, &reason))
+        admission::check_node_write(node, object, &Value::Null).map_err(|reason| context.forbidden(object, &reason))
     }
 
     async fn admit_update(&self, context: &mut WriteContext<'_>, old: &Value, new: &mut Value) -> Result<(), ApiError> {
         let Some(node) = node_name(context.user) else { return Ok(()) };
-        admission::check_own(node, new, old).map_err(|reason| context.forbidden(new, &reason))
+        admission::check_node_write(node, new, old).map_err(|reason| context.forbidden(new, &reason))
     }
 }

@@ -5,7 +5,7 @@ use crate::registry::Registry;
 use crate::registry::delete::DeleteOptions;
 use crate::registry::field_manager::Tracking;
 use crate::storage::{Target, meta};
-use apimachinery::builtin::disruption;
+use apimachinery::builtin::policy;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use serde_json::{Value, json};
@@ -105,11 +105,12 @@ async fn charge_disruption_budget(
     let resource = GroupResource { group: "policy".into(), resource: "poddisruptionbudgets".into() };
     let Some(kind) = registry.definitions().resource(&resource) else { return Ok(()) };
     let budgets = registry.storage().list_values(kind, target.record, target.namespace).await?;
-    let Some(budget) = disruption::budget_of(pod, &budgets)? else { return Ok(()) };
+    let Some(budget) = policy::budget_of(pod, &budgets)? else { return Ok(()) };
     let budget_target = Target { kind, name: meta::field(budget, "name"), ..*target };
     let now = meta::rfc3339(meta::now());
-    let taken = registry
-        .modify(&budget_target, dry_run, &Tracking::Internal, |budget, _| disruption::take(budget, target.name, &now));
+    let taken = registry.modify(&budget_target, dry_run, &Tracking::Internal, |budget, _| {
+        policy::charge_eviction(budget, target.name, &now)
+    });
     match taken.await {
         // The budget was deleted concurrently.
         Err(error) if error.reason == "NotFound" => Ok(()),

@@ -15,7 +15,7 @@ pub(super) struct PodSecurity;
 #[async_trait]
 impl Strategy for PodSecurity {
     fn applies_to(&self, resource: &GroupResource) -> bool {
-        security::concerns(resource)
+        security::applies_to(resource)
     }
 
     async fn admit_create(&self, context: &mut WriteContext<'_>, object: &mut Value) -> Result<(), ApiError> {
@@ -25,7 +25,7 @@ impl Strategy for PodSecurity {
 
     async fn admit_update(&self, context: &mut WriteContext<'_>, old: &Value, new: &mut Value) -> Result<(), ApiError> {
         let is_pod = is_core(context.kind.resource(), "pods");
-        if context.part == Part::Status || (is_pod && !security::matters(new, old)) {
+        if context.part == Part::Status || (is_pod && !security::is_significant_update(new, old)) {
             return Ok(());
         }
         let namespace = context.reader().get_in(context.record, &core("namespaces"), None, context.namespace).await?;
@@ -35,7 +35,7 @@ impl Strategy for PodSecurity {
 
 /// Applies the `enforce`, `warn` and `audit` levels of `namespace` to `object`.
 fn enforce(context: &mut WriteContext<'_>, namespace: &Value, object: &Value) -> Result<(), ApiError> {
-    let verdict = security::judge(namespace, context.kind.resource(), object);
+    let verdict = security::evaluate(namespace, context.kind.resource(), object);
     if let Some(audit) = verdict.audit {
         context.scope.annotations.add("pod-security.kubernetes.io/audit-violations", || audit);
     }

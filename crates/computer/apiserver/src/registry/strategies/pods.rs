@@ -6,7 +6,7 @@ use crate::auth::authorization::node::node_name;
 use crate::registry::{Strategy, WriteContext};
 use crate::storage::kinds::{core, is_core};
 use crate::storage::{Part, meta};
-use apimachinery::builtin::admission::{self, Surroundings, limits};
+use apimachinery::builtin::admission::{self, PodAdmissionContext, limits};
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use async_trait::async_trait;
@@ -25,7 +25,7 @@ impl Strategy for Pods {
 
     async fn mutate_create(&self, context: &mut WriteContext<'_>, object: &mut Value) -> Result<(), ApiError> {
         let related = read_related_objects(context, object).await?;
-        admission::complete(object, &related).map_err(|reason| context.forbidden(object, &reason))?;
+        admission::mutate(object, &related).map_err(|reason| context.forbidden(object, &reason))?;
         context.extensions.insert(related);
         Ok(())
     }
@@ -37,7 +37,7 @@ impl Strategy for Pods {
 
     fn mutate_update(&self, part: Part, _old: &Value, new: &mut Value) {
         if part == Part::Main {
-            admission::complete_changed(new);
+            admission::mutate_update(new);
         }
     }
 
@@ -62,19 +62,21 @@ impl Strategy for Pods {
 }
 
 /// Reads the objects that the admission plugins need for a new Pod.
-async fn read_related_objects(context: &WriteContext<'_>, pod: &Value) -> Result<Surroundings, ApiError> {
+async fn read_related_objects(context: &WriteContext<'_>, pod: &Value) -> Result<PodAdmissionContext, ApiError> {
     let (reader, record, namespace) = (context.reader(), context.record, context.namespace);
-    let needs = admission::needs(pod);
+    let dependencies = admission::dependencies(pod);
     let classes = priority_classes();
-    let priority_classes = match needs.priority_class {
+    let priority_classes = match dependencies.priority_class {
         Some(name) => reader.get_in(record, &classes, None, Some(name)).await?.into_iter().collect(),
         None => reader.list_in(record, &classes, None).await?,
     };
     let runtimes = GroupResource { group: "node.k8s.io".into(), resource: "runtimeclasses".into() };
-    Ok(Surroundings {
+    Ok(PodAdmissionContext {
         limit_ranges: reader.list_in(record, &core("limitranges"), namespace).await?,
-        service_account: reader.get_in(record, &core("serviceaccounts"), namespace, needs.service_account).await?,
+        service_account: reader
+            .get_in(record, &core("serviceaccounts"), namespace, dependencies.service_account)
+            .await?,
         priority_classes,
-        runtime_class: reader.get_in(record, &runtimes, None, needs.runtime_class).await?,
+        runtime_class: reader.get_in(record, &runtimes, None, dependencies.runtime_class).await?,
     })
 }

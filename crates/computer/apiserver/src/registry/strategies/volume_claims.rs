@@ -31,7 +31,8 @@ impl Strategy for VolumeClaims {
         limits::check_claim(new, Some(old), &ranges).map_err(|reason| context.forbidden(new, &reason))?;
         if classes::grows(new, old) {
             let storage_classes = classes::Classified::Claims.classes();
-            let class = context.reader().get_in(context.record, &storage_classes, None, classes::of_claim(new)).await?;
+            let class =
+                context.reader().get_in(context.record, &storage_classes, None, classes::claim_class(new)).await?;
             classes::check_growth(old, class.as_ref()).map_err(|reason| context.forbidden(new, &reason))?;
         }
         Ok(())
