@@ -1,9 +1,9 @@
-//! The layer rule, as a table.
+//! Tests the rules for dependencies between crates.
 
 use super::{Rules, problems};
 use std::collections::BTreeMap;
 
-fn judge(edges: &[(&str, &[&str])]) -> Vec<String> {
+fn check(edges: &[(&str, &[&str])]) -> Vec<String> {
     let rules: Rules = toml::from_str(
         r#"
         [layers]
@@ -25,13 +25,13 @@ fn judge(edges: &[(&str, &[&str])]) -> Vec<String> {
 
 #[test]
 fn downward_edges_listed_edges_and_tools_are_allowed() {
-    assert!(judge(&[("left", &["low", "tool"]), ("low", &["lower"]), ("tool", &["left"])]).is_empty());
+    assert!(check(&[("left", &["low", "tool"]), ("low", &["lower"]), ("tool", &["left"])]).is_empty());
 }
 
 #[test]
-fn sideways_upward_and_unlisted_are_not() {
-    assert_eq!(judge(&[("left", &["right"])]), ["left (L2) depends on right (L2)"]);
-    assert_eq!(judge(&[("low", &["left"])]), ["low (L0) depends on left (L2)"]);
-    assert_eq!(judge(&[("lower", &["low"])]), ["lower (L0) depends on low (L0)"]);
-    assert_eq!(judge(&[("new", &[])]), ["new has no layer"]);
+fn sideways_edges_upward_edges_and_unlisted_crates_are_rejected() {
+    assert_eq!(check(&[("left", &["right"])]), ["left (L2) depends on right (L2)"]);
+    assert_eq!(check(&[("low", &["left"])]), ["low (L0) depends on left (L2)"]);
+    assert_eq!(check(&[("lower", &["low"])]), ["lower (L0) depends on low (L0)"]);
+    assert_eq!(check(&[("new", &[])]), ["new has no layer"]);
 }
