@@ -3,10 +3,10 @@
 use super::Options;
 use super::file::{Allocation, Directory, OpenFile, store_error};
 use super::journal::Journal;
-use super::schema::{State, corrupt};
+use super::schema::{META, State, corrupt};
 use super::write_txn::WriteTxn;
 use crate::Error;
-use redb::Durability;
+use redb::{Durability, ReadableDatabase, TableError};
 
 /// Opens the data file and replays the journal. On success the data file is fsynced and the journal is empty.
 pub(super) fn open(directory: &Directory, options: &Options, journal: &mut Journal) -> Result<OpenFile, Error> {
@@ -27,9 +27,14 @@ pub(super) fn open(directory: &Directory, options: &Options, journal: &mut Journ
     opened
 }
 
-/// Creates any missing tables and returns the store's metadata.
+/// Creates the tables of a new store and returns the store's metadata.
 pub(super) fn prepare(file: &OpenFile) -> Result<State, Error> {
     let prepare = || {
+        // Do not write to an existing store: on a full disk, a file without free pages could not be opened.
+        match file.db.begin_read()?.open_table(META) {
+            Err(TableError::TableDoesNotExist(_)) => {}
+            meta => return State::load(&meta?),
+        }
         let mut write_txn = WriteTxn::begin(file)?;
         write_txn.with_tables(|_| Ok(()))?;
         write_txn.commit(Durability::Immediate)
