@@ -2,12 +2,24 @@
 //!
 //! Components keep their secrets in a [`Vault`]. The default driver, [`Embedded`], uses the control plane's store.
 //! Every driver passes the [`conformance`] suite.
+//!
+//! [`EncryptedStore`] encrypts selected values of any store. [`Encryption`] opens the embedded store with a key file,
+//! encrypts its existing data and rotates its key.
 
 pub mod conformance;
 mod embedded;
+mod encrypted_store;
+mod encryption;
+mod key;
+mod key_file;
+mod keyring;
 mod model;
 
 pub use embedded::Embedded;
+pub use encrypted_store::EncryptedStore;
+pub use encryption::{Encryption, EncryptionError, KeyStatus};
+pub use key::{KEY_BYTES, Key};
+pub use key_file::generate_key_file;
 pub use model::{Error, Expected, MAX_PATH_BYTES, MAX_VALUE_BYTES, Secret, Versioned, validate_path, validate_value};
 
 use async_trait::async_trait;

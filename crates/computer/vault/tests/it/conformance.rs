@@ -1,11 +1,33 @@
-//! Runs the conformance suites.
+//! Runs the vault's and the store's conformance suites.
 
 use std::sync::Arc;
-use store::{Memory, memory};
-use vault::Vault;
+use std::time::Duration;
+use store::{Memory, Store, WatchOptions, memory};
+use vault::{Embedded, EncryptedStore, KEY_BYTES, Key, Vault};
+
+fn encrypted_store(prefixes: &[&str]) -> Arc<dyn Store> {
+    let watch = WatchOptions {
+        ring_transactions: 100,
+        buffer_transactions: 700,
+        progress_interval: Duration::from_millis(50),
+        ..WatchOptions::default()
+    };
+    let inner = Arc::new(Memory::new(memory::Options { watch, ..memory::Options::default() }));
+    Arc::new(EncryptedStore::new(inner, Key::new(&[1; KEY_BYTES]), prefixes.iter().map(ToString::to_string).collect()))
+}
 
 #[tokio::test]
 async fn embedded_vault() {
-    let new_store = || Arc::new(Memory::new(memory::Options::default()));
-    vault::conformance::run(async || Arc::new(vault::Embedded::new(new_store())) as Arc<dyn Vault>).await.unwrap();
+    let new_vault = async || Arc::new(Embedded::new(encrypted_store(&[Embedded::KEY_PREFIX]))) as Arc<dyn Vault>;
+    vault::conformance::run(new_vault).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn store_with_all_values_encrypted() {
+    store::conformance::run(|| async { encrypted_store(&[""]) }).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn store_with_some_values_encrypted() {
+    store::conformance::run(|| async { encrypted_store(&["a/1", "b", "k/0"]) }).await;
 }

@@ -3,3 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 mod conformance;
+mod crash;
+mod fixture;
+mod full_disk;
+mod keys;
+mod migration;

@@ -1,0 +1,115 @@
+//! Reads key files and replaces them atomically.
+
+use crate::EncryptionError as Error;
+use crate::keyring::Keyring;
+use std::fs::{self, File, Metadata, OpenOptions};
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
+use std::path::{Path, PathBuf};
+use zeroize::Zeroizing;
+
+/// Group write access and all access by other users. Group read access is allowed because secret managers use it.
+const FORBIDDEN_MODE_BITS: u32 = 0o027;
+
+/// Creates a key file with one random key and mode 0600, and returns the key's ID.
+///
+/// # Errors
+/// [`Error::KeyFileExists`] if `path` exists, or [`Error::Io`] if it cannot be written.
+pub fn generate_key_file(path: &Path) -> Result<String, Error> {
+    let writer = Writer::lock(path)?;
+    if path.symlink_metadata().is_ok() {
+        return Err(Error::KeyFileExists { path: path.to_owned() });
+    }
+    let keyring = Keyring::generate().map_err(invalid(path))?;
+    writer.write(&keyring)?;
+    Ok(keyring.primary().id())
+}
+
+/// Reads a key file. Returns `None` if it does not exist.
+pub(crate) fn read(path: &Path) -> Result<Option<Keyring>, Error> {
+    let metadata = match fs::metadata(path) {
+        Err(cause) if cause.kind() == ErrorKind::NotFound => return Ok(None),
+        result => result.map_err(io_error("read", path))?,
+    };
+    if !metadata.is_file() {
+        return Err(invalid(path)("it is not a regular file".to_owned()));
+    }
+    if metadata.mode() & FORBIDDEN_MODE_BITS != 0 {
+        return Err(Error::InsecureKeyFile { path: path.to_owned(), mode: metadata.mode() & 0o777 });
+    }
+    let mut bytes = Zeroizing::new(Vec::with_capacity(Keyring::READ_LIMIT));
+    File::open(path)
+        .and_then(|file| file.take(Keyring::READ_LIMIT as u64).read_to_end(&mut bytes))
+        .map_err(io_error("read", path))?;
+    Keyring::parse(&bytes).map(Some).map_err(invalid(path))
+}
+
+/// Fsyncs a key file that another program may just have written, before the store starts to depend on it.
+pub(crate) fn sync(path: &Path) -> Result<(), Error> {
+    let target = fs::canonicalize(path).map_err(io_error("read", path))?;
+    match target.ancestors().take(2).try_for_each(|path| File::open(path)?.sync_all()) {
+        // Read-only file systems may not support fsync, and the directory may not be readable.
+        Err(cause)
+            if matches!(
+                cause.kind(),
+                ErrorKind::InvalidInput | ErrorKind::ReadOnlyFilesystem | ErrorKind::PermissionDenied
+            ) =>
+        {
+            Ok(())
+        }
+        result => result.map_err(io_error("fsync", path)),
+    }
+}
+
+/// Exclusive write access to a key file. Take it before reading the file, so that concurrent edits cannot lose a key.
+pub(crate) struct Writer {
+    path: PathBuf,
+    /// Holds the lock. The file itself cannot, because each write replaces it.
+    directory: File,
+}
+
+impl Writer {
+    pub(crate) fn lock(path: &Path) -> Result<Self, Error> {
+        let lock = || {
+            // Replace the target of a symbolic link, not the link.
+            let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
+            let directory = File::open(path.parent().unwrap_or(&path))?;
+            directory.lock()?;
+            Ok(Self { path, directory })
+        };
+        lock().map_err(io_error("open the directory of", path))
+    }
+
+    /// Replaces the file durably, keeping its owner and mode.
+    pub(crate) fn write(self, keyring: &Keyring) -> Result<(), Error> {
+        let temporary = self.path.with_added_extension("socialweb-tmp");
+        // A crash may have left this file. If it cannot be removed, creating it reports the error.
+        let _ = fs::remove_file(&temporary);
+        let result = create(&temporary, keyring.text(), fs::metadata(&self.path).ok())
+            .and_then(|()| fs::rename(&temporary, &self.path))
+            .and_then(|()| self.directory.sync_all());
+        if result.is_err() {
+            // Best-effort cleanup; the original error is returned.
+            let _ = fs::remove_file(&temporary);
+        }
+        result.map_err(io_error("write", &self.path))
+    }
+}
+
+fn create(path: &Path, text: &str, original: Option<Metadata>) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    if let Some(original) = original {
+        fchown(&file, Some(original.uid()), Some(original.gid()))?;
+        file.set_permissions(original.permissions())?;
+    }
+    file.write_all(text.as_bytes())?;
+    file.sync_all()
+}
+
+pub(crate) fn invalid(path: &Path) -> impl FnOnce(String) -> Error {
+    move |reason| Error::InvalidKeyFile { path: path.to_owned(), reason }
+}
+
+fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
+    move |source| Error::Io { action, path: path.to_owned(), source }
+}
