@@ -13,7 +13,7 @@ use oci::registry::{Proxy, Response, Transport, Url, api_host, common_authoritie
 use runtime::BoxError;
 use rustls::RootCertStore;
 
-use crate::{Options, guard};
+use crate::Options;
 
 /// The transport of one pull.
 pub(crate) struct GuardedHttp<'a> {
@@ -54,7 +54,9 @@ impl<'a> GuardedHttp<'a> {
             Err(_) => Vec::new(),
         };
         let allowed = self.exempt.iter().any(|host| url.is_on(host))
-            || addresses.iter().all(|address| guard::is_public(address.ip()) && !guard::is_local(*address));
+            || addresses
+                .iter()
+                .all(|address| address_guard::is_public(address.ip()) && !address_guard::is_local(*address));
         if allowed { Ok(addresses) } else { Err(Error::Forbidden { host: url.host().to_owned() }) }
     }
 

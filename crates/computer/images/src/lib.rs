@@ -4,7 +4,6 @@
 //! the nodes that need it. [`Store`] holds the files, and [`ImageService`] answers the nodes.
 
 mod grants;
-mod guard;
 mod http;
 mod keyed;
 mod options;
