@@ -14,10 +14,10 @@ pub(super) fn run(options: &Options) -> Result<()> {
     let programs = artifacts::idunn(options.build_mode())?;
     let interruption = Interruption::catch()?;
     let start_time = Instant::now();
-    let host = Host::set(programs)?;
+    let host = Host::new(programs)?;
     interruption.clears(&host);
     story(&host)?;
-    host.strike()?;
+    host.teardown()?;
     println!("\nall processes have stopped and their files are deleted");
     println!("\nThe demo took {:.0} s. Next:", start_time.elapsed().as_secs_f32());
     for (location, description) in [

@@ -41,7 +41,7 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         Command::Version => commands::version(output),
         Command::Serve(options) => {
             // Best effort: `SCHED_BATCH` keeps woken controllers from preempting request handlers.
-            let _ = os_linux::turns::interrupt_nobody();
+            let _ = os_linux::sched::set_batch_policy();
             block_on(serve::run(&arguments.paths, *options))
         }
         Command::Cluster(command) => block_on(commands::cluster::run(&arguments.paths, output, command)),

@@ -201,7 +201,7 @@ fn secret(name: &'static str) -> Result<Vec<u8>, HandoverError> {
     let read = || {
         let mut file = match std::env::var_os(name) {
             Some(path) => std::fs::File::open(path)?,
-            None => match os_linux::passed::descriptor(&name.to_ascii_lowercase().replace('_', "-"))? {
+            None => match os_linux::listen_fds::descriptor(&name.to_ascii_lowercase().replace('_', "-"))? {
                 Some(passed) => passed.into(),
                 None => return Ok(None),
             },

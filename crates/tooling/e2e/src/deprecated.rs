@@ -70,3 +70,15 @@ impl Streaming {
         self.wait(timeout)
     }
 }
+
+impl crate::idunn::Host {
+    #[deprecated(note = "renamed to `new`")]
+    pub fn set(programs: crate::idunn::Programs) -> Result<Self> {
+        Self::new(programs)
+    }
+
+    #[deprecated(note = "renamed to `teardown`")]
+    pub fn strike(self) -> Result<()> {
+        self.teardown()
+    }
+}

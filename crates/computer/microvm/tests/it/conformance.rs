@@ -7,7 +7,7 @@ use compute_api::{MachineId, NodeRequest};
 use microvm::HostProvider;
 use std::path::PathBuf;
 use std::time::Duration;
-use test_support::{PATIENCE, eventually};
+use test_support::{WAIT_TIMEOUT, eventually};
 
 struct Host {
     state_dir: PathBuf,
@@ -55,7 +55,7 @@ impl Harness for Host {
     }
 
     fn patience(&self) -> Duration {
-        PATIENCE
+        WAIT_TIMEOUT
     }
 }
 

@@ -140,7 +140,7 @@ pub(super) async fn start(
 /// Periodically returns free heap pages, such as those of deleted clusters, to the kernel.
 async fn trim_heap_periodically(stop: Shutdown) -> Result<(), runtime::BoxError> {
     while stop.unless_triggered(tokio::time::sleep(HEAP_TRIM_INTERVAL)).await.is_some() {
-        runtime::spawn_blocking(os_linux::memory::give_back).await?;
+        runtime::spawn_blocking(os_linux::memory::trim).await?;
     }
     Ok(())
 }

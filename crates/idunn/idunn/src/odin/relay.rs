@@ -3,7 +3,7 @@
 //! Only the daemon can enter such a service's private `/tmp`. It copies frames; Odin picks the nonce and checks signatures.
 
 use crate::util::http::{ACCEPT_BACKOFF, Result};
-use idunn_runtime::{Digest, MOST_ANSWER_BYTES, MOST_REQUEST_BYTES, Name, read_frame, write_frame};
+use idunn_runtime::{Digest, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, Name, read_frame, write_frame};
 use rustix::fs::{Mode, OFlags};
 use std::fs::{self, Permissions};
 use std::io;
@@ -56,12 +56,12 @@ pub(crate) fn serve(
 }
 
 fn forward(mut client: UnixStream, reach: impl Fn(&Name, &Digest) -> Result<UnixStream>) -> Result<()> {
-    let header = String::from_utf8(receive(&mut client, MOST_REQUEST_BYTES)?)?;
+    let header = String::from_utf8(receive(&mut client, MAX_REQUEST_BYTES)?)?;
     let (target, instance) = header.split_once(' ').ok_or("malformed header")?;
     let mut worker = reach(&target.parse()?, &instance.parse()?)?;
-    write_frame(&mut worker, &receive(&mut client, MOST_REQUEST_BYTES)?)?;
+    write_frame(&mut worker, &receive(&mut client, MAX_REQUEST_BYTES)?)?;
     client.set_write_timeout(Some(TIMEOUT))?;
-    Ok(write_frame(&mut client, &receive(&mut worker, MOST_ANSWER_BYTES)?)?)
+    Ok(write_frame(&mut client, &receive(&mut worker, MAX_RESPONSE_BYTES)?)?)
 }
 
 fn receive(stream: &mut UnixStream, limit: usize) -> io::Result<Vec<u8>> {

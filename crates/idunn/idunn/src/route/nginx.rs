@@ -14,7 +14,7 @@ use crate::util::atomic_file::replace_file;
 use fragment::Fragment;
 pub use fragment::Kind;
 use idunn_runtime::Name;
-use os_linux::isolation::show_instead;
+use os_linux::isolation::bind_mount_in_child;
 use std::fs::{self, File};
 use std::io;
 use std::net::TcpListener;
@@ -144,7 +144,7 @@ impl Nginx {
         let mut command = Command::new(&options.program);
         command.args(["-t", "-q", "-c"]).arg(&options.configuration).stdin(Stdio::null()).stdout(Stdio::null());
         command.stderr(child_stderr);
-        show_instead(&mut command, &staged, &options.fragments).context(failed)?;
+        bind_mount_in_child(&mut command, &staged, &options.fragments).context(failed)?;
         let program = options.program.display();
         let mut child = match command.spawn() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {

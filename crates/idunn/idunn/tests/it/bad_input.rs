@@ -104,7 +104,7 @@ fn malformed_files_and_wrong_keys_leave_the_service_unchanged() {
     for arguments in [&["status"][..], &["up", "ledger"]] {
         let output = env.idunn(arguments);
         assert!(
-            output.status.code() == Some(1) && combined_output(&output).contains("cannot be understood"),
+            output.status.code() == Some(1) && combined_output(&output).contains("cannot be parsed"),
             "{}",
             combined_output(&output)
         );
@@ -153,7 +153,7 @@ fn invalid_brake_files_pause_deployments() {
     let stop = baseline.env.path("stops/ledger-deployment.cc");
     let damages: [Damage; 3] = [
         ("a symlinked authority file", "is not a file", |stop| symlink("/dev/null", stop).unwrap()),
-        ("a malformed authority file", "cannot be understood", |stop| fs::write(stop, "stop!").unwrap()),
+        ("a malformed authority file", "cannot be parsed", |stop| fs::write(stop, "stop!").unwrap()),
         ("an authority file of another user", "belongs to", |stop| {
             fs::write(stop, "").unwrap();
             chown(stop, Some(65_000), None).unwrap();

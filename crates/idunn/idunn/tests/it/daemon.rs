@@ -87,7 +87,7 @@ fn a_new_release_takes_over_without_a_lost_write_or_a_failed_read() {
     let failed = env.idunn(&["up", "ledger"]);
     let text = String::from_utf8(failed.stdout).unwrap();
     assert_eq!(failed.status.code(), Some(1), "{text}");
-    assert!(text.contains("the candidate ended") && text.contains("not changed"), "{text}");
+    assert!(text.contains("the candidate exited") && text.contains("not changed"), "{text}");
     assert!(env.run_ok(&["logs", "ledger"]).contains("this cannot work"));
     assert_eq!(env.wait_idle("ledger")["commit"], commit);
     assert_eq!(env.processes(), before);
@@ -207,7 +207,7 @@ fn a_candidate_without_a_valid_presence_times_out() {
     let fails = |cause: &str| {
         let output = env.idunn(&["up", "ledger"]);
         let text = String::from_utf8(output.stdout).unwrap();
-        let reason = format!("time ran out while it had to prove what it is: {cause}");
+        let reason = format!("timed out while waiting for proof of identity: {cause}");
         assert!(output.status.code() == Some(1) && text.contains(&reason), "{reason}: {text}\n{}", env.log());
         assert!(env.log().contains(&reason), "{}", env.log());
         env.wait_idle("ledger");
@@ -224,7 +224,7 @@ fn a_candidate_without_a_valid_presence_times_out() {
             let _ = client.write_all(b"HTTP/1.0 200 OK\r\n\r\nHello!");
         }
     });
-    fails("the answer is no ");
+    fails("the response is not a valid ");
 }
 
 #[test]
@@ -294,7 +294,7 @@ fn invalid_requests_get_helpful_errors() {
     for (arguments, expected) in [
         (&["up", "lantern"][..], "has no binding for lantern; known targets: ledger"),
         (&["up", "profile:some"], "known profiles: all"),
-        (&["cancel", "ledger-00000000"], "neither waiting nor under way"),
+        (&["cancel", "ledger-00000000"], "neither queued nor in progress"),
         (&["rollback", "ledger"], "no release to roll back"),
         (&["status", "ledger"], "run `idunn up ledger`"),
     ] {

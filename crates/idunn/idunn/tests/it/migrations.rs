@@ -65,7 +65,7 @@ fn state_is_migrated_while_writes_are_paused() {
     // After a failed migration, the old release accepts writes again.
     let new = env.make_state("ledger", "state-2");
     bind_new_state_root(&env, &old, &new);
-    refused(&env, "could not be brought forward: its program exited with code 3: this cannot work");
+    refused(&env, "could not be migrated: its program exited with code 3: this cannot work");
     env.wait_idle("ledger");
     eventually_blocking("a write", || match env.http("POST", "/entries", "the second") {
         Ok((201, _)) => Ok(()),
@@ -75,7 +75,7 @@ fn state_is_migrated_while_writes_are_paused() {
     // A migration is stopped before it fills the disk.
     if let Some(disk) = Disk::at(&new, 0o2770) {
         commit_next_generation(&env, "cat /dev/zero > \"$2/big\" || sleep 1000");
-        refused(&env, "could not be brought forward: the disk is nearly full");
+        refused(&env, "could not be migrated: the disk is nearly full");
         env.wait_idle("ledger");
         assert_eq!(fs::read_dir(&new).unwrap().count(), 0);
         drop(disk);

@@ -71,7 +71,7 @@ impl Host {
     ///
     /// # Errors
     /// Fails if nginx does not come up.
-    pub fn set(programs: Programs) -> Result<Self> {
+    pub fn new(programs: Programs) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("idunn-").tempdir()?;
         // Builds and services run as other users.
         fs::set_permissions(directory.path(), Permissions::from_mode(0o755))?;
@@ -84,7 +84,7 @@ impl Host {
     ///
     /// # Errors
     /// Fails if a process or the directory remains.
-    pub fn strike(self) -> Result<()> {
+    pub fn teardown(self) -> Result<()> {
         clean_up(self.path())?;
         let path = self.path().to_owned();
         drop(self);

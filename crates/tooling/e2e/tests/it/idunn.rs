@@ -5,7 +5,7 @@ use e2e::idunn::{Host, Programs, story};
 
 #[test]
 fn deployments_crashes_and_brakes_lose_no_write() -> Result<()> {
-    let host = Host::set(Programs::from_environment()?)?;
+    let host = Host::new(Programs::from_environment()?)?;
     story(&host)?;
-    host.strike()
+    host.teardown()
 }

@@ -5,7 +5,7 @@ use super::udp::relay;
 use super::{Kind, Limits};
 use crate::route::{Error, IoContext, Membership};
 use crate::system::helper;
-use os_linux::isolation::{Fork, fork, give_up_privileges};
+use os_linux::isolation::{Fork, drop_privileges, fork};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -124,7 +124,7 @@ fn start(directory: &Path) -> Result<(), Error> {
     match fork().context(|| "fork the proxy".to_owned())? {
         Fork::Parent(_) => Ok(()),
         Fork::Child => {
-            give_up_privileges(NOBODY, NOBODY).context(|| "drop privileges".to_owned())?;
+            drop_privileges(NOBODY, NOBODY).context(|| "drop privileges".to_owned())?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = runtime.context(|| "create the async runtime".to_owned())?;
             let proxy = Proxy { endpoint, control, lock, limits };

@@ -53,8 +53,8 @@ type Damage = (&'static str, fn(&Path));
 #[test]
 fn an_invalid_file_counts_as_engaged_until_cleared() {
     let damages: [Damage; 7] = [
-        ("cannot be understood", |path| fs::write(path, "").unwrap()),
-        ("cannot be understood", |path| fs::write(path, "stop!").unwrap()),
+        ("cannot be parsed", |path| fs::write(path, "").unwrap()),
+        ("cannot be parsed", |path| fs::write(path, "stop!").unwrap()),
         ("is not a file", |path| {
             fs::rename(path, path.with_extension("elsewhere")).unwrap();
             symlink(path.with_extension("elsewhere"), path).unwrap();

@@ -2,7 +2,7 @@
 
 use super::keeper::Request;
 use crate::workload::{Error, IoContext, Network, OPEN_FILES};
-use os_linux::isolation::{give_up_privileges, raise_loopback, set_read_only, unshare};
+use os_linux::isolation::{drop_privileges, raise_loopback, set_read_only, unshare};
 use rustix::fs::{CWD, FileType, Gid, Mode, Uid, chown, fstat};
 use rustix::mount::{
     MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount, mount_change, move_mount, open_tree,
@@ -70,7 +70,7 @@ pub(super) fn enter(request: &Request) -> Result<(), Error> {
     rustix::process::umask(Mode::WGRP | Mode::WOTH);
     set_up_mounts(request)?;
     rustix::process::umask(Mode::RWXO);
-    give_up_privileges(request.uid, request.gid)
+    drop_privileges(request.uid, request.gid)
         .context(|| format!("become user {} and group {}", request.uid, request.gid))
 }
 

@@ -53,7 +53,7 @@ async fn respond(proxy: Arc<Proxy>, request: Request<Incoming>) -> Result<Respon
 }
 
 async fn presence(proxy: &Proxy, body: Incoming) -> Response {
-    let question = Limited::new(body, idunn_runtime::MOST_REQUEST_BYTES).collect().await;
+    let question = Limited::new(body, idunn_runtime::MAX_REQUEST_BYTES).collect().await;
     match question.and_then(|question| Ok(proxy.service.answer(&question.to_bytes())?)) {
         Ok(answer) => reply(StatusCode::OK, idunn_runtime::CONTENT_TYPE, answer),
         Err(error) => reply(StatusCode::BAD_REQUEST, "text/plain", format!("{error}\n")),

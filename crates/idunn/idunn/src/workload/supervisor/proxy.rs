@@ -2,7 +2,7 @@
 
 use super::{Config, FAST_POLL, http, poll_until};
 use crate::config::recipe::Transport;
-use idunn_runtime::{MOST_REQUEST_BYTES, Service, read_frame, write_frame};
+use idunn_runtime::{MAX_REQUEST_BYTES, Service, read_frame, write_frame};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -135,11 +135,11 @@ impl Proxy {
     }
 
     async fn serve_tcp(&self, mut client: TcpStream) -> io::Result<()> {
-        let mut first = Vec::with_capacity(MOST_REQUEST_BYTES);
+        let mut first = Vec::with_capacity(MAX_REQUEST_BYTES);
         if let Ok(read) = timeout(SNIFF_TIMEOUT, client.read_buf(&mut first)).await {
             read?;
         }
-        if let Ok(Some(question)) = read_frame(&mut first.as_slice(), MOST_REQUEST_BYTES)
+        if let Ok(Some(question)) = read_frame(&mut first.as_slice(), MAX_REQUEST_BYTES)
             && let Ok(answer) = self.service.answer(&question)
         {
             let mut frame = Vec::new();
