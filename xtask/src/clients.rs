@@ -43,7 +43,7 @@ pub(crate) fn create_if_missing(path: &Path, create: impl FnOnce(&Path) -> Resul
     fs::rename(&partial, path).with_context(|| format!("cannot create {}", path.display()))
 }
 
-fn link(to: &Path, link: &Path) -> Result<()> {
+pub(crate) fn link(to: &Path, link: &Path) -> Result<()> {
     let _ = fs::remove_file(link);
     symlink(to, link).with_context(|| format!("cannot create {}", link.display()))
 }
@@ -85,7 +85,7 @@ fn fetch_javascript(nodejs: &Path, modules: &Path) -> Result<()> {
     Ok(fs::rename(inner, modules)?)
 }
 
-fn pip(package: &str, options: &[&str], directory: &Path) -> Result<()> {
+pub(crate) fn pip(package: &str, options: &[&str], directory: &Path) -> Result<()> {
     step(
         &format!("fetching {package}"),
         Command::new("python3")

@@ -95,6 +95,7 @@ pub(crate) fn suite_command(filter: Option<&str>) -> Result<Command> {
         .arg(format!("--test-threads={E2E_THREADS}"))
         .args(["--skip", "systemd::"])
         .args(filter)
+        .env("PATH", interop::search_path())
         .env(variable, artifacts)
         .env(e2e::Tools::variable(), clients)
         .env(idunn_variable, idunn)
