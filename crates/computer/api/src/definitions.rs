@@ -1,11 +1,11 @@
 //! Resource definitions for this API group: schemas generated from the Rust types, printer columns and validation.
 
 use crate::{Cluster, GROUP, NodeClaim, VERSION, rules};
-use apimachinery::builtin::schemas::{Components, Converter};
 use apimachinery::definition::{
     Audience, Cell, ConnectSubresource, GroupVersionKind, Names, PrinterColumn, ResourceDefinition, Rules, Scope,
     Subresources,
 };
+use apimachinery::schema::convert::{Components, Converter};
 use apimachinery::schema::{ListType, Schema};
 use std::sync::{Arc, OnceLock};
 

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The finalizer that this controller removes.
-const FINALIZER: &str = apimachinery::builtin::custom::CLEANUP_FINALIZER;
+const FINALIZER: &str = apimachinery::builtin::apiextensions::CLEANUP_FINALIZER;
 /// The condition of a CRD whose objects are being deleted.
 const TERMINATING: &str = "Terminating";
 /// Requeue delay while objects with finalizers remain.

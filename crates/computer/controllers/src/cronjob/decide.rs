@@ -4,7 +4,7 @@
 
 use crate::event::PlannedEvent;
 use crate::meta::{controller_reference, name, uid};
-use apimachinery::cron::{MANY, Passed, Schedule};
+use apimachinery::cron::{MAX_MISSED_RUNS, PastRuns, Schedule};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::Resource;
@@ -85,8 +85,8 @@ pub(super) fn plan(cron_job: &CronJob, spec: &CronJobSpec, owned: &[Arc<Job>], n
         }
     };
     plan.requeue_after = schedule.next(now, &zone).map(|next| delay_until(next, now));
-    let Some(Passed { last: due, count }) = due(cron_job, spec, &schedule, &zone, now) else { return plan };
-    if count > MANY {
+    let Some(PastRuns { last: due, count }) = due(cron_job, spec, &schedule, &zone, now) else { return plan };
+    if count > MAX_MISSED_RUNS {
         let message = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
         plan.events.push(PlannedEvent::warning("TooManyMissedTimes", message));
     }
@@ -113,7 +113,13 @@ fn delay_until(next: Timestamp, now: Timestamp) -> Duration {
 }
 
 /// The scheduled times that have passed since the last run and are within the starting deadline.
-fn due(cron_job: &CronJob, spec: &CronJobSpec, schedule: &Schedule, zone: &TimeZone, now: Timestamp) -> Option<Passed> {
+fn due(
+    cron_job: &CronJob,
+    spec: &CronJobSpec,
+    schedule: &Schedule,
+    zone: &TimeZone,
+    now: Timestamp,
+) -> Option<PastRuns> {
     let last = cron_job.status.as_ref().and_then(|status| status.last_schedule_time.as_ref());
     let mut earliest = last.or(cron_job.metadata.creation_timestamp.as_ref()).map(|time| time.0)?;
     if let Some(deadline) = spec.starting_deadline_seconds {
