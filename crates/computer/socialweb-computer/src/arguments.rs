@@ -2,6 +2,7 @@
 
 mod cluster;
 mod egress;
+pub(crate) mod encryption;
 pub(crate) mod images;
 #[cfg(test)]
 mod reference;
@@ -43,6 +44,9 @@ pub(crate) enum Command {
     /// Import, list and remove container images
     #[command(subcommand)]
     Image(images::ImageCommand),
+    /// Manage the keys that encrypt secrets in the store
+    #[command(subcommand)]
+    Key(encryption::KeyCommand),
     /// Show whether the server is running, and its numbers of clusters and VMs
     Status,
     /// Check that this host can run nodes, and suggest fixes
@@ -123,6 +127,8 @@ pub(crate) struct ServeOptions {
     pub(crate) webhook_networks: Vec<apiserver::Network>,
     #[command(flatten)]
     pub(crate) audit: AuditOptions,
+    #[command(flatten)]
+    pub(crate) encryption: encryption::EncryptionFlags,
     /// Log format: human or json
     #[arg(long, value_name = "FORMAT", default_value = "human")]
     pub(crate) log_format: String,

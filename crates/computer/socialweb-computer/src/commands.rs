@@ -3,6 +3,7 @@
 pub(crate) mod check_host;
 pub(crate) mod cluster;
 pub(crate) mod image;
+pub(crate) mod key;
 pub(crate) mod prepare_host;
 pub(crate) mod refresh_kernel;
 pub(crate) mod status;

@@ -46,6 +46,7 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         }
         Command::Cluster(command) => block_on(commands::cluster::run(&arguments.paths, output, command)),
         Command::Image(command) => commands::image::run(&arguments.paths, output, command),
+        Command::Key(command) => commands::key::run(&arguments.paths, output, command),
         Command::Status => block_on(commands::status::run(&arguments.paths, output)),
         Command::PrepareHost(options) => block_on(commands::prepare_host::run(&arguments.paths, output, options)),
         Command::RefreshKernel(flags) => commands::refresh_kernel::run(&arguments.paths, output, &flags),

@@ -3,6 +3,7 @@
 mod agent;
 mod cluster_files;
 mod credential;
+pub(crate) mod encryption;
 mod file_limit;
 pub(crate) mod images;
 mod listen;
@@ -16,14 +17,11 @@ use crate::paths::{Paths, is_disk_full, private_directory, write_private};
 use anyhow::{Context, Result};
 use microvm::{HostOptions, Size};
 use runtime::Shutdown;
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 /// How long tasks may take to stop.
 const STOP_GRACE: Duration = Duration::from_secs(10);
-/// How long to retry opening a locked store.
-const STORE_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves until SIGINT or SIGTERM. VMs keep running, and the next start adopts them.
 pub(crate) async fn run(paths: &Paths, options: ServeOptions) -> Result<ExitCode> {
@@ -35,7 +33,7 @@ pub(crate) async fn run(paths: &Paths, options: ServeOptions) -> Result<ExitCode
     let shutdown = Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;
 
-    let store = open_store(&state).await.with_context(|| format!("cannot open the store in {}", state.display()))?;
+    let store = encryption::open_store(&state, options.encryption.encryption_key_file.as_deref()).await?;
     let listener = listen::bind(&paths.address()?, options.listen).await?;
     let address = listener.local_addr().context("the listener has no address")?;
     let machines = host_options(paths, &options.machines)?;
@@ -55,19 +53,6 @@ pub(crate) async fn run(paths: &Paths, options: ServeOptions) -> Result<ExitCode
     tasks.join(STOP_GRACE).await.context("the control plane stopped")?;
     tracing::info!("stopped; nodes keep running, and the next start adopts them");
     Ok(ExitCode::SUCCESS)
-}
-
-/// Opens the store. Retries briefly, because a server that was just killed may still hold the lock.
-async fn open_store(state: &Path) -> Result<store::Embedded, store::Error> {
-    let started = Instant::now();
-    loop {
-        match store::Embedded::open(state.join("store"), store::embedded::Options::default()) {
-            Err(store::Error::Locked { .. }) if started.elapsed() < STORE_LOCK_TIMEOUT => {
-                tokio::time::sleep(STORE_LOCK_TIMEOUT / 20).await
-            }
-            result => return result,
-        }
-    }
 }
 
 /// The VM size of a node with default settings.

@@ -20,7 +20,7 @@ use runtime::{BackoffOptions, Shutdown, TaskPolicy, TaskSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-use store::Embedded;
+use store::Store;
 use tokio::net::TcpListener;
 
 /// The host's address on QEMU's user network.
@@ -40,7 +40,7 @@ pub(super) struct ControlPlane {
 
 /// Starts the API server, the controllers and the VM provider.
 pub(super) async fn start(
-    store: Embedded,
+    store: Arc<dyn Store>,
     listener: TcpListener,
     mut machines: HostOptions,
     options: &ServeOptions,
@@ -146,7 +146,7 @@ async fn trim_heap_periodically(stop: Shutdown) -> Result<(), runtime::BoxError>
 }
 
 async fn build_server(
-    store: Embedded,
+    store: Arc<dyn Store>,
     address: SocketAddr,
     options: &ServeOptions,
     router: Arc<Router>,
@@ -188,7 +188,7 @@ async fn build_server(
             service_network,
         })
     };
-    let builder = ServerBuilder::open(Arc::new(store), definitions(), base, server_options, registry_options)
+    let builder = ServerBuilder::open(store, definitions(), base, server_options, registry_options)
         .await
         .context("cannot open the API server")?;
     let administration = Arc::new(builder.administration());

@@ -1,0 +1,77 @@
+//! Opens the store with encryption at rest.
+
+use anyhow::{Context, Result, anyhow};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use store::Store;
+use vault::{Encryption, EncryptionError};
+
+/// The store keys whose values are encrypted. If a prefix is added, the next start encrypts its existing values.
+const ENCRYPTED_PREFIXES: &[&str] = &[
+    "r/core/secrets/",
+    // The record of a logical cluster contains its CA key.
+    "lc/",
+    "pki/",
+    vault::Embedded::KEY_PREFIX,
+    atproto_server::SECRET_KEY_PREFIX,
+];
+const DEFAULT_KEY_FILE: &str = "encryption.key";
+/// How long to retry while the store is locked.
+const STORE_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Opens or creates the store in `state`. Without `key_file`, the key is kept in `state` too.
+pub(crate) async fn open_store(state: &Path, key_file: Option<&Path>) -> Result<Arc<dyn Store>> {
+    let encryption = settings(state, key_file);
+    let store = runtime::spawn_blocking(move || retry_while_locked(|| encryption.open()))
+        .await?
+        .map_err(with_hint)
+        .with_context(|| format!("cannot open the store in {}", state.display()))?;
+    if let (Some(key_file), Ok(default)) = (key_file, state.join(DEFAULT_KEY_FILE).canonicalize())
+        && key_file.canonicalize().is_ok_and(|key_file| key_file != default)
+    {
+        tracing::warn!(file = %default.display(), "an unused key file remains in the state directory; move it out");
+    }
+    Ok(store)
+}
+
+/// Returns the encryption settings of the store in `state`.
+pub(crate) fn settings(state: &Path, key_file: Option<&Path>) -> Encryption {
+    let path = key_file.map_or_else(|| state.join(DEFAULT_KEY_FILE), Path::to_owned);
+    let mut encryption = Encryption::new(state.join("store"), path, ENCRYPTED_PREFIXES);
+    // An explicit path that does not exist may be a typo or an unmounted volume, where a new key could get lost.
+    encryption.generate_key = key_file.is_none();
+    encryption
+}
+
+/// Retries `operation` briefly, because a server that was just killed may still hold the store's lock.
+pub(crate) fn retry_while_locked<T>(operation: impl Fn() -> Result<T, EncryptionError>) -> Result<T, EncryptionError> {
+    let started = Instant::now();
+    loop {
+        match operation() {
+            Err(EncryptionError::Store(store::Error::Locked { .. })) if started.elapsed() < STORE_LOCK_TIMEOUT => {
+                std::thread::sleep(STORE_LOCK_TIMEOUT / 20);
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Appends the command or flag that fixes the error.
+pub(crate) fn with_hint(error: EncryptionError) -> anyhow::Error {
+    let hint = match &error {
+        EncryptionError::NoKeyFile { .. } => "Check the path, or create it with `socialweb-computer key generate FILE`",
+        EncryptionError::MissingKey { .. } | EncryptionError::WrongKey { .. } => {
+            "Pass the correct file with --encryption-key-file, or restore it from a backup. No file was changed"
+        }
+        EncryptionError::NotEncrypted(_) => {
+            "Check --state, or run `socialweb-computer serve`, which encrypts the store"
+        }
+        EncryptionError::UnknownKey(_) => "List the keys with `socialweb-computer key status`",
+        EncryptionError::RotationPending => "Restart the server to finish it",
+        EncryptionError::Store(store::Error::Locked { .. }) => "Stop the running server first",
+        EncryptionError::Store(store::Error::OutOfSpace) => "Free disk space and try again",
+        _ => return error.into(),
+    };
+    anyhow!("{error}. {hint}")
+}

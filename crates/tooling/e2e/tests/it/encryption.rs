@@ -1,0 +1,145 @@
+//! Encryption at rest: migration of a 0.1.0 state directory, key rotation, and unusable key files.
+
+use anyhow::{Context, Result, bail, ensure};
+use e2e::{Artifacts, TestEnv};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+use std::process::Command;
+
+const OLD_STATE: &[u8] = include_bytes!("fixtures/state-0.1.0/state.tar.xz");
+const OLD_OBJECTS: &str = include_str!("fixtures/state-0.1.0/objects.jsonl");
+
+/// Secret text that is readable in the store of the fixture.
+const OLD_SECRETS: [&str; 4] = [
+    // The value of a Secret, and the start of a ServiceAccount token, in base64.
+    "Zml4dHVyZS1vbmx5",
+    "ZXlKaGJHY2",
+    // Private keys: the PEM marker, and the start of PKCS #8 for P-256 in base64.
+    "PRIVATE KEY",
+    "MIGHAgEA",
+];
+const PASSWORD: &str = "new-password";
+const PASSWORD_BASE64: &str = "bmV3LXBhc3N3b3Jk";
+/// A fixed part of binary PKCS #8 for P-256.
+const BINARY_KEY_MARKER: &str = "\x30\x6b\x02\x01\x01\x04\x20";
+
+fn store_files(env: &TestEnv) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
+    let mut files = BTreeMap::new();
+    for entry in fs::read_dir(env.directory().join("state/store"))? {
+        let path = entry?.path();
+        files.insert(path.clone(), fs::read(path)?);
+    }
+    Ok(files)
+}
+
+/// Returns the secrets that appear in the store's files or in the server's log.
+fn readable_secrets(env: &TestEnv) -> Result<Vec<&'static str>> {
+    let mut files: Vec<_> = store_files(env)?.into_values().collect();
+    files.push(fs::read(env.directory().join("serve.log"))?);
+    let text = String::from_utf8_lossy(&files.concat()).into_owned();
+    let secrets = OLD_SECRETS.into_iter().chain(["fixture-only", PASSWORD, PASSWORD_BASE64, BINARY_KEY_MARKER]);
+    Ok(secrets.filter(|secret| text.contains(secret)).collect())
+}
+
+fn check_no_readable_secrets(env: &TestEnv) -> Result<()> {
+    let found = readable_secrets(env)?;
+    ensure!(found.is_empty(), "readable on disk: {found:?}");
+    Ok(())
+}
+
+/// `kubectl apply` also copies the raw password into an annotation.
+fn apply_secret(env: &TestEnv, cluster: &str) -> Result<()> {
+    let manifest = format!("apiVersion: v1\nkind: Secret\nmetadata: {{name: new}}\nstringData: {{value: {PASSWORD}}}");
+    env.kubectl(cluster)?.apply(&manifest)
+}
+
+fn check_old_secrets(env: &TestEnv) -> Result<()> {
+    for line in OLD_OBJECTS.lines() {
+        let entry: Value = serde_json::from_str(line)?;
+        let recorded = &entry["object"];
+        if recorded["kind"] == "Secret" && entry["cluster"] == "custom" {
+            let name = recorded["metadata"]["name"].as_str().context("a Secret has no name")?;
+            let actual = env.kubectl("custom")?.get(&format!("secret/{name}"))?;
+            ensure!(actual == *recorded, "recorded: {recorded}\nactual:   {actual}");
+        }
+    }
+    Ok(())
+}
+
+fn expect_error(env: &TestEnv, arguments: &[&str], expected: &str) -> Result<()> {
+    match env.run(arguments) {
+        Err(error) if error.to_string().contains(expected) => Ok(()),
+        other => bail!("expected the error {expected:?}, got {other:?}"),
+    }
+}
+
+#[test]
+fn an_old_store_is_encrypted_and_its_key_is_rotated() -> Result<()> {
+    let env = TestEnv::new(Artifacts::from_environment()?, &["--listen", "127.0.0.1:0", "--log", "debug"])?;
+    let key = |arguments: &[&str]| -> Result<Value> {
+        Ok(serde_json::from_str(&env.run(&[&["key", "-o", "json"], arguments].concat())?)?)
+    };
+    env.crash();
+    fs::remove_dir_all(env.directory().join("state"))?;
+    fs::write(env.directory().join("state.tar.xz"), OLD_STATE)?;
+    ensure!(Command::new("tar").args(["-xof", "state.tar.xz"]).current_dir(env.directory()).status()?.success());
+    ensure!(readable_secrets(&env)?.starts_with(&OLD_SECRETS));
+    ensure!(key(&["status"])?["encrypted"] == false);
+
+    env.start()?;
+    // This test does not need the node that `shop` would start.
+    env.run(&["cluster", "delete", "shop"])?;
+    env.wait_for_no_machines()?;
+    check_old_secrets(&env)?;
+    let base_object = env.kubectl("empty")?.get("clusterrole/cluster-admin")?;
+    let old_id = key(&["status"])?["keys"][0]["id"].as_str().context("no key was generated")?.to_owned();
+    expect_error(&env, &["key", "rotate"], "Stop the running server")?;
+    expect_error(&env, &["key", "retire", &old_id], "rotate the key first")?;
+    apply_secret(&env, "empty")?;
+    env.crash();
+    check_no_readable_secrets(&env)?;
+
+    let rotated = key(&["rotate"])?;
+    ensure!(rotated["keys"][0]["state"] == "unused" && rotated["keys"][1]["state"] == "active", "{rotated}");
+    ensure!(key(&["retire", &old_id])?["keys"][0] == rotated["keys"][1]);
+    env.start()?;
+    check_old_secrets(&env)?;
+    let kubectl = env.kubectl("empty")?;
+    ensure!(kubectl.get("secret/new")?["data"]["value"] == PASSWORD_BASE64);
+    ensure!(kubectl.get("clusterrole/cluster-admin")? == base_object);
+    check_no_readable_secrets(&env)?;
+    env.teardown()
+}
+
+#[test]
+fn the_server_starts_only_with_its_external_key_file() -> Result<()> {
+    let (artifacts, keys) = (Artifacts::from_environment()?, tempfile::tempdir()?);
+    let [right, wrong] = ["right", "wrong"].map(|name| keys.path().join(name).display().to_string());
+    for file in [&right, &wrong] {
+        ensure!(Command::new(&artifacts.program).args(["key", "generate", file]).output()?.status.success());
+    }
+    let env = TestEnv::new(artifacts, &["--no-prepare", "--encryption-key-file", &right])?;
+    let kubectl = env.cluster("demo", &[])?;
+    apply_secret(&env, "demo")?;
+    env.crash();
+    check_no_readable_secrets(&env)?;
+
+    let before = store_files(&env)?;
+    expect_error(&env, &["key", "generate", &right], "already exists")?;
+    expect_error(&env, &["serve", "--no-prepare"], "encryption.key does not exist")?;
+    let serve = ["serve", "--no-prepare", "--encryption-key-file", &wrong];
+    expect_error(&env, &serve, "contains only")?;
+    fs::write(&wrong, "not a key")?;
+    expect_error(&env, &serve, "line 1 is not base64")?;
+    fs::set_permissions(&wrong, Permissions::from_mode(0o644))?;
+    expect_error(&env, &serve, "chmod 600")?;
+    ensure!(store_files(&env)? == before, "a rejected start changed the store");
+    ensure!(!env.directory().join("state/encryption.key").exists());
+
+    env.start()?;
+    ensure!(kubectl.get("secret/new")?["data"]["value"] == PASSWORD_BASE64);
+    env.teardown()
+}
