@@ -26,6 +26,7 @@ const PACKAGES: &[Package] = &[
     Package { name: "openssh-client", files: &["/usr/bin/ssh-keygen"] },
     Package { name: "git-lfs", files: &["/usr/bin/git-lfs", "/usr/local/bin/git-lfs"] },
     Package { name: "nodejs", files: &["/usr/bin/node", "/usr/local/bin/node"] },
+    Package { name: "chromium", files: &["/usr/bin/chromium"] },
     Package { name: "python3-asyncssh", files: &["/usr/lib/python3/dist-packages/asyncssh/__init__.py"] },
     Package { name: "busybox-static", files: &["/bin/busybox", "/usr/bin/busybox"] },
     Package { name: "docker-registry", files: &["/usr/bin/docker-registry"] },

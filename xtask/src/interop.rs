@@ -70,8 +70,8 @@ pub(crate) fn install() -> Result<()> {
     Ok(fs::write(stamp, inputs)?)
 }
 
-/// Runs the type checker and the linter.
+/// Type-checks and lints the scripts and the web console, and checks that the console's bundle is current.
 pub(crate) fn check() -> Result<()> {
     install()?;
-    step("tsc and eslint", &mut npm(&["run", "--silent", "check"]), "Fix the errors in tests/interop.")
+    step("tsc and eslint", &mut npm(&["run", "--silent", "check"]), "Fix the errors above.")
 }

@@ -1,0 +1,23 @@
+// The signed-in account and its clusters, shared by all pages.
+
+import { Poller } from "../core/poller";
+import { type Cluster, type Session, gateway } from "./gateway";
+
+export interface AccountState extends Session {
+  clusters: Cluster[];
+}
+
+export type Account = Poller<AccountState>;
+
+export function pollAccount(lifetime: AbortSignal): Account {
+  return new Poller(lifetime, async (signal) => {
+    const session = await gateway.getSession(signal);
+    return { ...session, ...(await gateway.listClusterDetails(signal)) };
+  });
+}
+
+/** Ignores the Initializing phase, because a new cluster serves requests immediately. */
+export function clusterState(cluster: Cluster): "Ready" | "Stopped" | "Deleting" {
+  if (cluster.metadata.deletionTimestamp) return "Deleting";
+  return cluster.spec?.running === false ? "Stopped" : "Ready";
+}

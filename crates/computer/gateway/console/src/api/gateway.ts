@@ -1,0 +1,89 @@
+// The gateway's XRPC methods. The types follow the schemas in the repository's `lexicons` directory.
+
+import type { Condition, KubeObject } from "../kubernetes/types";
+import { getJson, postJson, withQuery } from "./http";
+
+const CLUSTER = "/xrpc/com.publicdomainrelay.temp.cluster";
+const GATEWAY = "/xrpc/computer.socialweb.gateway";
+
+export type Resources = Record<"clusters" | "nodes" | "volumeBytes" | "apiBytes", number>;
+
+export interface Session {
+  did: string;
+  handle?: string;
+  limits: Resources;
+  usage: Resources;
+}
+
+/** Numeric settings by section and name. In an update, null restores the default. */
+export type Settings = Partial<Record<"nodes" | "storage", Record<string, number | null>>>;
+
+export interface Cluster extends KubeObject {
+  spec?: Settings & { running?: boolean };
+  status?: { phase?: string; url?: string; nodes?: number; conditions?: Condition[] };
+}
+
+export interface NodeHistory {
+  /** Oldest first. Each count holds until the next sample. */
+  samples: { time: string; nodes: number }[];
+  nodeSeconds: number;
+  /** The server's current time. */
+  time: string;
+}
+
+export interface Kubeconfig {
+  serial: string;
+  notAfter: string;
+  createdAt?: string;
+  noExpiry?: boolean;
+  revoked?: boolean;
+}
+
+export interface ObjectReference {
+  apiVersion: string;
+  kind: string;
+  namespace?: string;
+  name: string;
+}
+
+export interface ApplyResult extends Partial<ObjectReference> {
+  outcome: string;
+  error?: string;
+}
+
+export interface DeviceLogin {
+  userCode: string;
+  address: string;
+  createdAt: string;
+}
+
+export const gateway = {
+  login: (handle: string, returnTo: string) => postJson<{ url: string }>("/oauth/login", { handle, returnTo }),
+  getSession: (signal: AbortSignal) => getJson<Session>(`${GATEWAY}.getSession`, signal),
+  deleteSession: () => postJson(`${GATEWAY}.deleteSession`, {}),
+  revokeIdentity: () => postJson(`${CLUSTER}.revokeIdentity`, {}),
+  getDeviceLogin: (userCode: string) => getJson<DeviceLogin>(withQuery(`${GATEWAY}.getDeviceLogin`, { userCode })),
+  approveDeviceLogin: (input: { userCode: string; approve: boolean }) =>
+    postJson(`${GATEWAY}.approveDeviceLogin`, input),
+
+  listClusterDetails: (signal: AbortSignal) =>
+    getJson<{ clusters: Cluster[] }>(`${GATEWAY}.listClusterDetails`, signal),
+  createCluster: (name: string) => postJson(`${CLUSTER}.createCluster`, { name }),
+  controlPlaneUp: (name: string) => postJson(`${CLUSTER}.controlPlaneUp`, { name }),
+  controlPlaneDown: (name: string) => postJson(`${CLUSTER}.controlPlaneDown`, { name }),
+  deleteCluster: (name: string) => postJson(`${CLUSTER}.deleteCluster`, { name }),
+  updateCluster: (name: string, spec: Settings) => postJson(`${GATEWAY}.updateCluster`, { name, spec }),
+  getNodeHistory: (name: string, signal: AbortSignal) =>
+    getJson<NodeHistory>(withQuery(`${GATEWAY}.getNodeHistory`, { name }), signal),
+
+  getKubeconfig: (name: string, ttlSeconds: number) =>
+    postJson<{ kubeconfig: string }>(`${CLUSTER}.getKubeconfig`, { name, ttlSeconds }),
+  listKubeconfigs: (name: string, signal: AbortSignal) =>
+    getJson<{ kubeconfigs: Kubeconfig[] }>(withQuery(`${CLUSTER}.listKubeconfigs`, { name }), signal),
+  revokeKubeconfig: (name: string, serial: string) => postJson(`${CLUSTER}.revokeKubeconfig`, { name, serial }),
+
+  applyManifests: (input: { cluster: string; manifests: string; dryRun: boolean; force: boolean }) =>
+    postJson<{ results: ApplyResult[] }>(`${GATEWAY}.applyManifests`, input),
+  deleteObject: (cluster: string, object: ObjectReference) =>
+    postJson(`${GATEWAY}.deleteObject`, { cluster, ...object }),
+};

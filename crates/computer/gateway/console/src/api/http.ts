@@ -1,0 +1,49 @@
+// Sends requests to the gateway and tracks whether it is reachable.
+
+const REQUEST_TIMEOUT_MS = 90_000;
+
+export class NetworkError extends Error {
+  constructor() {
+    super("The server cannot be reached. Check your connection and try again.");
+  }
+}
+
+export const connection: { offline: boolean; onSessionEnded?: () => void } = { offline: false };
+
+export type Query = Record<string, string | number | boolean | undefined>;
+
+export function withQuery(path: string, query: Query): string {
+  const parameters = new URLSearchParams();
+  for (const [name, value] of Object.entries(query)) {
+    if (value !== undefined) parameters.set(name, String(value));
+  }
+  return parameters.size > 0 ? `${path}?${parameters.toString()}` : path;
+}
+
+/** Sends a request. For an error response, throws the message of its XRPC error or Kubernetes Status. */
+export async function send(url: string, init: RequestInit): Promise<Response> {
+  const timeout = AbortSignal.timeout(REQUEST_TIMEOUT_MS);
+  const signal = init.signal ? AbortSignal.any([init.signal, timeout]) : timeout;
+  const response = await fetch(url, { ...init, signal, cache: "no-store" }).catch(() => {
+    init.signal?.throwIfAborted();
+    connection.offline = true;
+    throw new NetworkError();
+  });
+  connection.offline = false;
+  if (response.ok) return response;
+  // An error page from a reverse proxy is not JSON.
+  const body = (await response.json().catch(() => ({}))) as { error?: string; message?: string };
+  if (response.status === 401 || body.error === "IdentityRevoked") connection.onSessionEnded?.();
+  throw new Error(body.message ?? `The server responded with status ${response.status}.`);
+}
+
+export async function getJson<T>(url: string, signal?: AbortSignal): Promise<T> {
+  const response = await send(url, { signal });
+  return (await response.json()) as T;
+}
+
+export async function postJson<T>(url: string, input: object): Promise<T> {
+  const headers = { "content-type": "application/json" };
+  const response = await send(url, { method: "POST", headers, body: JSON.stringify(input) });
+  return (await response.json()) as T;
+}

@@ -1,0 +1,44 @@
+// Formats numbers, sizes and times for display.
+
+const numbers = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
+const dates = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
+
+export function formatNumber(value: number): string {
+  return numbers.format(value);
+}
+
+export function formatDate(time: string | number): string {
+  const date = new Date(time);
+  return Number.isNaN(date.getTime()) ? "–" : dates.format(date);
+}
+
+export function plural(count: number, noun: string): string {
+  return `${formatNumber(count)} ${noun}${count === 1 ? "" : "s"}`;
+}
+
+export function formatBytes(bytes: number): string {
+  for (const unit of ["B", "KiB", "MiB", "GiB"]) {
+    if (bytes < 1024) return `${formatNumber(bytes)} ${unit}`;
+    bytes /= 1024;
+  }
+  return `${formatNumber(bytes)} TiB`;
+}
+
+/** Formats a Kubernetes quantity of bytes, such as `524288Ki`. Other notations are returned unchanged. */
+export function formatQuantity(quantity = "–"): string {
+  const match = /^(\d+)(?:([KMGT])i)?$/.exec(quantity);
+  return match ? formatBytes(Number(match[1]) * 1024 ** " KMGT".indexOf(match[2] ?? " ")) : quantity;
+}
+
+export function formatAge(time: string): string {
+  const seconds = Math.max(0, (Date.now() - Date.parse(time)) / 1000);
+  if (seconds < 60) return `${Math.floor(seconds)}s`;
+  if (seconds < 3600) return `${Math.floor(seconds / 60)}m`;
+  return seconds < 86_400 ? `${Math.floor(seconds / 3600)}h` : `${Math.floor(seconds / 86_400)}d`;
+}
+
+/** Capitalizes and punctuates a server message. A leading identifier such as `spec.nodes` is left unchanged. */
+export function sentence(message: string): string {
+  const text = message.replace(/^[a-z](?=[a-z]* )/, (letter) => letter.toUpperCase());
+  return /(^|[.!?])$/.test(text) ? text : `${text}.`;
+}

@@ -1,0 +1,50 @@
+// The entry point. Shows the console while there is a session, and the sign-in page otherwise.
+
+import { pollAccount } from "./api/account";
+import { connection } from "./api/http";
+import { h, mount, redraw } from "./core/dom";
+import { drafts } from "./core/storage";
+import { createShell } from "./pages/shell";
+import { createSignInPage, takeCallbackError } from "./pages/sign-in";
+import { DialogRegion, closeDialog } from "./ui/dialog";
+import { restoreTheme } from "./ui/theme";
+import { ToastRegion } from "./ui/toast";
+
+/** How often relative times such as "5s ago" are updated. */
+const CLOCK_INTERVAL_MS = 1000;
+
+const session = new AbortController();
+const account = pollAccount(session.signal);
+const callbackError = takeCallbackError();
+
+let page = createShell(session.signal, account, {
+  signedOut: () => {
+    drafts.clear();
+    history.replaceState(null, "", "/");
+    showSignIn({ notice: "You have signed out." });
+  },
+  switchAccount: () => showSignIn({}),
+});
+
+function showSignIn(options: Parameters<typeof createSignInPage>[0]): void {
+  session.abort();
+  closeDialog();
+  page = createSignInPage(options);
+}
+
+connection.onSessionEnded = () => {
+  if (session.signal.aborted) return;
+  showSignIn({
+    notice: account.value && "Your session has ended. Sign in again to continue.",
+    handle: account.value?.handle,
+  });
+};
+
+if (callbackError) showSignIn({ error: callbackError });
+window.addEventListener("hashchange", () => {
+  closeDialog();
+  redraw();
+});
+setInterval(redraw, CLOCK_INTERVAL_MS);
+restoreTheme();
+mount(document.body, () => [page(), <DialogRegion />, <ToastRegion />]);

@@ -1,0 +1,59 @@
+// The account menu, with the theme and the two ways to sign out.
+
+import { type Session, gateway } from "../api/gateway";
+import { Fragment, h } from "../core/dom";
+import { Button } from "../ui/controls";
+import { openDialog } from "../ui/dialog";
+import { Icon } from "../ui/icon";
+import { ThemePicker } from "../ui/theme";
+
+export function AccountMenu({ session, onSignedOut }: { session: Session; onSignedOut: () => void }) {
+  const name = session.handle ?? session.did;
+  const confirm: typeof openDialog = (options) => {
+    // Hiding the menu moves focus to its button, where the dialog then returns it.
+    document.getElementById("account-menu")?.hidePopover();
+    openDialog(options);
+  };
+  const signOut = () =>
+    confirm({
+      title: "Sign out?",
+      description: "The kubeconfigs that you downloaded in this session are revoked. Your clusters keep running.",
+      submitLabel: "Sign out",
+      submit: () => gateway.deleteSession().then(onSignedOut),
+    });
+  const signOutEverywhere = () =>
+    confirm({
+      title: "Sign out everywhere?",
+      description:
+        "All browser and command-line sessions end, and all kubeconfigs are revoked. Your nodes are released, so " +
+        "workloads stop until you sign in again. Objects and volumes are kept.",
+      submitLabel: "Sign out everywhere",
+      destructive: true,
+      submit: () => gateway.revokeIdentity().then(onSignedOut),
+    });
+
+  return (
+    <>
+      <Button variant="quiet" popovertarget="account-menu" aria-label={`Account: ${name}`}>
+        <span class="avatar">{name[0]}</span>
+        <span class="handle">{name}</span>
+        <Icon name="chevron" />
+      </Button>
+      <div id="account-menu" class="account-menu" popover>
+        <div class="stack tight">
+          <div>
+            <h2>{session.handle}</h2>
+            <code class="muted">{session.did}</code>
+          </div>
+          <ThemePicker />
+        </div>
+        <Button variant="quiet" onclick={signOut}>
+          Sign out
+        </Button>
+        <Button variant="quiet" onclick={signOutEverywhere}>
+          Sign out everywhere
+        </Button>
+      </div>
+    </>
+  );
+}

@@ -1,0 +1,91 @@
+// The controls and dialogs that create, start, stop and delete a cluster.
+
+import { type Account, clusterState } from "../api/account";
+import { type Cluster, gateway } from "../api/gateway";
+import { h } from "../core/dom";
+import { clusterLink } from "../core/router";
+import { Button, Field, bind } from "../ui/controls";
+import { openDialog } from "../ui/dialog";
+import { Badge } from "../ui/display";
+import { toast, toastError } from "../ui/toast";
+
+const DNS_LABEL = /^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/;
+const TONES = { Ready: "good", Stopped: "neutral", Deleting: "warning" } as const;
+
+export function ClusterBadge({ cluster }: { cluster: Cluster }) {
+  const state = clusterState(cluster);
+  return <Badge label={state} tone={TONES[state]} />;
+}
+
+export function openCreateDialog(account: Account): void {
+  const form = { name: "" };
+  openDialog({
+    title: "New cluster",
+    description: "The cluster starts with no nodes. You can change its node sizes and limits later.",
+    fields: () => (
+      <Field
+        id="name"
+        label="Name"
+        hint="Up to 63 lowercase letters, digits and hyphens."
+        required
+        {...bind(form, "name")}
+      />
+    ),
+    submitLabel: "Create cluster",
+    submit: async () => {
+      const name = form.name.trim();
+      if (!DNS_LABEL.test(name)) {
+        throw new Error("Use up to 63 lowercase letters, digits and hyphens, with no hyphen at either end.");
+      }
+      // createCluster is idempotent, and would start an existing cluster.
+      if (account.value?.clusters.some(({ metadata }) => metadata.name === name)) {
+        throw new Error(`You already have a cluster named ${name}. Choose another name.`);
+      }
+      await gateway.createCluster(name);
+      await account.refresh();
+      location.hash = clusterLink(name);
+    },
+  });
+}
+
+export function openDeleteDialog(account: Account, name: string): void {
+  const form = { name: "" };
+  openDialog({
+    title: `Delete ${name}?`,
+    description: "Its objects, volumes and logs are deleted, and its kubeconfigs stop working. This cannot be undone.",
+    fields: () => <Field id="name" label={`Type “${name}” to confirm`} {...bind(form, "name")} />,
+    submitLabel: "Delete cluster",
+    destructive: true,
+    canSubmit: () => form.name.trim() === name,
+    submit: async () => {
+      await gateway.deleteCluster(name);
+      location.hash = "#/";
+      toast(`Deleting ${name}.`);
+      await account.refresh();
+    },
+  });
+}
+
+export function StartStopButton(props: { account: Account; cluster: Cluster; variant?: "primary" | "quiet" }) {
+  const { account, cluster, variant } = props;
+  const { name } = cluster.metadata;
+  const start = () => gateway.controlPlaneUp(name).then(() => account.refresh(), toastError);
+  const stop = () =>
+    openDialog({
+      title: `Stop ${name}?`,
+      description:
+        "Its nodes are released, so running Pods stop. Its API is unavailable until you start it again. " +
+        "Objects and volumes are kept.",
+      submitLabel: "Stop cluster",
+      submit: () => gateway.controlPlaneDown(name).then(() => account.refresh()),
+    });
+  return clusterState(cluster) === "Stopped" ? (
+    <Button variant={variant} icon="play" aria-label={`Start ${name}`} onclick={() => void start()}>
+      Start
+    </Button>
+  ) : (
+    <Button variant={variant} icon="pause" aria-label={`Stop ${name}`} onclick={stop}>
+      Stop
+    </Button>
+  );
+}

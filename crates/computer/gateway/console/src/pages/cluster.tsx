@@ -1,0 +1,97 @@
+// The page of one cluster: its header, the tab bar and the selected tab.
+
+import { type Account, clusterState } from "../api/account";
+import type { Cluster } from "../api/gateway";
+import { type View, h } from "../core/dom";
+import { sentence } from "../core/format";
+import { Outlet } from "../core/outlet";
+import { clusterLink, currentRoute, setTitle } from "../core/router";
+import { findCondition } from "../kubernetes/status";
+import { accessTab, openDownloadDialog } from "../tabs/access";
+import { applyTab } from "../tabs/apply";
+import { eventsTab } from "../tabs/events";
+import { logsTab } from "../tabs/logs";
+import { overviewTab } from "../tabs/overview";
+import { settingsTab } from "../tabs/settings";
+import type { Tab } from "../tabs/tab";
+import { workloadsTab } from "../tabs/workloads";
+import { Button } from "../ui/controls";
+import { Empty } from "../ui/display";
+import { ClusterBadge, StartStopButton } from "./cluster-actions";
+
+const TABS: Tab[] = [overviewTab, workloadsTab, logsTab, eventsTab, applyTab, accessTab, settingsTab];
+
+export function createClusterPage(pageLifetime: AbortSignal, account: Account, initial: Cluster): View {
+  const { name, uid } = initial.metadata;
+  const cluster = () => account.value?.clusters.find(({ metadata }) => metadata.uid === uid) ?? initial;
+  const outlet = new Outlet(pageLifetime);
+  let centeredTab: Tab | undefined;
+
+  function content(tab: Tab) {
+    const state = clusterState(cluster());
+    if (state === "Ready" || (state === "Stopped" && tab.availableWhenStopped)) {
+      return outlet.render(`${tab.id}/${state}`, (lifetime) => tab.create({ lifetime, account, name, cluster }));
+    }
+    outlet.clear();
+    return (
+      <div class="card">
+        {state === "Stopped" ? (
+          <Empty icon="pause" title="This cluster is stopped">
+            Its objects and volumes are kept. Start the cluster to use this tab.
+          </Empty>
+        ) : (
+          <Empty icon="trash" title="This cluster is being deleted">
+            {sentence(findCondition(cluster(), "Ready")?.message ?? "")}
+          </Empty>
+        )}
+      </div>
+    );
+  }
+
+  /** Scrolls a newly selected tab into view, because the bar overflows on narrow screens. */
+  function centerTab(bar: HTMLElement, tab: Tab) {
+    const link = bar.querySelector<HTMLElement>('[aria-current="page"]');
+    if (link && tab !== centeredTab) bar.scrollLeft = link.offsetLeft - (bar.clientWidth - link.clientWidth) / 2;
+    centeredTab = tab;
+  }
+
+  return () => {
+    const tab = TABS.find(({ id }) => id === currentRoute().segments[2]) ?? overviewTab;
+    const state = clusterState(cluster());
+    setTitle(tab.title, name);
+    return (
+      <div key={uid} class="stack">
+        <header class="row spread">
+          <div class="row">
+            <h1>{name}</h1>
+            <ClusterBadge cluster={cluster()} />
+          </div>
+          <div class="row">
+            {state !== "Deleting" && (
+              <StartStopButton
+                account={account}
+                cluster={cluster()}
+                variant={state === "Stopped" ? "primary" : undefined}
+              />
+            )}
+            {state === "Ready" && (
+              <Button variant="primary" icon="download" onclick={() => openDownloadDialog(name)}>
+                Download kubeconfig
+              </Button>
+            )}
+          </div>
+        </header>
+        <nav class="tabs" aria-label="Cluster" afterRender={(bar) => centerTab(bar, tab)}>
+          {TABS.map(({ id, title }) => (
+            <a href={clusterLink(name, id)} aria-current={id === tab.id && "page"}>
+              {title}
+            </a>
+          ))}
+        </nav>
+        <div key={tab.id} class="stack">
+          {content(tab)}
+        </div>
+      </div>
+    );
+  };
+}

@@ -1,0 +1,92 @@
+// The sign-in page, which starts the OAuth flow at the user's PDS.
+
+import { gateway } from "../api/gateway";
+import { Action } from "../core/action";
+import { type View, h } from "../core/dom";
+import { setTitle } from "../core/router";
+import { Button, Field, Form, bind, focusOnCreate } from "../ui/controls";
+import { Brand, ErrorNotice, Notice } from "../ui/display";
+
+const CALLBACK_ERRORS = new Map([
+  ["SignInDeclined", "The sign-in was cancelled."],
+  ["SignInExpired", "The sign-in expired or was started in another browser. Try again."],
+  ["Forbidden", "This account is not allowed on this server. Ask the operator for access."],
+  ["IdentityRevoked", "This account's access has been revoked. Contact the operator."],
+]);
+
+/** Removes the error code of a failed OAuth callback from the URL. Text from the URL is never displayed. */
+export function takeCallbackError(): Error | undefined {
+  const code = new URLSearchParams(location.search).get("error");
+  if (code === null) return undefined;
+  history.replaceState(null, "", "/");
+  return new Error(CALLBACK_ERRORS.get(code) ?? "The sign-in failed. Try again.");
+}
+
+export function createSignInPage(options: { notice?: string; error?: Error; handle?: string }): View {
+  const form = { handle: options.handle ?? new URLSearchParams(location.search).get("handle") ?? "" };
+  const action = new Action();
+  action.error = options.error;
+  const purpose = location.pathname === "/device" ? "confirm a command-line login" : "manage your clusters";
+  setTitle("Sign in");
+
+  async function signIn() {
+    const { url } = await gateway.login(form.handle, location.pathname + location.search + location.hash);
+    location.assign(url);
+  }
+
+  return () => (
+    <main class="sign-in" tabindex="-1">
+      <section>
+        <Brand />
+        <Form onSubmit={() => action.run(signIn)}>
+          <header>
+            <h1>Sign in</h1>
+            <p class="muted">Use your atproto account to {purpose}.</p>
+          </header>
+          {options.notice && <Notice tone="neutral">{options.notice}</Notice>}
+          <Field
+            id="handle"
+            label="Handle"
+            placeholder="name.bsky.social"
+            autocomplete="username"
+            inputmode="url"
+            required
+            afterRender={focusOnCreate}
+            {...bind(form, "handle")}
+          />
+          <ErrorNotice error={action.error} />
+          <Button type="submit" variant="primary" busy={action.busy}>
+            Continue
+          </Button>
+          <p class="hint">
+            Next, you approve the sign-in on your account's server. This site never sees your password.
+          </p>
+        </Form>
+      </section>
+      <Introduction />
+    </main>
+  );
+}
+
+function Introduction() {
+  const steps = "M0 150H80V105H130V60H190V15H280V60H330V105H390V150H480";
+  return (
+    <aside>
+      <h2>Kubernetes that scales to zero.</h2>
+      <p>
+        Create a cluster and use it with kubectl or Helm. Nodes start when a Pod needs one, and stop when it is done.
+      </p>
+      <svg viewBox="0 0 480 180" aria-hidden="true">
+        <path class="chart-grid" d="M0 15H480M0 60H480M0 105H480M0 150H480" />
+        <path class="chart-area" d={steps} />
+        <path class="chart-line" d={steps} />
+        <text x="80" y="174" text-anchor="middle">
+          kubectl apply
+        </text>
+        <text x="390" y="174" text-anchor="middle">
+          back to zero nodes
+        </text>
+      </svg>
+    </aside>
+  );
+}

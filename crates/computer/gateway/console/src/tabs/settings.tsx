@@ -1,0 +1,107 @@
+// The Settings tab: scaling, node size, storage and deletion.
+
+import { type Settings, gateway } from "../api/gateway";
+import { Action } from "../core/action";
+import { Fragment, type View, h } from "../core/dom";
+import { openDeleteDialog } from "../pages/cluster-actions";
+import { Button, Field, Form, inputValue } from "../ui/controls";
+import { Card, ErrorNotice } from "../ui/display";
+import { toast } from "../ui/toast";
+import type { Tab, TabContext } from "./tab";
+
+const MAX_INT32 = 2 ** 31 - 1;
+
+interface Setting {
+  path: [section: keyof Settings, field: string];
+  label: string;
+  min: number;
+  hint: string;
+}
+
+const SCALING: Setting[] = [
+  { path: ["nodes", "max"], label: "Maximum nodes", min: 1, hint: "Your account's node limit also applies." },
+  { path: ["nodes", "podsPerNode"], label: "Pods per node", min: 1, hint: "Another node starts above this number." },
+  { path: ["nodes", "holdSeconds"], label: "Idle time (seconds)", min: 0, hint: "How long an unneeded node is kept." },
+];
+
+const NODE_SIZE: Setting[] = [
+  { path: ["nodes", "cpus"], label: "CPUs", min: 1, hint: "Virtual CPUs of each node." },
+  { path: ["nodes", "memoryMiB"], label: "Memory (MiB)", min: 128, hint: "At least 128 MiB." },
+  { path: ["nodes", "diskMiB"], label: "Disk (MiB)", min: 256, hint: "At least 256 MiB." },
+];
+
+const STORAGE: Setting[] = [
+  { path: ["storage", "limitMiB"], label: "Volume limit (MiB)", min: 0, hint: "The total size of persistent volumes." },
+];
+
+export const settingsTab: Tab = { id: "settings", title: "Settings", availableWhenStopped: true, create };
+
+function create({ account, name, cluster }: TabContext): View {
+  // Only edited fields are saved, which preserves concurrent changes to the others.
+  const edits = new Map<Setting, string>();
+  const action = new Action();
+
+  async function save() {
+    const submitted = [...edits];
+    if (submitted.length === 0) return;
+    const patch: Settings = {};
+    for (const [setting, text] of submitted) {
+      const [section, field] = setting.path;
+      (patch[section] ??= {})[field] = text === "" ? null : Number(text);
+    }
+    await gateway.updateCluster(name, patch);
+    await account.refresh();
+    for (const [setting, text] of submitted) {
+      if (edits.get(setting) === text) edits.delete(setting);
+    }
+    toast("Settings saved.");
+  }
+
+  const fields = (settings: Setting[], placeholder: string) => (
+    <div class="card-body fields">
+      {settings.map((setting) => {
+        const { path, ...attributes } = setting;
+        const [section, field] = path;
+        return (
+          <Field
+            id={field}
+            type="number"
+            max={MAX_INT32}
+            placeholder={placeholder}
+            {...attributes}
+            value={edits.get(setting) ?? String(cluster().spec?.[section]?.[field] ?? "")}
+            oninput={(event) => edits.set(setting, inputValue(event))}
+          />
+        );
+      })}
+    </div>
+  );
+
+  return () => (
+    <>
+      <Form onSubmit={() => action.run(save)}>
+        <Card title="Scaling">{fields(SCALING, "Default")}</Card>
+        <Card title="Node size" description="Applies to new nodes. By default, a node is sized to fit its Pods.">
+          {fields(NODE_SIZE, "Automatic")}
+        </Card>
+        <Card title="Storage">{fields(STORAGE, "Default")}</Card>
+        <ErrorNotice error={action.error} />
+        <div class="row">
+          <Button type="submit" variant="primary" busy={action.busy} aria-disabled={action.busy || edits.size === 0}>
+            Save changes
+          </Button>
+          {edits.size > 0 && <Button onclick={() => edits.clear()}>Discard</Button>}
+        </div>
+      </Form>
+      <Card
+        title="Delete this cluster"
+        description="Permanently deletes its objects, volumes and logs."
+        actions={
+          <Button variant="danger" onclick={() => openDeleteDialog(account, name)}>
+            Delete cluster
+          </Button>
+        }
+      />
+    </>
+  );
+}

@@ -1,0 +1,160 @@
+// The Workloads tab: Pods, their controllers, Services and volume claims.
+
+import { gateway } from "../api/gateway";
+import { type Child, Fragment, type View, h } from "../core/dom";
+import { formatQuantity } from "../core/format";
+import type { Poller } from "../core/poller";
+import { clusterLink } from "../core/router";
+import { containerStatuses, explainPod, podStatus, workloadStatus } from "../kubernetes/status";
+import type { KubeObject, Pod, Service, VolumeClaim, Workload } from "../kubernetes/types";
+import { type Kind, RESOURCES, objectKey, watch } from "../kubernetes/watch";
+import { IconButton, Search, bind, matches } from "../ui/controls";
+import { openDialog } from "../ui/dialog";
+import { Age, Badge, Card, Empty, whenLoaded } from "../ui/display";
+import { Table } from "../ui/table";
+import type { Tab, TabContext } from "./tab";
+
+type Columns<T> = Record<string, (object: T) => Child>;
+
+const CONTROLLER_KINDS = ["Deployment", "StatefulSet", "DaemonSet", "Job", "CronJob"] as const;
+
+const SERVICE_COLUMNS: Columns<Service> = {
+  Type: ({ spec }) => spec.type,
+  Address: ({ spec }) => <code>{spec.externalName ?? spec.clusterIP}</code>,
+  Ports: ({ spec }) => spec.ports?.map(({ port, protocol = "TCP" }) => `${port}/${protocol}`).join(", "),
+};
+
+const CLAIM_COLUMNS: Columns<VolumeClaim> = {
+  Status: ({ metadata, status }) => {
+    const label = metadata.deletionTimestamp ? "Terminating" : (status?.phase ?? "Pending");
+    return <Badge label={label} tone={label === "Bound" ? "good" : "warning"} />;
+  },
+  Size: ({ spec }) => formatQuantity(spec.resources?.requests?.storage),
+};
+
+const DELETE_WARNINGS: Partial<Record<Kind, string>> = {
+  Pod: "Its containers stop and its logs are deleted. If the Pod has a controller, the controller may replace it.",
+  Service: "Its address and DNS name stop working.",
+  PersistentVolumeClaim: "The volume's data is deleted too, unless its reclaim policy is Retain.",
+};
+
+export const workloadsTab: Tab = { id: "workloads", title: "Workloads", create };
+
+function create({ lifetime, name }: TabContext): View {
+  const filter = { text: "" };
+  const pods = watch(lifetime, name, "Pod");
+  const events = watch(lifetime, name, "Event");
+  const controllers = CONTROLLER_KINDS.map((kind) => ({ kind, source: watch(lifetime, name, kind) }));
+  const services = watch(lifetime, name, "Service");
+  const claims = watch(lifetime, name, "PersistentVolumeClaim");
+
+  const podColumns: Columns<Pod> = {
+    Name: (pod) => [
+      objectName(pod),
+      <p class={`explanation ${podStatus(pod).tone}`}>{explainPod(pod, events.value)}</p>,
+    ],
+    Status: (pod) => <Badge {...podStatus(pod)} />,
+    Ready: ({ spec, status }) =>
+      `${status?.containerStatuses?.filter(({ ready }) => ready).length ?? 0}/${spec.containers.length}`,
+    Restarts: (pod) => containerStatuses(pod).reduce((sum, { restartCount }) => sum + restartCount, 0),
+    Node: ({ spec }) => spec.nodeName,
+  };
+
+  /** Renders the table of one kind. Except for Pods, a kind without matching objects is hidden. */
+  function section<T extends KubeObject>(kind: Kind, source: Poller<T[]>, columns: Columns<T>) {
+    const rows = source.value?.filter((object) => matches(filter.text, objectKey(object))) ?? [];
+    const failedToLoad = source.error && !source.value;
+    if (kind !== "Pod" && rows.length === 0 && !failedToLoad) return null;
+    return (
+      <Card title={`${kind}s`}>
+        {whenLoaded(source, () => (
+          <Table
+            rows={rows}
+            rowKey={objectKey}
+            columns={{
+              Name: objectName,
+              ...columns,
+              Created: ({ metadata }) => <Age time={metadata.creationTimestamp} />,
+            }}
+            actions={(object) => <RowActions cluster={name} kind={kind} object={object} />}
+            empty={filter.text ? "No Pods match the filter." : <NoPods cluster={name} />}
+          />
+        ))}
+      </Card>
+    );
+  }
+
+  return () => (
+    <>
+      <div class="row">
+        <Search label="Filter by name or namespace" {...bind(filter, "text")} />
+      </div>
+      {section("Pod", pods, podColumns)}
+      {controllers.map(({ kind, source }) => section(kind, source, controllerColumns(kind)))}
+      {section("Service", services, SERVICE_COLUMNS)}
+      {section("PersistentVolumeClaim", claims, CLAIM_COLUMNS)}
+    </>
+  );
+}
+
+export function NoPods({ cluster }: { cluster: string }) {
+  return (
+    <Empty
+      icon="box"
+      title="No Pods"
+      action={
+        <a class="button" href={clusterLink(cluster, "apply")}>
+          Apply a manifest
+        </a>
+      }
+    >
+      Pods appear here as soon as you create them, in the console or with kubectl.
+    </Empty>
+  );
+}
+
+function objectName({ metadata }: KubeObject) {
+  return (
+    <p>
+      <span class="muted">{metadata.namespace}/</span>
+      <strong>{metadata.name}</strong>
+    </p>
+  );
+}
+
+function controllerColumns(kind: Kind): Columns<Workload> {
+  return {
+    Status: (workload) => <Badge {...workloadStatus(kind, workload)} />,
+    ...(kind === "CronJob" && { Schedule: ({ spec }: Workload) => <code>{spec.schedule}</code> }),
+    Images: ({ spec }) => {
+      const template = spec.template ?? spec.jobTemplate?.spec.template;
+      return <code>{template?.spec.containers.map(({ image }) => image).join(", ")}</code>;
+    },
+  };
+}
+
+function RowActions({ cluster, kind, object }: { cluster: string; kind: Kind; object: KubeObject }) {
+  const { name, namespace } = object.metadata;
+  const confirmDelete = () =>
+    openDialog({
+      title: `Delete ${kind} ${objectKey(object)}?`,
+      description: DELETE_WARNINGS[kind] ?? "Its Pods and their logs are deleted too.",
+      submitLabel: "Delete",
+      destructive: true,
+      submit: () => gateway.deleteObject(cluster, { apiVersion: RESOURCES[kind].apiVersion, kind, namespace, name }),
+    });
+  return (
+    <>
+      {kind === "Pod" && (
+        <a
+          class="button quiet"
+          href={clusterLink(cluster, "logs", { pod: objectKey(object) })}
+          aria-label={`Logs of ${name}`}
+        >
+          Logs
+        </a>
+      )}
+      <IconButton icon="trash" label={`Delete ${kind} ${name}`} onclick={confirmDelete} />
+    </>
+  );
+}

@@ -1,0 +1,109 @@
+// Cards, badges and the loading, empty and error states.
+
+import { NetworkError } from "../api/http";
+import { type Child, h } from "../core/dom";
+import { formatAge, formatDate, sentence } from "../core/format";
+import type { Poller } from "../core/poller";
+import type { Status } from "../kubernetes/status";
+import { Button } from "./controls";
+import { Icon, type IconName } from "./icon";
+
+export function Brand() {
+  return (
+    <a class="brand" href="/#/" aria-label="socialweb.computer">
+      <img src="/assets/icon.svg" alt="" width="26" height="26" />
+      <span>
+        socialweb<span class="muted">.computer</span>
+      </span>
+    </a>
+  );
+}
+
+export function Card(props: { title: string; description?: string; actions?: Child; children?: Child }) {
+  return (
+    <section class="card" aria-label={props.title}>
+      <header>
+        <div>
+          <h2>{props.title}</h2>
+          {props.description && <p class="hint">{props.description}</p>}
+        </div>
+        {props.actions && <div class="row">{props.actions}</div>}
+      </header>
+      {props.children}
+    </section>
+  );
+}
+
+export function Stat(props: { label: string; value?: Child; unit?: string; children?: Child }) {
+  return (
+    <div class="stat" role="group" aria-label={props.label}>
+      <p class="hint">{props.label}</p>
+      <p>
+        <strong>{props.value ?? "–"}</strong> <span class="hint">{props.unit}</span>
+      </p>
+      {props.children}
+    </div>
+  );
+}
+
+export function Badge({ label, tone }: Status) {
+  return <span class={`badge ${tone}`}>{label}</span>;
+}
+
+export function Age({ time }: { time: string }) {
+  return (
+    <time class="age" datetime={time} title={formatDate(time)}>
+      {formatAge(time)} ago
+    </time>
+  );
+}
+
+export function Empty(props: { icon: IconName; title: string; action?: Child; children?: Child }) {
+  return (
+    <div class="empty">
+      <span class="emblem">
+        <Icon name={props.icon} />
+      </span>
+      <h2>{props.title}</h2>
+      <p class="muted">{props.children}</p>
+      {props.action}
+    </div>
+  );
+}
+
+export function Notice({ tone, children }: { tone: Status["tone"]; children: Child }) {
+  return (
+    <div class={`notice ${tone}`} role={tone === "bad" ? "alert" : "status"}>
+      <Icon name={tone === "good" ? "check" : "alert"} />
+      <div>{children}</div>
+    </div>
+  );
+}
+
+export function ErrorNotice({ error }: { error?: Error }) {
+  return error && <Notice tone="bad">{sentence(error.message)}</Notice>;
+}
+
+export function Skeleton() {
+  return (
+    <div class="skeleton" role="status" aria-label="Loading">
+      <span />
+      <span />
+      <span />
+    </div>
+  );
+}
+
+/** Renders a poller's value, or its loading or error state. A stale value stays visible below the error. */
+export function whenLoaded<T>(source: Poller<T>, render: (value: T) => Child): Child {
+  const { value, error } = source;
+  // The offline banner already reports network errors.
+  if (value !== undefined) return [!(error instanceof NetworkError) && <ErrorNotice error={error} />, render(value)];
+  if (!error) return <Skeleton />;
+  const retry = <Button onclick={() => void source.refresh()}>Try again</Button>;
+  return (
+    <Empty icon="alert" title="Loading failed" action={retry}>
+      {sentence(error.message)}
+    </Empty>
+  );
+}

@@ -1,0 +1,19 @@
+//! Embeds the web console. `npm run console:build` in `tests/interop` regenerates the files in `console/dist`.
+
+/// A static file of the console.
+pub(crate) struct Asset {
+    pub(crate) content_type: &'static str,
+    pub(crate) body: &'static [u8],
+}
+
+/// Returns the file for a URL path. The console keeps its other routes in the URL fragment.
+pub(crate) fn asset(path: &str) -> Option<Asset> {
+    let (content_type, body): (_, &[u8]) = match path {
+        "/" | "/device" => ("text/html; charset=utf-8", include_bytes!("../console/index.html")),
+        "/assets/console.js" => ("text/javascript; charset=utf-8", include_bytes!("../console/dist/console.js")),
+        "/assets/console.css" => ("text/css; charset=utf-8", include_bytes!("../console/dist/console.css")),
+        "/assets/icon.svg" => ("image/svg+xml", include_bytes!("../console/icon.svg")),
+        _ => return None,
+    };
+    Some(Asset { content_type, body })
+}
