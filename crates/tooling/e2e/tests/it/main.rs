@@ -11,6 +11,7 @@ mod custom_resources;
 mod database;
 mod debugging;
 mod draining;
+mod encryption;
 mod finished_pods;
 mod getting_started;
 mod idunn;
