@@ -1,6 +1,9 @@
 //! Resource definitions for this API group: schemas generated from the Rust types, printer columns and validation.
 
-use crate::{Cluster, GROUP, NodeClaim, VERSION, rules};
+use crate::account::{DID_ANNOTATION, HANDLE_ANNOTATION};
+use crate::{Cluster, GROUP, NodeClaim, TENANCY_GROUP, VERSION, Workspace, rules};
+use serde::Deserialize as _;
+use serde_json::Value;
 use apimachinery::definition::{
     Audience, Cell, ConnectSubresource, GroupVersionKind, Names, PrinterColumn, ResourceDefinition, Rules, Scope,
     Subresources,
@@ -11,6 +14,8 @@ use std::sync::{Arc, OnceLock};
 
 /// The Cluster subresource that returns a kubeconfig on `create`.
 pub const KUBECONFIG: &str = "kubeconfig";
+/// The Workspace subresource that returns an [`AccountUsage`](crate::account::AccountUsage) on `get`.
+pub const USAGE: &str = "usage";
 
 const VERBS: [&str; 8] = ["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
@@ -25,6 +30,7 @@ fn build() -> Vec<ResourceDefinition> {
     let mut converter = Converter::default();
     converter.add::<Cluster>();
     converter.add::<NodeClaim>();
+    converter.add::<Workspace>();
     let components = converter.finish();
     let mut cluster = definition(&components, "Cluster", "clusters", rules::CLUSTER);
     cluster.names.short_names = vec!["vc".into()];
@@ -34,7 +40,8 @@ fn build() -> Vec<ResourceDefinition> {
         verbs: vec!["create".into()],
     }];
     cluster.columns = vec![
-        column("Phase", "string", ".status.phase", 0, "Lifecycle phase of the cluster."),
+        computed_column("Phase", "Lifecycle phase of the cluster.", |object, _| {
+ Cluster::deserialize(object).ok().map(|cluster| cluster.display_phase()).into() }),
         column("Nodes", "integer", ".status.nodes", 0, "Number of nodes."),
         column("Logical cluster", "string", ".status.logicalCluster", 1, "Name of the cluster on the server."),
         age(),
@@ -46,7 +53,26 @@ fn build() -> Vec<ResourceDefinition> {
         column("Phase", "string", ".status.phase", 0, "Lifecycle phase of the claim."),
         age(),
     ];
-    vec![cluster, claim]
+    vec![cluster, claim, workspace(&components)]
+}
+
+fn workspace(components: &Components) -> ResourceDefinition {
+    let mut workspace = definition(components, "Workspace", "workspaces", rules::WORKSPACE);
+    workspace.gvk.group = TENANCY_GROUP.into();
+    workspace.names.short_names = vec!["ws".into()];
+    workspace.subresources.connect = vec![ConnectSubresource {
+        name: USAGE.into(),
+        kind: GroupVersionKind { group: GROUP.into(), version: VERSION.into(), kind: "AccountUsage".into() },
+        verbs: vec!["get".into()],
+    }];
+    workspace.columns = vec![
+        computed_column("Handle", "The owner's handle.", |object, _| object["metadata"]["annotations"][HANDLE_ANNOTATION].clone()),
+        computed_column("DID", "The owner's DID.", |object, _| object["metadata"]["annotations"][DID_ANNOTATION].clone()),
+        column("Phase", "string", ".status.phase", 0, "Lifecycle phase of the workspace."),
+        column("Logical cluster", "string", ".spec.cluster", 1, "Name of the workspace on the server."),
+        age(),
+    ];
+    workspace
 }
 
 fn definition(components: &Components, kind: &str, plural: &str, rules: Rules) -> ResourceDefinition {
@@ -93,6 +119,10 @@ fn column(name: &str, type_: &str, path: &str, priority: i32, description: &str)
         priority,
         cell: Cell::Path(path.into()),
     }
+}
+
+fn computed_column(name: &str, description: &str, cell: fn(&Value, jiff::Timestamp) -> Value) -> PrinterColumn {
+    PrinterColumn { cell: Cell::Function(cell), ..column(name, "string", "", 0, description) }
 }
 
 fn age() -> PrinterColumn {

@@ -1,10 +1,13 @@
-//! The types of the `socialweb.computer` API group.
+//! The types of the `socialweb.computer` API group, and the Workspaces that represent accounts.
 
+pub mod account;
 mod definitions;
 mod resource;
 mod rules;
+mod workspace;
 
-pub use definitions::{KUBECONFIG, definitions};
+pub use definitions::{KUBECONFIG, USAGE, definitions};
+pub use workspace::{TENANCY_GROUP, WORKSPACE_FINALIZER, Workspace, WorkspaceSpec, WorkspaceStatus};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
 use schemars::JsonSchema;
@@ -21,9 +24,13 @@ pub const CLUSTER_FINALIZER: &str = "socialweb.computer/cluster";
 /// Finalizer that blocks the deletion of a `NodeClaim` until its machine is destroyed.
 pub const NODE_CLAIM_FINALIZER: &str = "socialweb.computer/node-claim";
 
-/// Maximum length of a `Cluster` name. The logical cluster's name adds a dash and eight digits, and must be a DNS
-/// label.
-pub const MAX_CLUSTER_NAME: usize = 40;
+/// The reason of the `Ready` condition of a `Cluster` whose `spec.running` is false.
+pub const STOPPED: &str = "Stopped";
+/// The reason of the `Ready` condition of a `Cluster` whose account is denied.
+pub const SUSPENDED: &str = "Suspended";
+
+/// Maximum length of a `Cluster` name, which must be a DNS label.
+pub const MAX_CLUSTER_NAME: usize = 63;
 
 /// Minimum memory of a node, MiB.
 pub const MIN_NODE_MEMORY_MIB: u32 = 128;
@@ -48,10 +55,34 @@ pub struct Cluster {
     pub status: ClusterStatus,
 }
 
+impl Cluster {
+    /// The value of `spec.running`, which defaults to true.
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        self.spec.running != Some(false)
+    }
+
+    /// The phase to show to users: `Stopped`, `Suspended` while the account is denied, or else `status.phase`.
+    #[must_use]
+    pub fn display_phase(&self) -> &'static str {
+        match self.status.phase {
+            ClusterPhase::Draining => "Draining",
+            _ if !self.is_running() => STOPPED,
+            _ if self.status.conditions.iter().any(|condition| condition.reason == SUSPENDED) => SUSPENDED,
+            ClusterPhase::Initializing => "Initializing",
+            ClusterPhase::Ready => "Ready",
+        }
+    }
+}
+
 /// The desired state of a cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterSpec {
+    /// Set to false to stop the cluster. It then has no nodes and refuses API requests, but keeps its objects and
+    /// volumes. Default true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub running: Option<bool>,
     /// Node scaling settings.
     #[serde(default)]
     pub nodes: NodeScaling,

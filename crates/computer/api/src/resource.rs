@@ -1,6 +1,6 @@
-//! Implements the `k8s_openapi` traits for `Cluster` and `NodeClaim`. Both are cluster-scoped within their workspace.
+//! Implements the `k8s_openapi` traits for the kinds of this crate. All are cluster-scoped within their workspace.
 
-use crate::{API_VERSION, Cluster, GROUP, NodeClaim, VERSION};
+use crate::{API_VERSION, Cluster, GROUP, NodeClaim, TENANCY_GROUP, VERSION, Workspace};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::{ClusterResourceScope, Metadata, Resource};
 
@@ -35,6 +35,27 @@ impl Resource for NodeClaim {
 }
 
 impl Metadata for NodeClaim {
+    type Ty = ObjectMeta;
+
+    fn metadata(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn metadata_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
+
+impl Resource for Workspace {
+    const API_VERSION: &'static str = "tenancy.kcp.io/v1alpha1";
+    const GROUP: &'static str = TENANCY_GROUP;
+    const KIND: &'static str = "Workspace";
+    const VERSION: &'static str = VERSION;
+    const URL_PATH_SEGMENT: &'static str = "workspaces";
+    type Scope = ClusterResourceScope;
+}
+
+impl Metadata for Workspace {
     type Ty = ObjectMeta;
 
     fn metadata(&self) -> &ObjectMeta {

@@ -1,6 +1,6 @@
 //! Preparation and validation that the schemas cannot express.
 
-use crate::MAX_CLUSTER_NAME;
+use crate::account::{DENIED_ANNOTATION, DID_ANNOTATION, Denial, LIMIT_ANNOTATIONS, parse_limit, workspace_name};
 use apimachinery::definition::Rules;
 use apimachinery::status::{FieldError, FieldErrorKind};
 use apimachinery::validation::{dns1123_label, dns1123_subdomain};
@@ -10,6 +10,7 @@ pub(crate) const CLUSTER: Rules =
     Rules { default: None, prepare: Some(prepare_cluster), validate: Some(validate_cluster) };
 pub(crate) const NODE_CLAIM: Rules =
     Rules { default: None, prepare: Some(prepare_node_claim), validate: Some(validate_node_claim) };
+pub(crate) const WORKSPACE: Rules = Rules { default: None, prepare: None, validate: Some(validate_workspace) };
 
 const MIN_MEMORY_MIB: i64 = crate::MIN_NODE_MEMORY_MIB as i64;
 const MIN_DISK_MIB: i64 = crate::MIN_NODE_DISK_MIB as i64;
@@ -39,16 +40,7 @@ fn prepare_cluster(new: &mut Value, old: Option<&Value>) {
 }
 
 fn validate_cluster(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    let mut errors = Vec::new();
-    if old.is_none() {
-        // The name becomes the prefix of the logical cluster's name, which must be a DNS label.
-        let name = new["metadata"]["name"].as_str().unwrap_or_default();
-        errors.extend(dns1123_label(name).into_iter().map(|reason| invalid("metadata.name", &json!(name), reason)));
-        if name.len() > MAX_CLUSTER_NAME {
-            let detail = format!("must be no more than {MAX_CLUSTER_NAME} characters");
-            errors.push(invalid("metadata.name", &json!(name), detail));
-        }
-    }
+    let mut errors = validate_name(new);
     for (field, minimum) in SCALING_MINIMUMS {
         check_minimum(&mut errors, &format!("spec.nodes.{field}"), &new["spec"]["nodes"][field], minimum);
     }
@@ -90,6 +82,32 @@ fn validate_node_claim(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     check_minimum(&mut errors, "spec.memoryMiB", &spec["memoryMiB"], MIN_MEMORY_MIB);
     check_minimum(&mut errors, "spec.diskMiB", &spec["diskMiB"], MIN_DISK_MIB);
     errors
+}
+
+fn validate_workspace(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
+    let mut errors = validate_name(new);
+    for (key, value) in new["metadata"]["annotations"].as_object().into_iter().flatten() {
+        let text = value.as_str().unwrap_or_default();
+        let detail = match key.as_str() {
+            DID_ANNOTATION if new["metadata"]["name"] != workspace_name(text) => {
+                format!("the Workspace of this DID must be named {}", workspace_name(text))
+            }
+            DENIED_ANNOTATION if Denial::parse(text).is_none() => "must be Operator, User or Tombstone".to_owned(),
+            key if LIMIT_ANNOTATIONS.contains(&key) && parse_limit(text).is_none() => {
+                "must be a non-negative quantity, such as 5 or 20Gi".to_owned()
+            }
+            _ => continue,
+        };
+        errors.push(invalid(&format!("metadata.annotations[{key}]"), value, detail));
+    }
+    errors
+}
+
+/// Requires a DNS label, because the name becomes part of a path and of a logical cluster's name.
+fn validate_name(object: &Value) -> Vec<FieldError> {
+    let name = &object["metadata"]["name"];
+    let reasons = dns1123_label(name.as_str().unwrap_or_default());
+    reasons.into_iter().map(|reason| invalid("metadata.name", name, reason)).collect()
 }
 
 const IMMUTABLE: &str = "field is immutable";

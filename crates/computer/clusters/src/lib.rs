@@ -1,12 +1,14 @@
-//! Controllers for virtual clusters. [`Clusters`] starts all four:
+//! Controllers for virtual clusters. [`Clusters`] starts all of them:
 //!
-//! - The lifecycle controller initializes and deletes `Cluster`s.
+//! - The workspace controller deletes the `Cluster`s of a deleted `Workspace`.
+//! - The lifecycle controller initializes, stops and deletes `Cluster`s.
 //! - The scaler simulates the scheduler to create and delete `NodeClaim`s.
 //! - The NodeClaim controller provisions machines from a `compute_api::NodeProvider`.
 //! - The log collector archives the logs of finished Pods.
 //!
 //! The [`scale`] module is a legacy API that is kept for compatibility.
 
+mod accounts;
 mod change;
 mod claims;
 mod cluster_index;
@@ -20,6 +22,7 @@ pub mod scale;
 mod scaler;
 mod service;
 mod settings;
+mod workspaces;
 
 pub use claims::VolumeFlusher;
 pub use logs::{ArchivedLog, LogArchive};

@@ -1,5 +1,6 @@
-//! The Cluster lifecycle controller: moves a cluster through Initializing, Ready and Draining.
+//! The Cluster lifecycle controller: moves a cluster through Initializing, Ready and Draining, and stops it.
 
+use crate::accounts::Accounts;
 use crate::change::change;
 use crate::conditions;
 use crate::observe::CLUSTER_LABEL;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 pub(crate) struct LifecycleReconciler {
     pub(crate) client: Client,
     pub(crate) clusters: Informer<Cluster>,
+pub(crate) accounts: Accounts,
     pub(crate) logical_clusters: Arc<dyn LogicalClusters>,
     pub(crate) options: Arc<Options>,
 }
@@ -31,10 +33,12 @@ impl Reconciler for LifecycleReconciler {
         if cached.status.phase == ClusterPhase::Initializing && !self.logical_clusters.ready(&logical).await? {
             return Ok(Action::Done);
         }
+let (uid, stopped) = (cached.metadata.uid.as_deref(), self.stop_reason(key, &cached));
+if let Some((reason, _)) = stopped && let Some(action) = self.release_nodes(&workspace, key, uid, ClusterPhase::Ready, reason).await? { return Ok(action); }
         let mut desired = Cluster::clone(&cached);
-        self.set_ready(&mut desired, &logical);
+        self.set_status(&mut desired, &logical, stopped);
         if desired.status != cached.status {
-            change(&workspace, &key.name, cached.metadata.uid.as_deref(), |cluster| self.set_ready(cluster, &logical))
+            change(&workspace, &key.name, uid, |cluster| self.set_status(cluster, &logical, stopped))
                 .await?;
         }
         Ok(Action::Done)
@@ -42,11 +46,23 @@ impl Reconciler for LifecycleReconciler {
 }
 
 impl LifecycleReconciler {
-    /// Sets the status of a Ready cluster. It depends on the server's options, which a restart can change.
-    fn set_ready(&self, cluster: &mut Cluster, logical: &str) {
+    /// The reason and message of the `Ready` condition, if the cluster must have no nodes.
+    fn stop_reason(&self, key: &ObjectKey, cluster: &Cluster) -> Option<(&'static str, &'static str)> {
+        if !cluster.is_running() {
+            return Some((api::STOPPED, "the cluster is stopped; its objects and volumes are kept"));
+        }
+        self.accounts.is_denied(&key.cluster).then_some((api::SUSPENDED, "the cluster's account is denied"))
+    }
+
+    /// Sets the status of an initialized cluster. It depends on the server's options, which a restart can change.
+    fn set_status(&self, cluster: &mut Cluster, logical: &str, stopped: Option<(&str, &str)>) {
         let status = &mut cluster.status;
-        if status.phase == ClusterPhase::Initializing {
-            status.phase = ClusterPhase::Ready;
+        status.phase = ClusterPhase::Ready;
+        if let Some((reason, message)) = stopped {
+            conditions::set(&mut status.conditions, "Ready", false, reason, message);
+            status.conditions.retain(|condition| condition.type_ != "Scaling");
+            status.nodes = Some(0);
+        } else {
             conditions::set(&mut status.conditions, "Ready", true, "Answering", "the API is available");
         }
         status.url = Some(format!("{}/clusters/{logical}", self.options.url));
@@ -60,6 +76,36 @@ impl LifecycleReconciler {
         }
     }
 
+    /// Deletes a cluster's NodeClaims and reports the progress in its status. Returns `None` once all are gone.
+    async fn release_nodes(&self, workspace: &Client, key: &ObjectKey, uid: Option<&str>, phase: ClusterPhase, reason: &str) -> Result<Option<Action>, BoxError> {
+        let claims: Vec<NodeClaim> =
+            workspace.list("", &ListOptions::labels(format!("{CLUSTER_LABEL}={}", key.name))).await?;
+        if claims.is_empty() { return Ok(None); }
+            let to_delete: Vec<_> = claims.iter().filter(|claim| claim.metadata.deletion_timestamp.is_none()).collect();
+            let observed: Vec<_> = to_delete.iter().map(|claim| crate::observe::claim(claim)).collect();
+            let expiry_check = gate(roll_up(&observed), jiff::Timestamp::now().as_second());
+            let (reason, message) = match &expiry_check {
+                Ok(()) => (reason, "releasing nodes"),
+                Err(message) => ("TeardownRefused", message.as_str()),
+            };
+            change(workspace, &key.name, uid, |cluster: &mut Cluster| {
+                cluster.status.phase = phase;
+                conditions::set(&mut cluster.status.conditions, "Ready", false, reason, message);
+            })
+            .await?;
+            if expiry_check.is_err() {
+                return Ok(Some(Action::After(self.options.gate_interval)));
+            }
+            for claim in to_delete {
+                let name = claim.metadata.name.as_deref().unwrap_or_default();
+                match workspace.delete::<NodeClaim>("", name, &DeleteOptions::default()).await {
+                    Err(error) if !error.is_not_found() => return Err(error.into()),
+                    _ => {}
+                }
+            }
+            Ok(Some(Action::After(self.options.observe_interval)))
+    }
+
     /// Releases all machines, purges the logical cluster, and then removes the finalizer.
     async fn drain(
         &self,
@@ -69,32 +115,8 @@ impl LifecycleReconciler {
         logical: &str,
     ) -> Result<Action, BoxError> {
         let uid = cached.metadata.uid.as_deref();
-        let claims: Vec<NodeClaim> =
-            workspace.list("", &ListOptions::labels(format!("{CLUSTER_LABEL}={}", key.name))).await?;
-        if !claims.is_empty() {
-            let to_delete: Vec<_> = claims.iter().filter(|claim| claim.metadata.deletion_timestamp.is_none()).collect();
-            let observed: Vec<_> = to_delete.iter().map(|claim| crate::observe::claim(claim)).collect();
-            let expiry_check = gate(roll_up(&observed), jiff::Timestamp::now().as_second());
-            let (reason, message) = match &expiry_check {
-                Ok(()) => ("Draining", "releasing nodes".to_owned()),
-                Err(message) => ("TeardownRefused", message.clone()),
-            };
-            change(workspace, &key.name, uid, |cluster: &mut Cluster| {
-                cluster.status.phase = ClusterPhase::Draining;
-                conditions::set(&mut cluster.status.conditions, "Ready", false, reason, &message);
-            })
-            .await?;
-            if expiry_check.is_err() {
-                return Ok(Action::After(self.options.gate_interval));
-            }
-            for claim in to_delete {
-                let name = claim.metadata.name.as_deref().unwrap_or_default();
-                match workspace.delete::<NodeClaim>("", name, &DeleteOptions::default()).await {
-                    Err(error) if !error.is_not_found() => return Err(error.into()),
-                    _ => {}
-                }
-            }
-            return Ok(Action::After(self.options.observe_interval));
+        if let Some(action) = self.release_nodes(workspace, key, uid, ClusterPhase::Draining, "Draining").await? {
+            return Ok(action);
         }
         self.logical_clusters.purge(logical).await?;
         change(workspace, &key.name, uid, |cluster: &mut Cluster| {

@@ -1,6 +1,7 @@
 //! Configuration of the cluster controllers.
 
 use crate::{LogArchive, scale};
+use api::account::Resources;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -58,6 +59,8 @@ pub struct Options {
     pub workers: usize,
     /// Where the logs of finished Pods are kept. Without an archive they are lost with the node.
     pub logs: Option<LogArchive>,
+    /// The default limits of an account. They must equal those of the API server.
+    pub account_limits: Resources,
 }
 
 impl Default for Options {
@@ -87,6 +90,7 @@ impl Default for Options {
             gate_interval: Duration::from_secs(10),
             workers: 16,
             logs: None,
+account_limits: Resources::DEFAULT_LIMITS,
         }
     }
 }

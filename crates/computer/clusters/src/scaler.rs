@@ -11,6 +11,7 @@ mod simulation;
 #[cfg(test)]
 mod tests;
 
+use crate::accounts::Accounts;
 use crate::observe::observe;
 use crate::options::Options;
 use crate::settings::Settings;
@@ -34,8 +35,9 @@ const RETRY_SECONDS: i64 = 5;
 pub(crate) struct Scaler {
     client: Client,
     clusters: Informer<Cluster>,
-    options: Arc<Options>,
-    events: EventRecorder,
+accounts: Accounts,
+ options: Arc<Options>,
+ events: EventRecorder,
     states: StateMap<(State, Reported)>,
 }
 
@@ -43,10 +45,11 @@ impl Scaler {
     pub(crate) fn new(
         client: Client,
         clusters: Informer<Cluster>,
-        options: Arc<Options>,
+accounts: Accounts,
+options: Arc<Options>,
         events: EventRecorder,
     ) -> Self {
-        Self { client, clusters, options, events, states: StateMap::default() }
+        Self { client, clusters, accounts, options, events, states: StateMap::default() }
     }
 }
 
@@ -74,7 +77,7 @@ impl<T: Clone + Default + PartialEq> StateMap<T> {
 impl Reconciler for Scaler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         let is_active = |cluster: &Arc<Cluster>| {
-            cluster.metadata.deletion_timestamp.is_none() && cluster.status.phase != ClusterPhase::Draining
+            cluster.metadata.deletion_timestamp.is_none() && cluster.status.phase != ClusterPhase::Draining && cluster.is_running() && !self.accounts.is_denied(&key.cluster)
         };
         let Some(cluster) = self.clusters.store().get(key).filter(is_active) else {
             self.states.set(key, Default::default());
@@ -83,7 +86,8 @@ impl Reconciler for Scaler {
         let Some(logical) = cluster.status.logical_cluster.as_deref() else { return Ok(Action::Done) };
         let (tenant, workspace) = (&self.client.cluster(logical), &self.client.cluster(key.cluster.clone()));
         let view = observe(tenant, workspace, &key.name, &self.options).await?;
-        let settings = Settings::new(&self.options, &cluster.spec);
+        let mut settings = Settings::new(&self.options, &cluster.spec);
+if let Some(budget) = self.accounts.node_budget(key) { settings.limit_to_account(&self.options, budget); }
         let ((state, reported), now) = (self.states.get(key), jiff::Timestamp::now().as_second());
         // Simulating a large cluster takes too long for a thread that also serves requests.
         let decided = runtime::spawn_blocking(move || (decide(&view, &state, &settings, now), view, settings)).await?;

@@ -1,11 +1,13 @@
 //! Starts the cluster controllers and connects them to their informers.
 
+use crate::accounts::Accounts;
+use crate::workspaces::WorkspaceReconciler;
 use crate::claims::NodeClaimReconciler;
 use crate::cluster_index::ClusterIndex;
 use crate::lifecycle::LifecycleReconciler;
 use crate::options::Options;
 use crate::scaler::Scaler;
-use api::{Cluster, NodeClaim};
+use api::{Cluster, NodeClaim, Workspace};
 use compute_api::NodeProvider;
 use controller_runtime::{
     ApiResource, Change, Client, Controller, ControllerOptions, EventOptions, EventRecorder, Informers,
@@ -40,16 +42,22 @@ impl Clusters {
         let claims = self.informers.of::<NodeClaim>();
         let nodes = self.informers.of::<Node>();
         let cluster_index = ClusterIndex::new(&clusters);
-        // The keys of all tenants are in one workspace, so a limit per cluster would let tenants block each other.
+let workspaces = self.informers.of::<Workspace>();
+let accounts = Accounts::new(&self.informers, options.account_limits);
+        // The keys of many tenants can be in one workspace, so a limit per cluster would let tenants block each other.
         let queue = QueueOptions { per_cluster: usize::MAX, ..QueueOptions::default() };
         let limits = ControllerOptions { workers: options.workers, queue, ..ControllerOptions::default() };
 
+let workspace_of = accounts.clone();
+Controller::new("workspaces", limits).primary(&workspaces).watch(&clusters, move |change| workspace_of.workspace_key(&change.key.cluster).into_iter().collect())
+.spawn(tasks, Arc::new(WorkspaceReconciler { client: self.client.clone(), workspaces: workspaces.clone(), logical_clusters: self.logical_clusters.clone() }));
         let owner = |change: &Change<NodeClaim>| vec![change.key.sibling(&change.object().spec.cluster_name)];
-        Controller::new("clusters", limits).primary(&clusters).watch(&claims, owner).spawn(
+        Controller::new("clusters", limits).primary(&clusters).watch(&claims, owner).watch(&workspaces, accounts.on_workspace_change()).spawn(
             tasks,
             Arc::new(LifecycleReconciler {
                 client: self.client.clone(),
                 clusters: clusters.clone(),
+accounts: accounts.clone(),
                 logical_clusters: self.logical_clusters.clone(),
                 options: options.clone(),
             }),
@@ -90,7 +98,8 @@ impl Clusters {
                 _ => Vec::new(),
             })
             .watch(&claims, owner)
-            .watch(&nodes, to_cluster_key(&cluster_index))
+.watch(&claims, accounts.on_claim_removal()).watch(&workspaces, accounts.on_workspace_change())
+.watch(&nodes, to_cluster_key(&cluster_index))
             .watch(&self.informers.of::<Pod>(), to_cluster_key(&cluster_index))
             .watch(&self.informers.of::<DaemonSet>(), to_cluster_key(&cluster_index))
             .watch(&self.informers.of::<LimitRange>(), to_cluster_key(&cluster_index))
@@ -99,7 +108,7 @@ impl Clusters {
             .watch(&self.informers.of::<StorageClass>(), to_cluster_key(&cluster_index))
             .watch(&self.informers.of::<PodDisruptionBudget>(), to_cluster_key(&cluster_index))
             .watch(&self.informers.of::<Namespace>(), to_cluster_key(&cluster_index))
-            .spawn(tasks, Arc::new(Scaler::new(self.client, clusters, options, events)));
+            .spawn(tasks, Arc::new(Scaler::new(self.client, clusters, accounts, options, events)));
     }
 }
 

@@ -1,5 +1,6 @@
 //! A cluster's scaling settings, after the server's defaults and limits are applied.
 
+use crate::accounts::NodeBudget;
 use crate::options::Options;
 use api::ClusterSpec;
 use node_api::size::NodeSize;
@@ -20,6 +21,8 @@ pub(crate) struct Settings {
     pub(crate) backoff_cap: i64,
     /// The sizes that a new node can have, in ascending order. Never empty.
     pub(crate) sizes: Vec<NodeSize>,
+    /// `None` for a cluster in `root`.
+    pub(crate) account: Option<NodeBudget>,
 }
 
 impl Settings {
@@ -33,6 +36,16 @@ impl Settings {
             backoff_base: defaults.backoff_base,
             backoff_cap: defaults.backoff_cap,
             sizes: sizes(options, spec),
+account: None,
+        }
+    }
+
+    /// Adds the limits for a cluster of an account. Only the operator may exceed the maximum node size.
+    pub(crate) fn limit_to_account(&mut self, options: &Options, budget: NodeBudget) {
+        self.account = Some(budget);
+        for size in &mut self.sizes {
+            size.cpus = size.cpus.min(options.max_node_cpus);
+            size.memory_mib = size.memory_mib.min(options.max_node_memory_mib);
         }
     }
 }

@@ -1,10 +1,12 @@
 //! Executes the [`plan`] of a cluster.
 
 use crate::Options;
+use crate::accounts::{Accounts, Budget, queue_key, used_bytes};
 use crate::files::Files;
 use crate::objects::{self, FINALIZER, PROVISIONED_BY, RESIZE_PENDING, handle, name, quantity};
 use crate::plan::{PROVISIONING_FAILED, RESIZE_FAILED, Snapshot, Step, plan};
 use api::Cluster;
+use api::account::{account_of, is_account_id};
 use async_trait::async_trait;
 use controller_runtime::{
     Action, BoxError, Change, Client, DeleteOptions, EventRecorder, ObjectKey, Patch, Reconciler, Store,
@@ -24,7 +26,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) struct Limits(Arc<Mutex<BTreeMap<String, u64>>>);
 
 impl Limits {
-    /// Records the limit of a `Cluster`, and returns its key if the limit has changed.
+    /// Records the limit of a `Cluster`, and returns its queue key if its limit or its account's clusters have changed.
     pub(crate) fn apply(&self, change: &Change<Cluster>) -> Option<ObjectKey> {
         let logical = change.object().status.logical_cluster.as_deref()?;
         let limit = change.after.as_ref().and_then(|cluster| cluster.spec.storage.limit_mi_b);
@@ -34,7 +36,8 @@ impl Limits {
             Some(limit) => limits.insert(logical.to_owned(), limit),
             None => limits.remove(logical),
         };
-        (previous != limit).then(|| ObjectKey::new(logical, "", ""))
+        let changes_account = account_of(logical).is_some() && change.before.is_some() != change.after.is_some();
+(previous != limit || changes_account).then(|| queue_key(logical))
     }
 
     fn get(&self, cluster: &str) -> u64 {
@@ -47,6 +50,7 @@ pub(crate) struct Provisioner {
     pub claims: Store<PersistentVolumeClaim>,
     pub volumes: Store<PersistentVolume>,
     pub limits: Limits,
+pub accounts: Accounts,
     pub events: EventRecorder,
     pub options: Options,
 }
@@ -54,7 +58,29 @@ pub(crate) struct Provisioner {
 #[async_trait]
 impl Reconciler for Provisioner {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
-        let cluster = &key.cluster;
+if is_account_id(&key.cluster) { self.reconcile_account(&key.cluster).await } else { self.reconcile_cluster(&key.cluster, None).await }
+}
+}
+
+impl Provisioner {
+    async fn reconcile_account(&self, account: &str) -> Result<Action, BoxError> {
+        let Some(limit) = self.accounts.limit(account) else { return Ok(Action::Done) };
+        let clusters = self.accounts.logical_clusters(account);
+        let mut total = used_bytes(&self.options.state_dir, &clusters).await?;
+        let mut action = Action::Done;
+        for cluster in &clusters {
+            let used = || used_bytes(&self.options.state_dir, std::slice::from_ref(cluster));
+            let used_elsewhere = total.saturating_sub(used().await?);
+            let budget = Some(Budget { limit, used_elsewhere });
+            if let retry @ Action::After(_) = self.reconcile_cluster(&cluster.as_str().into(), budget).await? {
+                action = retry;
+            }
+            total = used_elsewhere + used().await?;
+        }
+        Ok(action)
+    }
+
+    async fn reconcile_cluster(&self, cluster: &Arc<str>, account: Option<Budget>) -> Result<Action, BoxError> {
         let (client, files) = (self.client.cluster(cluster.clone()), Files::new(&self.options, cluster));
         let listed = files.clone();
         let snapshot = Snapshot {
@@ -62,7 +88,7 @@ impl Reconciler for Provisioner {
             claims: self.claims.in_cluster(cluster),
             volumes: self.volumes.in_cluster(cluster),
             max_bytes: self.limits.get(cluster).min(self.options.max_cluster_bytes),
-            max_volumes: self.options.max_cluster_volumes,
+            max_volumes: self.options.max_cluster_volumes, account,
         };
         let mut action = Action::Done;
         for step in plan(&snapshot) {
@@ -78,9 +104,7 @@ impl Reconciler for Provisioner {
         }
         Ok(action)
     }
-}
 
-impl Provisioner {
     async fn execute(&self, client: &Client, files: &Files, step: &Step<'_>) -> Result<(), BoxError> {
         match *step {
             Step::Provision { claim, bytes } => self.provision(client, files, claim, bytes).await?,

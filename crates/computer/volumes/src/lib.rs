@@ -4,6 +4,7 @@
 //! requests the volumes of its Pods from the node service, which attaches them through a
 //! [`DiskAttacher`](compute_api::DiskAttacher). The host never mounts or parses an image that a guest has written.
 
+mod accounts;
 mod attachments;
 mod controller;
 mod disk_pressure;
@@ -12,4 +13,5 @@ mod objects;
 mod plan;
 mod service;
 
+pub use accounts::used_bytes;
 pub use service::{Options, start};

@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod tests;
 
+use crate::accounts::Budget;
 use crate::files::Image;
 use crate::objects::{self, FINALIZER, annotation, are_bound, claim_ref, handle, handle_for, quantity, volume_name};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -28,6 +29,8 @@ pub(crate) struct Snapshot {
     pub images: BTreeMap<String, Image>,
     pub max_bytes: u64,
     pub max_volumes: usize,
+    /// `None` for a cluster in `root`.
+    pub account: Option<Budget>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -162,6 +165,12 @@ impl Usage {
     fn add(&mut self, snapshot: &Snapshot, bytes: u64, volumes: usize) -> Result<(), String> {
         let mut message = if self.volumes + volumes > snapshot.max_volumes {
             format!("the cluster has the maximum of {} volumes; delete one", snapshot.max_volumes)
+        } else if let Some(Budget { limit, used_elsewhere }) = snapshot.account && (used_elsewhere + self.bytes).saturating_add(bytes) > limit {
+            let [more, limit, used] = [bytes, limit, used_elsewhere + self.bytes].map(quantity);
+            format!(
+                "{more} more would exceed the account's volume limit of {limit} ({used} in use across its clusters); \
+                 delete a volume, or ask the operator to raise the limit"
+            )
         } else if self.bytes.saturating_add(bytes) > snapshot.max_bytes {
             let [more, limit, used] = [bytes, snapshot.max_bytes, self.bytes].map(quantity);
             format!(

@@ -1,9 +1,11 @@
 //! Starts the volume controller and the disk monitor.
 
+use crate::accounts::{Accounts, queue_key};
 use crate::attachments::Attachments;
 use crate::controller::{Limits, Provisioner};
 use crate::disk_pressure;
-use api::Cluster;
+use api::account::Resources;
+use api::{Cluster, Workspace};
 use compute_api::{DiskAttacher, NodeService};
 use controller_runtime::{
     Change, Client, Controller, ControllerOptions, EventOptions, EventRecorder, Informers, ObjectKey,
@@ -25,13 +27,15 @@ pub struct Options {
     pub max_cluster_volumes: usize,
     /// Free space that the host's disk must have to create or expand a volume.
     pub min_free_bytes: u64,
+    /// The default limits of an account.
+    pub account_limits: Resources,
 }
 
 impl Options {
     /// The default limits.
     #[must_use]
     pub fn new(state_dir: PathBuf) -> Self {
-        Self { state_dir, max_cluster_bytes: 100 << 30, max_cluster_volumes: 128, min_free_bytes: 128 << 20 }
+        Self { state_dir, max_cluster_bytes: 100 << 30, max_cluster_volumes: 128, min_free_bytes: 128 << 20, account_limits: Resources::DEFAULT_LIMITS }
     }
 }
 
@@ -52,6 +56,7 @@ pub fn start(
         claims: claims.store().clone(),
         volumes: volumes.store().clone(),
         limits: limits.clone(),
+accounts: Accounts::new(informers, options.account_limits),
         events: events.clone(),
         options: options.clone(),
     };
@@ -59,12 +64,12 @@ pub fn start(
         .watch(&claims, cluster_key)
         .watch(&volumes, cluster_key)
         .watch(&informers.of::<Cluster>(), move |change| limits.apply(change).into_iter().collect())
-        .spawn(tasks, Arc::new(provisioner));
+.watch(&informers.of::<Workspace>(), |change| change.object().spec.cluster.as_deref().map(queue_key).into_iter().collect())
+.spawn(tasks, Arc::new(provisioner));
     let (claims, volumes) = (claims.store().clone(), volumes.store().clone());
     Arc::new(Attachments { client: client.clone(), claims, volumes, attacher, events, options })
 }
 
-/// All volumes of a cluster share one key, so that concurrent claims cannot exceed its limit.
 fn cluster_key<K>(change: &Change<K>) -> Vec<ObjectKey> {
-    vec![ObjectKey::new(change.key.cluster.clone(), "", "")]
+ vec![queue_key(&change.key.cluster)]
 }

@@ -243,7 +243,7 @@ impl Planner<'_> {
                 .scale_out
                 .blocked
                 .iter()
-                .any(|(_, obstacle)| matches!(obstacle, Obstacle::MaxNodes { size: needed, .. } if needed != size));
+                .any(|(_, obstacle)| matches!(obstacle, Obstacle::MaxNodes { size: needed, .. } | Obstacle::AccountNodes { size: needed, .. } if needed != size));
             let release_at = since + if is_drained || blocks_other_size { 0 } else { self.settings.hold };
             if !self.is_due(release_at) {
                 continue;

@@ -72,7 +72,8 @@ pub(super) fn claims(
 /// `<cluster>-<5 characters>`, of the alphabet that Kubernetes uses for generated names.
 fn node_name(cluster: &str, mut random: u32) -> String {
     const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
-    let mut name = format!("{cluster}-");
+    // The name is also a host name and a label value, which have at most 63 characters.
+    let mut name = format!("{cluster:.57}-");
     for _ in 0..5 {
         let _ = name.write_char(char::from(ALPHABET[random as usize % ALPHABET.len()]));
         random /= ALPHABET.len() as u32;

@@ -25,12 +25,16 @@ const COMMITTED: Option<Image> = Some(Image { bytes: 1 << 30, pending: false });
 const PENDING: Option<Image> = Some(Image { bytes: 1 << 30, pending: true });
 
 fn steps(claims: &[Value], volumes: &[Value], image: Option<Image>) -> Vec<String> {
+steps_in_account(None, claims, volumes, image)
+}
+
+fn steps_in_account(account: Option<Budget>, claims: &[Value], volumes: &[Value], image: Option<Image>) -> Vec<String> {
     let snapshot = Snapshot {
         claims: claims.iter().map(|claim| Arc::new(test_support::from_value(claim.clone()).unwrap())).collect(),
         volumes: volumes.iter().map(|volume| Arc::new(test_support::from_value(volume.clone()).unwrap())).collect(),
         images: image.map(|image| ("pvc-a".to_owned(), image)).into_iter().collect(),
         max_bytes: 3 << 30,
-        max_volumes: 3,
+        max_volumes: 3, account,
     };
     let describe = |step| match step {
         Step::Provision { bytes, .. } => format!("provision {}", quantity(bytes)),
@@ -102,4 +106,15 @@ fn data_is_deleted_only_by_the_delete_policy_and_only_when_unused() {
     let mut reused = released();
     reused["spec"]["claimRef"] = Value::Null;
     assert!(steps(&[], &[reused], COMMITTED).is_empty(), "the phase is stale");
+}
+
+#[test]
+fn an_account_limit_blocks_growth_but_not_deletion() {
+    let budget = Some(Budget { limit: 2 << 30, used_elsewhere: 1 << 30 });
+    let rejection = "1Gi more would exceed the account's volume limit of 2Gi (2Gi in use";
+    let created = steps_in_account(budget, &[claim("a", "1Gi"), claim("b", "1Gi")], &[], None);
+    assert!(created[0] == "provision 1Gi" && created[1].starts_with(rejection), "{created:?}");
+    let expanded = steps_in_account(budget, &[bound_claim("2Gi")], &[volume("Delete", "Bound")], COMMITTED);
+    assert!(expanded[0].starts_with(rejection), "{expanded:?}");
+    assert_eq!(steps_in_account(budget, &[], &[volume("Delete", "Released")], COMMITTED), ["delete"]);
 }

@@ -1,0 +1,75 @@
+//! Accounts: their names, paths, limits and usage. An account is a [`Workspace`](crate::Workspace) in `root`.
+
+mod history;
+mod limits;
+mod names;
+
+pub use history::{NodeHistory, NodeSample};
+pub use limits::{
+    AccountUsage, MAX_CLUSTERS_ANNOTATION, MAX_NODES_ANNOTATION, MAX_STORED_BYTES_ANNOTATION,
+    MAX_VOLUME_BYTES_ANNOTATION, Resources,
+};
+pub(crate) use limits::{LIMIT_ANNOTATIONS, parse_limit};
+pub use names::{
+    ROOT, account_of, cluster_path, is_account_id, logical_cluster_name, new_account_id, parse_path, workspace_name,
+    workspace_path,
+};
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// The Workspace annotation with the owner's DID.
+pub const DID_ANNOTATION: &str = "socialweb.computer/did";
+/// The Workspace annotation with the owner's last known handle.
+pub const HANDLE_ANNOTATION: &str = "socialweb.computer/handle";
+/// The Workspace annotation that denies the account. Its value is a [`Denial`].
+pub const DENIED_ANNOTATION: &str = "socialweb.computer/denied";
+/// The group in the certificates of a cluster's owner.
+pub const OWNERS_GROUP: &str = "socialweb.computer:cluster-owners";
+
+/// The reason why an account is denied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Denial {
+    /// The owner revoked their own access.
+    User,
+    /// The operator denied the account.
+    Operator,
+    /// The DID was deleted.
+    Tombstone,
+}
+
+impl Denial {
+    /// The value of [`DENIED_ANNOTATION`].
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::User => "User",
+            Self::Operator => "Operator",
+            Self::Tombstone => "Tombstone",
+        }
+    }
+
+    /// Parses the value of [`DENIED_ANNOTATION`].
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        [Self::User, Self::Operator, Self::Tombstone].into_iter().find(|denial| denial.as_str() == text)
+    }
+}
+
+/// The record of a client certificate that was issued to a cluster's owner.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct CertificateRecord {
+    /// The serial number, in lower-case hexadecimal.
+    pub serial: String,
+    /// A label chosen by the issuer, such as a session ID.
+    pub issued_by: String,
+    /// When the certificate was issued.
+    pub created_at: Timestamp,
+    /// When the certificate expires.
+    pub not_after: Timestamp,
+    /// Whether the certificate was requested without a lifetime. It then lasts as long as the cluster's CA.
+    pub no_expiry: bool,
+    /// When the certificate was revoked.
+    pub revoked_at: Option<Timestamp>,
+}

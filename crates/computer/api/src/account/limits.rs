@@ -1,0 +1,62 @@
+//! Per-account limits. Annotations on a Workspace override the server's defaults.
+
+use apimachinery::quantity::Quantity;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Overrides the limit on [`Resources::clusters`].
+pub const MAX_CLUSTERS_ANNOTATION: &str = "socialweb.computer/max-clusters";
+/// Overrides the limit on [`Resources::nodes`].
+pub const MAX_NODES_ANNOTATION: &str = "socialweb.computer/max-nodes";
+/// Overrides the limit on [`Resources::volume_bytes`], as a quantity such as `20Gi`.
+pub const MAX_VOLUME_BYTES_ANNOTATION: &str = "socialweb.computer/max-volume-bytes";
+/// Overrides the limit on [`Resources::stored_bytes`], as a quantity such as `64Mi`.
+pub const MAX_STORED_BYTES_ANNOTATION: &str = "socialweb.computer/max-stored-bytes";
+
+pub(crate) const LIMIT_ANNOTATIONS: [&str; 4] =
+    [MAX_CLUSTERS_ANNOTATION, MAX_NODES_ANNOTATION, MAX_VOLUME_BYTES_ANNOTATION, MAX_STORED_BYTES_ANNOTATION];
+
+/// Amounts summed over all clusters of an account: either its limits or its usage.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Resources {
+    /// Clusters, including stopped and draining ones.
+    pub clusters: u64,
+    /// Nodes, including those that are starting or being released.
+    pub nodes: u64,
+    /// The capacity of persistent volumes.
+    pub volume_bytes: u64,
+    /// The size of API objects in the store.
+    pub stored_bytes: u64,
+}
+
+impl Resources {
+    /// The limits of a server that configures none.
+    pub const DEFAULT_LIMITS: Self = Self { clusters: 10, nodes: 10, volume_bytes: 100 << 30, stored_bytes: 256 << 20 };
+
+    /// Applies the limit annotations of a Workspace to these defaults.
+    #[must_use]
+    pub fn with_overrides(self, annotations: &BTreeMap<String, String>) -> Self {
+        let limit = |key: &str| parse_limit(annotations.get(key)?);
+        Self {
+            clusters: limit(MAX_CLUSTERS_ANNOTATION).unwrap_or(self.clusters),
+            nodes: limit(MAX_NODES_ANNOTATION).unwrap_or(self.nodes),
+            volume_bytes: limit(MAX_VOLUME_BYTES_ANNOTATION).unwrap_or(self.volume_bytes),
+            stored_bytes: limit(MAX_STORED_BYTES_ANNOTATION).unwrap_or(self.stored_bytes),
+        }
+    }
+}
+
+/// The response of a Workspace's `usage` subresource.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccountUsage {
+    /// The effective limits.
+    pub limits: Resources,
+    /// The current usage.
+    pub usage: Resources,
+}
+
+/// Parses a non-negative quantity. The suffix `m` (milli) is rejected, because it is a common typo for `Mi`.
+pub(crate) fn parse_limit(text: &str) -> Option<u64> {
+    u64::try_from(Quantity::parse(text).ok()?.value()).ok().filter(|_| !text.ends_with('m'))
+}
