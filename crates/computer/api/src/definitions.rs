@@ -2,14 +2,14 @@
 
 use crate::account::{DID_ANNOTATION, HANDLE_ANNOTATION};
 use crate::{Cluster, GROUP, NodeClaim, TENANCY_GROUP, VERSION, Workspace, rules};
-use serde::Deserialize as _;
-use serde_json::Value;
 use apimachinery::definition::{
     Audience, Cell, ConnectSubresource, GroupVersionKind, Names, PrinterColumn, ResourceDefinition, Rules, Scope,
     Subresources,
 };
 use apimachinery::schema::convert::{Components, Converter};
 use apimachinery::schema::{ListType, Schema};
+use serde::Deserialize as _;
+use serde_json::Value;
 use std::sync::{Arc, OnceLock};
 
 /// The Cluster subresource that returns a kubeconfig on `create`.
@@ -41,7 +41,8 @@ fn build() -> Vec<ResourceDefinition> {
     }];
     cluster.columns = vec![
         computed_column("Phase", "Lifecycle phase of the cluster.", |object, _| {
- Cluster::deserialize(object).ok().map(|cluster| cluster.display_phase()).into() }),
+            Cluster::deserialize(object).ok().map(|cluster| cluster.display_phase()).into()
+        }),
         column("Nodes", "integer", ".status.nodes", 0, "Number of nodes."),
         column("Logical cluster", "string", ".status.logicalCluster", 1, "Name of the cluster on the server."),
         age(),
@@ -66,8 +67,12 @@ fn workspace(components: &Components) -> ResourceDefinition {
         verbs: vec!["get".into()],
     }];
     workspace.columns = vec![
-        computed_column("Handle", "The owner's handle.", |object, _| object["metadata"]["annotations"][HANDLE_ANNOTATION].clone()),
-        computed_column("DID", "The owner's DID.", |object, _| object["metadata"]["annotations"][DID_ANNOTATION].clone()),
+        computed_column("Handle", "The owner's handle.", |object, _| {
+            object["metadata"]["annotations"][HANDLE_ANNOTATION].clone()
+        }),
+        computed_column("DID", "The owner's DID.", |object, _| {
+            object["metadata"]["annotations"][DID_ANNOTATION].clone()
+        }),
         column("Phase", "string", ".status.phase", 0, "Lifecycle phase of the workspace."),
         column("Logical cluster", "string", ".spec.cluster", 1, "Name of the workspace on the server."),
         age(),

@@ -4,3 +4,5 @@ pub(crate) mod connections;
 pub(crate) mod executor;
 pub(crate) mod keyed_mutex;
 pub(crate) mod limiter;
+pub(crate) mod sessions;
+pub(crate) mod socket;

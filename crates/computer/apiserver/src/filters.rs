@@ -1,8 +1,9 @@
 //! The filters that a request passes before it reaches its endpoint.
 //!
-//! They run in this order: authentication, audit, impersonation, flow control with the request deadline, and
-//! authorization. In-process requests carry their identity, and skip authentication, impersonation and flow control.
+//! They run in this order: authentication, audit, access, impersonation, flow control with the request deadline, and
+//! authorization. Requests from in-process controllers pass only audit and authorization.
 
+mod access;
 pub mod audit;
 mod authentication;
 mod authorization;
@@ -11,14 +12,14 @@ mod flow_control;
 mod impersonation;
 mod nodes;
 
-use crate::auth::authentication::{Authenticator, Peer};
+use crate::auth::authentication::{Authenticator, Identity, Peer};
 use crate::auth::authorization::Authorizer;
 use crate::concurrency::limiter::ConcurrencyLimiter;
 use crate::endpoints::Endpoints;
 use crate::http_util::{bodies, respond};
 use crate::options::Options;
 use crate::request::{ClusterScope, ROOT_CLUSTER, RequestContext, RequestInfo, parse};
-use crate::storage::Reader;
+use crate::storage::{Reader, Storage};
 use apimachinery::auth::UserInfo;
 use apimachinery::status::ApiError;
 use audit::{AuditDetails, AuditRecord, AuditRequest, Auditor};
@@ -29,9 +30,18 @@ use runtime::Shutdown;
 use std::sync::Arc;
 
 /// The origin of a request.
+#[derive(Clone, Copy)]
 pub(crate) enum Caller<'a> {
     Local(&'a UserInfo),
+    /// An in-process client that is restricted like a network client.
+    Owner(&'a Identity),
     Network(&'a Peer),
+}
+
+impl<'a> Caller<'a> {
+    fn peer(self) -> Option<&'a Peer> {
+        if let Self::Network(peer) = self { Some(peer) } else { None }
+    }
 }
 
 /// The entry point for all requests.
@@ -53,6 +63,10 @@ pub(crate) struct FilterChain {
 }
 
 impl FilterChain {
+    pub(crate) fn storage(&self) -> &Storage {
+        self.endpoints.registry.storage()
+    }
+
     /// Serves a request. Errors become `Status` responses.
     pub(crate) async fn serve(&self, caller: Caller<'_>, request: Request<Body>) -> Response<Body> {
         let accepts = request.headers().get(header::ACCEPT_ENCODING).cloned();
@@ -80,15 +94,19 @@ impl FilterChain {
 
     async fn handle(&self, caller: Caller<'_>, id: &str, request: Request<Body>) -> Result<Response<Body>, ApiError> {
         let parsed = parse(request.method(), request.uri())?;
-        let (user, info, peer) = match caller {
-            Caller::Local(user) => (Ok(user.clone()), parsed.resolve(ROOT_CLUSTER), None),
+        let (user, info) = match caller {
+            Caller::Local(user) => {
+                let mut info = parsed.resolve(ROOT_CLUSTER);
+                self.resolve_path(&mut info).await?;
+                (Ok(user.clone()), info)
+            }
+            Caller::Owner(identity) => self.confine(Some(identity.clone()), parsed).await,
             Caller::Network(peer) => {
                 if let (Some(path), Some(ClusterScope::One(cluster))) = (&parsed.node, &parsed.cluster) {
                     let (path, cluster) = (path.clone(), cluster.clone());
                     return self.serve_node(peer, &cluster, &path, parsed, request).await;
                 }
-                let (user, info) = self.identify(peer, parsed, request.headers()).await;
-                (user, info, Some(peer))
+                self.identify(peer, parsed, request.headers()).await
             }
         };
         let record = match &self.auditor {
@@ -98,7 +116,7 @@ impl FilterChain {
                     id,
                     uri: request.uri(),
                     headers: request.headers(),
-                    address: peer.and_then(Peer::address),
+                    address: caller.peer().and_then(Peer::address),
                     info: &info,
                     user: user.as_ref().unwrap_or(&unknown_user),
                 };
@@ -108,14 +126,14 @@ impl FilterChain {
         };
         let mut audit_details = AuditDetails::default();
         let Some(mut record) = record else {
-            return self.serve_authenticated(peer, user?, info, request, &mut audit_details).await;
+            return self.serve_authenticated(caller, user?, info, request, &mut audit_details).await;
         };
         audit_details.annotations = record.annotations();
         let stopping = is_long_running(&info).then_some(&self.stopping);
         let result = async {
             let user = user?;
             let request = self.audit_request_body(&mut record, &info, request).await?;
-            self.serve_authenticated(peer, user, info, request, &mut audit_details).await
+            self.serve_authenticated(caller, user, info, request, &mut audit_details).await
         };
         let result = result.await;
         record.complete(audit_details, result, stopping).await
@@ -143,20 +161,16 @@ impl FilterChain {
     /// Runs the filters that follow authentication and audit.
     async fn serve_authenticated(
         &self,
-        peer: Option<&Peer>,
+        caller: Caller<'_>,
         user: UserInfo,
         info: RequestInfo,
         request: Request<Body>,
         audit_details: &mut AuditDetails,
     ) -> Result<Response<Body>, ApiError> {
         let notes = audit_details.annotations.clone();
-        let mut context = RequestContext { info, user, create_refusal: None, signer: None, notes };
-        if peer.is_some() {
-            if let Some(other) = self.impersonated_user(&context, request.headers()).await? {
-                audit_details.impersonated_user = Some(other.clone());
-                context.user = other;
-            }
-            return self.with_flow_control(context, request, audit_details).await;
+        let context = RequestContext { info, user, create_refusal: None, signer: None, notes };
+        if !matches!(caller, Caller::Local(_)) {
+            return self.with_session(caller.peer(), context, request, audit_details).await;
         }
         let long = is_long_running(&context.info);
         let work = self.authorize_and_serve(context, request, audit_details);

@@ -11,7 +11,7 @@
 //! | Module | Responsibility |
 //! | --- | --- |
 //! | `server` | TLS, connections, the in-process transport, background tasks and the builder |
-//! | `filters` | Applies authentication, audit, impersonation, flow control and authorization to a request |
+//! | `filters` | Applies authentication, audit, revocation, impersonation, flow control and authorization to a request |
 //! | `endpoints` | HTTP handlers: resource verbs, discovery, reviews, streams, proxies and aggregation |
 //! | `registry` | Semantics of create, update, apply, delete and watch, and the per-kind strategies. No HTTP |
 //! | `admission` | Admission webhooks and CEL policies |
@@ -61,4 +61,4 @@ pub use endpoints::streams;
 pub use filters::audit;
 pub use options::Options;
 pub use request::GROUP_CONTROLLERS;
-pub use server::{Administration, LocalTransport, OpenError, Server, ServerBuilder};
+pub use server::{Accounts, Administration, LocalTransport, OpenError, OwnerTransport, Server, ServerBuilder};

@@ -3,6 +3,7 @@
 //! This layer works on decoded objects and does not use HTTP. Kind-specific write logic is in implementations of
 //! [`Strategy`], which the generic code calls at fixed points.
 
+mod accounts;
 pub(crate) mod apply;
 pub(crate) mod conventions;
 mod create;
@@ -31,6 +32,7 @@ use crate::admission::{AdmissionController, Operation, RequestScope, Reviewer};
 use crate::backends::Dialer;
 use crate::backends::webhook::{Resolver, conversion};
 use crate::concurrency::executor::FairExecutor;
+use crate::concurrency::keyed_mutex::KeyedMutex;
 use crate::pki::Authority;
 use crate::storage::encoding::Object;
 use crate::storage::{Limits, Storage, keys};
@@ -51,6 +53,8 @@ struct Inner {
     admission: AdmissionController,
     strategies: Vec<Arc<dyn Strategy>>,
     events: events::EventCache,
+    /// See [`Transaction::lock_key`].
+    key_locks: KeyedMutex,
     options: Options,
 }
 
@@ -100,6 +104,7 @@ impl Registry {
             max_custom_kinds: options.max_custom_kinds,
             custom_kind_idle: options.custom_kind_idle,
             max_records: options.max_records,
+            account_limits: options.account_limits,
         };
         let conversion_webhooks = conversion::factory(Arc::clone(&dialer));
         let storage = Storage::open(store, definitions, base, executor.clone(), conversion_webhooks, limits)?;
@@ -113,7 +118,16 @@ impl Registry {
         );
         let strategies = strategies::all(&options);
         let events = events::EventCache::new(options.shared_event_bytes);
-        Ok(Self(Arc::new(Inner { storage, reader, dialer, admission, strategies, events, options })))
+        Ok(Self(Arc::new(Inner {
+            storage,
+            reader,
+            dialer,
+            admission,
+            strategies,
+            events,
+            key_locks: KeyedMutex::default(),
+            options,
+        })))
     }
 
     /// The registered kinds. Custom resources are not included.
@@ -238,7 +252,7 @@ impl Registry {
 
     /// The strategies that apply to `kind`, in the order in which they run.
     fn strategies<'a>(&'a self, kind: &'a Kind) -> impl Iterator<Item = &'a dyn Strategy> + Send {
-        self.0.strategies.iter().map(Arc::as_ref).filter(|strategy| strategy.applies_to(kind.resource()))
+        self.0.strategies.iter().map(Arc::as_ref).filter(|strategy| strategy.applies_to(kind.internal_resource()))
     }
 
     async fn reviewer<'a>(

@@ -1,5 +1,6 @@
 //! Accepts TLS connections and in-process clients, and passes their requests to the filter chain.
 
+mod accounts;
 mod administration;
 mod builder;
 mod expiry;
@@ -7,12 +8,14 @@ mod linger;
 mod local;
 mod tls;
 
+pub use accounts::Accounts;
 pub use administration::Administration;
 pub use builder::{OpenError, ServerBuilder};
-pub use local::LocalTransport;
+pub use local::{LocalTransport, OwnerTransport};
 
 use crate::auth::authentication::Peer;
 use crate::concurrency::connections::{ConnectionSlot, Connections};
+use crate::concurrency::socket::ClosableStream;
 use crate::filters::{Caller, FilterChain};
 use crate::options::Options;
 use crate::pki::ServerKeys;
@@ -43,6 +46,7 @@ pub struct Server {
     filters: Arc<FilterChain>,
     keys: Arc<ServerKeys>,
     administration: Administration,
+    accounts: Accounts,
 }
 
 impl std::fmt::Debug for Server {
@@ -53,7 +57,7 @@ impl std::fmt::Debug for Server {
 
 impl Server {
     pub(crate) fn new(filters: Arc<FilterChain>, keys: Arc<ServerKeys>, administration: Administration) -> Self {
-        Self { filters, keys, administration }
+        Self { accounts: Accounts::new(Arc::clone(&filters)), filters, keys, administration }
     }
 
     /// A transport for clients in this process that act as `user`.
@@ -72,6 +76,12 @@ impl Server {
     #[must_use]
     pub fn administration(&self) -> Administration {
         self.administration.clone()
+    }
+
+    /// A handle to manage accounts. It requires the kinds of [`api::definitions`].
+    #[must_use]
+    pub fn accounts(&self) -> Accounts {
+        self.accounts.clone()
     }
 
     /// Serves connections until `shutdown`, then waits up to [`Options::shutdown_grace`] for requests in flight.
@@ -172,6 +182,8 @@ impl Connection {
 
     async fn serve(self, stream: TcpStream) {
         let Self { filters, acceptor, address, slot, shutdown } = self;
+        let (stream, close_handle) = ClosableStream::new(stream);
+        slot.sessions.socket.get_or_init(|| close_handle);
         // Tie the slot to the stream, so that it stays held after a protocol upgrade.
         let stream = tls::SlotStream::new(stream, Arc::clone(&slot));
         let options: &Options = &filters.options;

@@ -20,8 +20,10 @@ pub(crate) mod meta;
 pub(crate) mod objects;
 mod reader;
 pub(crate) mod selection;
+pub(crate) mod tenancy;
 #[cfg(test)]
 mod tests;
+pub(crate) mod usage;
 
 pub use encoding::CLUSTER_ANNOTATION;
 pub use kinds::{Definitions, Kind, Part};
@@ -31,6 +33,7 @@ pub use reader::Reader;
 
 use crate::cache::IdleCache;
 use crate::concurrency::executor::FairExecutor;
+use crate::concurrency::sessions::Sessions;
 use apimachinery::definition::ResourceDefinition;
 use apimachinery::status::ApiError;
 use base::Base;
@@ -64,6 +67,7 @@ pub(crate) struct Limits {
     pub(crate) max_custom_kinds: usize,
     pub(crate) custom_kind_idle: Duration,
     pub(crate) max_records: usize,
+    pub(crate) account_limits: api::account::Resources,
 }
 
 /// Read and write access to the objects of all logical clusters. Clones share the same state.
@@ -77,6 +81,8 @@ struct Inner {
     /// Compiled CRDs, by digest.
     custom: IdleCache<Arc<CustomKinds>>,
     records: IdleCache<Arc<LogicalClusterRecord>>,
+    meters: usage::Meters,
+    sessions: Sessions,
     executor: FairExecutor,
     conversion_webhooks: ConversionWebhookFactory,
     limits: Limits,
@@ -94,7 +100,18 @@ impl Storage {
         let definitions = Definitions::new(definitions)?;
         let base = Base::new(base, &definitions)?;
         let (custom, records) = (IdleCache::new(limits.max_custom_kinds), IdleCache::new(limits.max_records));
-        Ok(Self(Arc::new(Inner { store, definitions, base, custom, records, executor, conversion_webhooks, limits })))
+        Ok(Self(Arc::new(Inner {
+            store,
+            definitions,
+            base,
+            custom,
+            records,
+            meters: usage::Meters::default(),
+            sessions: Sessions::default(),
+            executor,
+            conversion_webhooks,
+            limits,
+        })))
     }
 
     pub(crate) fn definitions(&self) -> &Definitions {
@@ -114,13 +131,18 @@ impl Storage {
         &self.0.executor
     }
 
+    pub(crate) fn sessions(&self) -> &Sessions {
+        &self.0.sessions
+    }
+
     fn limits(&self) -> &Limits {
         &self.0.limits
     }
 
-    /// Evicts idle custom kinds and logical cluster records.
+    /// Evicts idle custom kinds, logical cluster records and usage meters.
     pub(crate) fn sweep(&self) {
         self.0.custom.sweep(self.limits().custom_kind_idle);
+        self.0.meters.sweep();
         self.0.records.sweep(logical_clusters::RECORD_IDLE_TIMEOUT);
     }
 }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub(crate) struct LifecycleReconciler {
     pub(crate) client: Client,
     pub(crate) clusters: Informer<Cluster>,
-pub(crate) accounts: Accounts,
+    pub(crate) accounts: Accounts,
     pub(crate) logical_clusters: Arc<dyn LogicalClusters>,
     pub(crate) options: Arc<Options>,
 }
@@ -33,13 +33,16 @@ impl Reconciler for LifecycleReconciler {
         if cached.status.phase == ClusterPhase::Initializing && !self.logical_clusters.ready(&logical).await? {
             return Ok(Action::Done);
         }
-let (uid, stopped) = (cached.metadata.uid.as_deref(), self.stop_reason(key, &cached));
-if let Some((reason, _)) = stopped && let Some(action) = self.release_nodes(&workspace, key, uid, ClusterPhase::Ready, reason).await? { return Ok(action); }
+        let (uid, stopped) = (cached.metadata.uid.as_deref(), self.stop_reason(key, &cached));
+        if let Some((reason, _)) = stopped
+            && let Some(action) = self.release_nodes(&workspace, key, uid, ClusterPhase::Ready, reason).await?
+        {
+            return Ok(action);
+        }
         let mut desired = Cluster::clone(&cached);
         self.set_status(&mut desired, &logical, stopped);
         if desired.status != cached.status {
-            change(&workspace, &key.name, uid, |cluster| self.set_status(cluster, &logical, stopped))
-                .await?;
+            change(&workspace, &key.name, uid, |cluster| self.set_status(cluster, &logical, stopped)).await?;
         }
         Ok(Action::Done)
     }
@@ -77,33 +80,42 @@ impl LifecycleReconciler {
     }
 
     /// Deletes a cluster's NodeClaims and reports the progress in its status. Returns `None` once all are gone.
-    async fn release_nodes(&self, workspace: &Client, key: &ObjectKey, uid: Option<&str>, phase: ClusterPhase, reason: &str) -> Result<Option<Action>, BoxError> {
+    async fn release_nodes(
+        &self,
+        workspace: &Client,
+        key: &ObjectKey,
+        uid: Option<&str>,
+        phase: ClusterPhase,
+        reason: &str,
+    ) -> Result<Option<Action>, BoxError> {
         let claims: Vec<NodeClaim> =
             workspace.list("", &ListOptions::labels(format!("{CLUSTER_LABEL}={}", key.name))).await?;
-        if claims.is_empty() { return Ok(None); }
-            let to_delete: Vec<_> = claims.iter().filter(|claim| claim.metadata.deletion_timestamp.is_none()).collect();
-            let observed: Vec<_> = to_delete.iter().map(|claim| crate::observe::claim(claim)).collect();
-            let expiry_check = gate(roll_up(&observed), jiff::Timestamp::now().as_second());
-            let (reason, message) = match &expiry_check {
-                Ok(()) => (reason, "releasing nodes"),
-                Err(message) => ("TeardownRefused", message.as_str()),
-            };
-            change(workspace, &key.name, uid, |cluster: &mut Cluster| {
-                cluster.status.phase = phase;
-                conditions::set(&mut cluster.status.conditions, "Ready", false, reason, message);
-            })
-            .await?;
-            if expiry_check.is_err() {
-                return Ok(Some(Action::After(self.options.gate_interval)));
+        if claims.is_empty() {
+            return Ok(None);
+        }
+        let to_delete: Vec<_> = claims.iter().filter(|claim| claim.metadata.deletion_timestamp.is_none()).collect();
+        let observed: Vec<_> = to_delete.iter().map(|claim| crate::observe::claim(claim)).collect();
+        let expiry_check = gate(roll_up(&observed), jiff::Timestamp::now().as_second());
+        let (reason, message) = match &expiry_check {
+            Ok(()) => (reason, "releasing nodes"),
+            Err(message) => ("TeardownRefused", message.as_str()),
+        };
+        change(workspace, &key.name, uid, |cluster: &mut Cluster| {
+            cluster.status.phase = phase;
+            conditions::set(&mut cluster.status.conditions, "Ready", false, reason, message);
+        })
+        .await?;
+        if expiry_check.is_err() {
+            return Ok(Some(Action::After(self.options.gate_interval)));
+        }
+        for claim in to_delete {
+            let name = claim.metadata.name.as_deref().unwrap_or_default();
+            match workspace.delete::<NodeClaim>("", name, &DeleteOptions::default()).await {
+                Err(error) if !error.is_not_found() => return Err(error.into()),
+                _ => {}
             }
-            for claim in to_delete {
-                let name = claim.metadata.name.as_deref().unwrap_or_default();
-                match workspace.delete::<NodeClaim>("", name, &DeleteOptions::default()).await {
-                    Err(error) if !error.is_not_found() => return Err(error.into()),
-                    _ => {}
-                }
-            }
-            Ok(Some(Action::After(self.options.observe_interval)))
+        }
+        Ok(Some(Action::After(self.options.observe_interval)))
     }
 
     /// Releases all machines, purges the logical cluster, and then removes the finalizer.

@@ -90,7 +90,7 @@ impl Default for Options {
             gate_interval: Duration::from_secs(10),
             workers: 16,
             logs: None,
-account_limits: Resources::DEFAULT_LIMITS,
+            account_limits: Resources::DEFAULT_LIMITS,
         }
     }
 }

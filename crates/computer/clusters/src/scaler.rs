@@ -35,9 +35,9 @@ const RETRY_SECONDS: i64 = 5;
 pub(crate) struct Scaler {
     client: Client,
     clusters: Informer<Cluster>,
-accounts: Accounts,
- options: Arc<Options>,
- events: EventRecorder,
+    accounts: Accounts,
+    options: Arc<Options>,
+    events: EventRecorder,
     states: StateMap<(State, Reported)>,
 }
 
@@ -45,8 +45,8 @@ impl Scaler {
     pub(crate) fn new(
         client: Client,
         clusters: Informer<Cluster>,
-accounts: Accounts,
-options: Arc<Options>,
+        accounts: Accounts,
+        options: Arc<Options>,
         events: EventRecorder,
     ) -> Self {
         Self { client, clusters, accounts, options, events, states: StateMap::default() }
@@ -77,7 +77,10 @@ impl<T: Clone + Default + PartialEq> StateMap<T> {
 impl Reconciler for Scaler {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
         let is_active = |cluster: &Arc<Cluster>| {
-            cluster.metadata.deletion_timestamp.is_none() && cluster.status.phase != ClusterPhase::Draining && cluster.is_running() && !self.accounts.is_denied(&key.cluster)
+            cluster.metadata.deletion_timestamp.is_none()
+                && cluster.status.phase != ClusterPhase::Draining
+                && cluster.is_running()
+                && !self.accounts.is_denied(&key.cluster)
         };
         let Some(cluster) = self.clusters.store().get(key).filter(is_active) else {
             self.states.set(key, Default::default());
@@ -87,7 +90,9 @@ impl Reconciler for Scaler {
         let (tenant, workspace) = (&self.client.cluster(logical), &self.client.cluster(key.cluster.clone()));
         let view = observe(tenant, workspace, &key.name, &self.options).await?;
         let mut settings = Settings::new(&self.options, &cluster.spec);
-if let Some(budget) = self.accounts.node_budget(key) { settings.limit_to_account(&self.options, budget); }
+        if let Some(budget) = self.accounts.node_budget(key) {
+            settings.limit_to_account(&self.options, budget);
+        }
         let ((state, reported), now) = (self.states.get(key), jiff::Timestamp::now().as_second());
         // Simulating a large cluster takes too long for a thread that also serves requests.
         let decided = runtime::spawn_blocking(move || (decide(&view, &state, &settings, now), view, settings)).await?;

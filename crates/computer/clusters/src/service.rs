@@ -1,12 +1,12 @@
 //! Starts the cluster controllers and connects them to their informers.
 
 use crate::accounts::Accounts;
-use crate::workspaces::WorkspaceReconciler;
 use crate::claims::NodeClaimReconciler;
 use crate::cluster_index::ClusterIndex;
 use crate::lifecycle::LifecycleReconciler;
 use crate::options::Options;
 use crate::scaler::Scaler;
+use crate::workspaces::WorkspaceReconciler;
 use api::{Cluster, NodeClaim, Workspace};
 use compute_api::NodeProvider;
 use controller_runtime::{
@@ -42,26 +42,39 @@ impl Clusters {
         let claims = self.informers.of::<NodeClaim>();
         let nodes = self.informers.of::<Node>();
         let cluster_index = ClusterIndex::new(&clusters);
-let workspaces = self.informers.of::<Workspace>();
-let accounts = Accounts::new(&self.informers, options.account_limits);
+        let workspaces = self.informers.of::<Workspace>();
+        let accounts = Accounts::new(&self.informers, options.account_limits);
         // The keys of many tenants can be in one workspace, so a limit per cluster would let tenants block each other.
         let queue = QueueOptions { per_cluster: usize::MAX, ..QueueOptions::default() };
         let limits = ControllerOptions { workers: options.workers, queue, ..ControllerOptions::default() };
 
-let workspace_of = accounts.clone();
-Controller::new("workspaces", limits).primary(&workspaces).watch(&clusters, move |change| workspace_of.workspace_key(&change.key.cluster).into_iter().collect())
-.spawn(tasks, Arc::new(WorkspaceReconciler { client: self.client.clone(), workspaces: workspaces.clone(), logical_clusters: self.logical_clusters.clone() }));
+        let workspace_of = accounts.clone();
+        Controller::new("workspaces", limits)
+            .primary(&workspaces)
+            .watch(&clusters, move |change| workspace_of.workspace_key(&change.key.cluster).into_iter().collect())
+            .spawn(
+                tasks,
+                Arc::new(WorkspaceReconciler {
+                    client: self.client.clone(),
+                    workspaces: workspaces.clone(),
+                    logical_clusters: self.logical_clusters.clone(),
+                }),
+            );
         let owner = |change: &Change<NodeClaim>| vec![change.key.sibling(&change.object().spec.cluster_name)];
-        Controller::new("clusters", limits).primary(&clusters).watch(&claims, owner).watch(&workspaces, accounts.on_workspace_change()).spawn(
-            tasks,
-            Arc::new(LifecycleReconciler {
-                client: self.client.clone(),
-                clusters: clusters.clone(),
-accounts: accounts.clone(),
-                logical_clusters: self.logical_clusters.clone(),
-                options: options.clone(),
-            }),
-        );
+        Controller::new("clusters", limits)
+            .primary(&clusters)
+            .watch(&claims, owner)
+            .watch(&workspaces, accounts.on_workspace_change())
+            .spawn(
+                tasks,
+                Arc::new(LifecycleReconciler {
+                    client: self.client.clone(),
+                    clusters: clusters.clone(),
+                    accounts: accounts.clone(),
+                    logical_clusters: self.logical_clusters.clone(),
+                    options: options.clone(),
+                }),
+            );
         claims
             .store()
             .add_index(NODE_INDEX, |claim| vec![node_index_key(&claim.spec.logical_cluster, &claim.spec.node_name)]);
@@ -98,8 +111,9 @@ accounts: accounts.clone(),
                 _ => Vec::new(),
             })
             .watch(&claims, owner)
-.watch(&claims, accounts.on_claim_removal()).watch(&workspaces, accounts.on_workspace_change())
-.watch(&nodes, to_cluster_key(&cluster_index))
+            .watch(&claims, accounts.on_claim_removal())
+            .watch(&workspaces, accounts.on_workspace_change())
+            .watch(&nodes, to_cluster_key(&cluster_index))
             .watch(&self.informers.of::<Pod>(), to_cluster_key(&cluster_index))
             .watch(&self.informers.of::<DaemonSet>(), to_cluster_key(&cluster_index))
             .watch(&self.informers.of::<LimitRange>(), to_cluster_key(&cluster_index))

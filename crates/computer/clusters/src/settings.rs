@@ -36,7 +36,7 @@ impl Settings {
             backoff_base: defaults.backoff_base,
             backoff_cap: defaults.backoff_cap,
             sizes: sizes(options, spec),
-account: None,
+            account: None,
         }
     }
 

@@ -37,7 +37,7 @@ impl Limits {
             None => limits.remove(logical),
         };
         let changes_account = account_of(logical).is_some() && change.before.is_some() != change.after.is_some();
-(previous != limit || changes_account).then(|| queue_key(logical))
+        (previous != limit || changes_account).then(|| queue_key(logical))
     }
 
     fn get(&self, cluster: &str) -> u64 {
@@ -50,7 +50,7 @@ pub(crate) struct Provisioner {
     pub claims: Store<PersistentVolumeClaim>,
     pub volumes: Store<PersistentVolume>,
     pub limits: Limits,
-pub accounts: Accounts,
+    pub accounts: Accounts,
     pub events: EventRecorder,
     pub options: Options,
 }
@@ -58,8 +58,12 @@ pub accounts: Accounts,
 #[async_trait]
 impl Reconciler for Provisioner {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, BoxError> {
-if is_account_id(&key.cluster) { self.reconcile_account(&key.cluster).await } else { self.reconcile_cluster(&key.cluster, None).await }
-}
+        if is_account_id(&key.cluster) {
+            self.reconcile_account(&key.cluster).await
+        } else {
+            self.reconcile_cluster(&key.cluster, None).await
+        }
+    }
 }
 
 impl Provisioner {
@@ -88,7 +92,8 @@ impl Provisioner {
             claims: self.claims.in_cluster(cluster),
             volumes: self.volumes.in_cluster(cluster),
             max_bytes: self.limits.get(cluster).min(self.options.max_cluster_bytes),
-            max_volumes: self.options.max_cluster_volumes, account,
+            max_volumes: self.options.max_cluster_volumes,
+            account,
         };
         let mut action = Action::Done;
         for step in plan(&snapshot) {

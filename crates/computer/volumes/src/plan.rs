@@ -165,7 +165,9 @@ impl Usage {
     fn add(&mut self, snapshot: &Snapshot, bytes: u64, volumes: usize) -> Result<(), String> {
         let mut message = if self.volumes + volumes > snapshot.max_volumes {
             format!("the cluster has the maximum of {} volumes; delete one", snapshot.max_volumes)
-        } else if let Some(Budget { limit, used_elsewhere }) = snapshot.account && (used_elsewhere + self.bytes).saturating_add(bytes) > limit {
+        } else if let Some(Budget { limit, used_elsewhere }) = snapshot.account
+            && (used_elsewhere + self.bytes).saturating_add(bytes) > limit
+        {
             let [more, limit, used] = [bytes, limit, used_elsewhere + self.bytes].map(quantity);
             format!(
                 "{more} more would exceed the account's volume limit of {limit} ({used} in use across its clusters); \

@@ -35,7 +35,13 @@ impl Options {
     /// The default limits.
     #[must_use]
     pub fn new(state_dir: PathBuf) -> Self {
-        Self { state_dir, max_cluster_bytes: 100 << 30, max_cluster_volumes: 128, min_free_bytes: 128 << 20, account_limits: Resources::DEFAULT_LIMITS }
+        Self {
+            state_dir,
+            max_cluster_bytes: 100 << 30,
+            max_cluster_volumes: 128,
+            min_free_bytes: 128 << 20,
+            account_limits: Resources::DEFAULT_LIMITS,
+        }
     }
 }
 
@@ -56,7 +62,7 @@ pub fn start(
         claims: claims.store().clone(),
         volumes: volumes.store().clone(),
         limits: limits.clone(),
-accounts: Accounts::new(informers, options.account_limits),
+        accounts: Accounts::new(informers, options.account_limits),
         events: events.clone(),
         options: options.clone(),
     };
@@ -64,12 +70,14 @@ accounts: Accounts::new(informers, options.account_limits),
         .watch(&claims, cluster_key)
         .watch(&volumes, cluster_key)
         .watch(&informers.of::<Cluster>(), move |change| limits.apply(change).into_iter().collect())
-.watch(&informers.of::<Workspace>(), |change| change.object().spec.cluster.as_deref().map(queue_key).into_iter().collect())
-.spawn(tasks, Arc::new(provisioner));
+        .watch(&informers.of::<Workspace>(), |change| {
+            change.object().spec.cluster.as_deref().map(queue_key).into_iter().collect()
+        })
+        .spawn(tasks, Arc::new(provisioner));
     let (claims, volumes) = (claims.store().clone(), volumes.store().clone());
     Arc::new(Attachments { client: client.clone(), claims, volumes, attacher, events, options })
 }
 
 fn cluster_key<K>(change: &Change<K>) -> Vec<ObjectKey> {
- vec![queue_key(&change.key.cluster)]
+    vec![queue_key(&change.key.cluster)]
 }

@@ -9,6 +9,7 @@ pub(crate) mod tokens;
 
 use crate::concurrency::connections::ConnectionSlot;
 use crate::concurrency::limiter::FlowKey;
+use crate::concurrency::sessions::ConnectionSessions;
 use crate::http_util::headers::{TOKEN_PROTOCOL, header_values};
 use crate::options::Options;
 use crate::pki::ServerKeys;
@@ -66,6 +67,10 @@ impl Peer {
             Some(slot) => slot.assign_to(flow).await,
             None => Ok(()),
         }
+    }
+
+    pub(crate) fn sessions(&self) -> Option<&ConnectionSessions> {
+        self.slot.as_ref().map(|slot| &slot.sessions)
     }
 
     pub(crate) fn address(&self) -> Option<IpAddr> {
@@ -143,6 +148,9 @@ impl Authenticator {
         Ok(user.map(|mut user| {
             // The controllers group is reserved for in-process clients.
             user.groups.retain(|group| group != GROUP_CONTROLLERS);
+            if api::account::account_of(&cluster).is_some() {
+                certificate::promote_owner(&mut user, certificate);
+            }
             Identity { user, cluster }
         }))
     }

@@ -4,14 +4,13 @@
 //! address that it checked, which prevents DNS rebinding.
 
 pub(crate) mod conversion;
-mod network;
 mod resolver;
 mod response;
 #[cfg(test)]
 mod tests;
 mod trust;
 
-pub use network::{Network, NotANetwork};
+pub use address_guard::{Network, ParseNetworkError as NotANetwork};
 pub(crate) use resolver::Resolver;
 
 use super::{Destination, Dialer, Port};
@@ -142,7 +141,7 @@ impl Client {
         let unreachable = |error: io::Error| response::unreachable(&self.authority, &error);
         let mut why = response::forbidden(&self.authority);
         for address in addresses {
-            if network::is_allowed(address.ip(), allowed) {
+            if address_guard::is_allowed(address.ip(), allowed) {
                 match TcpStream::connect(address).await {
                     Ok(stream) => return Ok(stream),
                     Err(error) => why = unreachable(error),

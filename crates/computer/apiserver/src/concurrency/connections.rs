@@ -5,6 +5,7 @@
 //! are too many unauthenticated connections, the oldest one from the address with the most is closed.
 
 use super::limiter::{ConcurrencyLimiter, FlowKey, Permit};
+use super::sessions::ConnectionSessions;
 use apimachinery::status::ApiError;
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -40,7 +41,13 @@ impl Connections {
     pub(crate) fn register(&self, address: IpAddr) -> ConnectionSlot {
         let eviction = Arc::new(Notify::new());
         let id = self.unauthenticated().register(address, &eviction);
-        ConnectionSlot { connections: self.clone(), id, eviction, permit: OnceLock::new() }
+        ConnectionSlot {
+            connections: self.clone(),
+            id,
+            eviction,
+            permit: OnceLock::new(),
+            sessions: ConnectionSessions::default(),
+        }
     }
 
     fn unauthenticated(&self) -> MutexGuard<'_, UnauthenticatedConnections> {
@@ -79,6 +86,7 @@ pub(crate) struct ConnectionSlot {
     eviction: Arc<Notify>,
     /// Set once the connection has authenticated.
     permit: OnceLock<Permit>,
+    pub(crate) sessions: ConnectionSessions,
 }
 
 impl ConnectionSlot {

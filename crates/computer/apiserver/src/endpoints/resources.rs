@@ -59,7 +59,7 @@ impl Registry {
         };
         let kind = match &record {
             Some(record) => self.storage().kind(record, group, version, resource).await?,
-            None => self.definitions().find(group, version, resource).cloned(),
+            None => self.definitions().find_in_workspace(group, version, resource).cloned(),
         };
         let served = |kind: &Arc<Kind>| kind.is_stored() || subresource::is_binding(kind);
         let kind = kind.filter(served).ok_or_else(ApiError::no_such_path)?;

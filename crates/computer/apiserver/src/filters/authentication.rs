@@ -4,7 +4,7 @@ use super::FilterChain;
 use crate::auth::authentication::{Identity, Peer};
 use crate::auth::authorization::{Attributes, forbidden};
 use crate::request::{ClusterScope, Parsed, ROOT_CLUSTER, RequestInfo};
-use apimachinery::auth::UserInfo;
+use apimachinery::auth::{GROUP_MASTERS, UserInfo};
 use apimachinery::status::ApiError;
 use http::HeaderMap;
 
@@ -21,21 +21,46 @@ impl FilterChain {
             _ => ROOT_CLUSTER.to_owned(),
         };
         match self.authenticator.identify(peer, headers, &cluster).await {
-            Ok(identity) => {
-                let default_cluster = identity.as_ref().map_or(ROOT_CLUSTER, |identity| &identity.cluster).to_owned();
-                let info = parsed.resolve(&default_cluster);
-                (check_cluster(identity, &info), info)
-            }
+            Ok(identity) => self.confine(identity, parsed).await,
             Err(error) => (Err(error), parsed.resolve(ROOT_CLUSTER)),
         }
     }
+
+    /// Determines the request's logical cluster, and returns the user if `identity` is valid there.
+    pub(super) async fn confine(
+        &self,
+        identity: Option<Identity>,
+        parsed: Parsed,
+    ) -> (Result<UserInfo, ApiError>, RequestInfo) {
+        let mut info = parsed.resolve(identity.as_ref().map_or(ROOT_CLUSTER, |identity| &identity.cluster));
+        // Paths can be guessed, so anonymous clients must not learn which of them exist.
+        let resolved = if identity.is_some() { self.resolve_path(&mut info).await } else { Ok(()) };
+        (resolved.and_then(|()| check_cluster(identity, &info)), info)
+    }
+
+    /// Replaces a path such as `root:<workspace>` with its logical cluster. An unknown path stays, and matches no
+    /// cluster and no credential.
+    pub(super) async fn resolve_path(&self, info: &mut RequestInfo) -> Result<(), ApiError> {
+        if let ClusterScope::One(name) = &mut info.cluster
+            && let Some(logical) = self.storage().resolve_path(name).await?
+        {
+            *name = logical;
+        }
+        Ok(())
+    }
+}
+
+/// Administrators of `root` also manage the workspaces of accounts, but not the clusters in them.
+fn is_valid_in(identity: &Identity, cluster: &str) -> bool {
+    let is_operator = || identity.cluster == ROOT_CLUSTER && identity.user.in_group(GROUP_MASTERS);
+    identity.cluster == cluster || api::account::is_account_id(cluster) && is_operator()
 }
 
 /// Returns the request's user, provided that the credential belongs to the cluster that the request addresses.
 fn check_cluster(identity: Option<Identity>, info: &RequestInfo) -> Result<UserInfo, ApiError> {
     match (identity, &info.cluster) {
         (None, ClusterScope::One(_)) => Ok(UserInfo::anonymous()),
-        (Some(identity), ClusterScope::One(cluster)) if identity.cluster == *cluster => Ok(identity.user),
+        (Some(identity), ClusterScope::One(cluster)) if is_valid_in(&identity, cluster) => Ok(identity.user),
         (Some(identity), ClusterScope::Every) => Err(forbidden(&identity.user, &Attributes::from_request(info))),
         (None, ClusterScope::Every) | (Some(_), ClusterScope::One(_)) => Err(ApiError::unauthorized()),
     }

@@ -32,6 +32,7 @@ impl FilterChain {
                     let seat = self.requests.acquire(FlowKey::anonymous()).await?;
                     let joiner =
                         JoiningNode::authenticate(&self.authenticator, cluster, &path.node, peer, &headers).await?;
+                    self.storage().check_access(cluster, None).await?;
                     drop(seat);
                     let join = Box::pin(async {
                         self.endpoints.joins.join(cluster, joiner, &self.endpoints.read_body(request).await?).await
@@ -44,6 +45,7 @@ impl FilterChain {
             service if request.method() == http::Method::POST => {
                 let handler = self.endpoints.node_requests.as_ref().ok_or_else(ApiError::no_such_path)?;
                 let user = self.authenticate_node(peer, cluster, &path.node).await?;
+                self.storage().check_access(cluster, None).await?;
                 // These requests may wait for an image registry or a disk, so they count as long-running.
                 let _permit = self.streams.acquire(FlowKey::from_request(&parsed.resolve(ROOT_CLUSTER), &user)).await?;
                 let work = async {
@@ -76,6 +78,10 @@ impl FilterChain {
     ) -> Result<Response<Body>, ApiError> {
         let handler = self.endpoints.tunnel.as_ref().ok_or_else(ApiError::no_such_path)?;
         let user = self.authenticate_node(peer, cluster, node).await?;
+        // The nodes of a stopped cluster need their tunnel until they are released, to flush their volumes.
+        if !self.storage().joined_nodes(cluster).await?.names.contains(node) {
+            self.storage().check_access(cluster, None).await?;
+        }
         let stream = self.streams.acquire(FlowKey::from_request(&info, &user)).await?;
         let notes = AuditAnnotations::default();
         let context = RequestContext { info, user, create_refusal: None, signer: None, notes };

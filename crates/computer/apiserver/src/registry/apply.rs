@@ -2,6 +2,7 @@
 //!
 //! See "Server-Side Apply" in the Kubernetes documentation, and KEP-555.
 
+use super::accounts::Writer;
 use super::field_manager::Tracking;
 use super::input::{self, Input};
 use super::update::{Attempts, UpdateOptions, check_names};
@@ -76,7 +77,7 @@ impl Registry {
             scale::review(reviewer.as_ref(), target, scale, old, &mut input.object).await?;
             let tracking = Tracking::Applied(input.managed.unwrap_or_default());
             let new = self.prepare_update(target, old, input.object, &tracking).await?;
-            if let Some(updated) = self.store_update(target, &slot, new, dry_run).await? {
+            if let Some(updated) = self.store_update(target, &slot, new, Writer::Client, dry_run).await? {
                 return Ok(updated);
             }
         }

@@ -8,6 +8,7 @@ use super::watch::{EventStream, WatchError, bookmark_line, error_event};
 use crate::codec::Encoding;
 use crate::storage::custom_kinds::is_custom;
 use crate::storage::encoding::{Object, Stored};
+use crate::storage::keys::OBJECTS;
 use crate::storage::selection::{Continue, ListOptions};
 use crate::storage::store_error;
 use apimachinery::definition::GroupResource;
@@ -20,8 +21,6 @@ use store::{Change, KeyRange, RangeOptions, Revision, WatchItem};
 
 /// The resource name, in the API group [`api::GROUP`].
 pub(crate) const RESOURCE: &str = "customobjects";
-/// The common prefix of all object keys.
-const OBJECTS: &str = "r/";
 
 /// Returns one page as a `CustomObjectList`.
 pub(crate) async fn list(registry: &Registry, options: ListOptions) -> Result<Value, ApiError> {

@@ -1,5 +1,6 @@
 //! The generic delete path: preconditions, propagation policies, finalizers and grace periods.
 
+use super::accounts::Writer;
 use super::conventions::{has_generation, orphans_by_default};
 use super::transaction::Outcome;
 use super::{Registry, Transaction};
@@ -222,7 +223,7 @@ impl Registry {
             };
             let marked = mark_terminating(self, target.kind, old, options, meta::now());
             if !self.is_removable(target.kind, &marked) {
-                match self.store_update(target, &slot, marked, options.dry_run).await? {
+                match self.store_update(target, &slot, marked, Writer::Server, options.dry_run).await? {
                     Some(object) => return Ok(Deleted { object, removed: false, warnings }),
                     None => continue,
                 }

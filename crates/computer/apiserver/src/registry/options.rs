@@ -4,6 +4,7 @@ use super::Strategy;
 use crate::backends::tunnel::TunnelHub;
 use crate::backends::webhook::Network;
 use crate::pki::ServerKeys;
+use api::account::Resources;
 use apimachinery::definition::GroupResource;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -69,6 +70,8 @@ pub struct Options {
     pub certificate_lifetime: Duration,
     /// The grace period of a Pod without `terminationGracePeriodSeconds`.
     pub default_grace_seconds: i64,
+    /// The limits of an account whose Workspace does not override them.
+    pub account_limits: Resources,
     /// Additional strategies. They run in this order, after the built-in ones.
     pub strategies: Vec<Arc<dyn Strategy>>,
 }
@@ -103,6 +106,7 @@ impl Default for Options {
             max_webhook_answer_bytes: 16 << 20,
             certificate_lifetime: Duration::from_secs(365 * 86_400),
             default_grace_seconds: 30,
+            account_limits: Resources::DEFAULT_LIMITS,
             strategies: Vec::new(),
         }
     }

@@ -1,6 +1,7 @@
 //! Converts between an object and its `Scale`, and updates the replica count.
 
 use super::Registry;
+use super::accounts::Writer;
 use super::field_manager::Tracking;
 use super::update::check_names;
 use crate::admission::{Operation, RequestScope, Reviewer};
@@ -38,7 +39,7 @@ impl Registry {
             set_path(&mut new, &scale.spec_replicas, replicas(target, &desired)?.into());
             review(reviewer.as_ref(), target, scale, old, &mut new).await?;
             let new = self.prepare_update(target, old, new, &Tracking::Update(manager)).await?;
-            if let Some(updated) = self.store_update(target, &slot, new, dry_run).await? {
+            if let Some(updated) = self.store_update(target, &slot, new, Writer::Server, dry_run).await? {
                 return Ok(to_scale(&updated, scale));
             }
         }

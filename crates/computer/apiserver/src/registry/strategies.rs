@@ -7,6 +7,7 @@ mod classes;
 mod clusters;
 mod crds;
 pub(crate) mod namespaces;
+mod node_claims;
 mod nodes;
 pub(crate) mod pod_actions;
 mod pod_security;
@@ -15,6 +16,7 @@ mod quotas;
 mod services;
 mod token_secrets;
 mod volume_claims;
+mod workspaces;
 
 use super::{Options, Strategy};
 use crate::concurrency::keyed_mutex::KeyedMutex;
@@ -31,11 +33,13 @@ pub(super) fn all(options: &Options) -> Vec<Arc<dyn Strategy>> {
         Arc::new(clusters::Clusters { resource: options.hosts.clone() }),
         Arc::new(crds::Crds),
         Arc::new(namespaces::Namespaces),
+        Arc::new(node_claims::NodeClaims),
         Arc::new(nodes::Nodes),
         Arc::new(pods::Pods { default_grace_seconds: options.default_grace_seconds }),
         Arc::new(services::Services),
         Arc::new(token_secrets::TokenSecrets { keys: options.keys.clone() }),
         Arc::new(volume_claims::VolumeClaims),
+        Arc::new(workspaces::Workspaces),
         // These span many kinds and must see the results of the strategies above.
         Arc::new(pod_security::PodSecurity),
         Arc::new(quotas::Quotas { locks: KeyedMutex::default() }),

@@ -35,6 +35,8 @@ pub type ExpressionCheck = fn(&Value, Option<&Value>) -> Vec<FieldError>;
 #[async_trait]
 pub trait Strategy: std::fmt::Debug + Send + Sync + 'static {
     /// Whether the hooks run for `resource`. Called several times per write, so it should not allocate.
+    ///
+    /// The groups of the server's kcp kinds end in `.internal.socialweb.computer`, to distinguish them from CRDs.
     fn applies_to(&self, resource: &GroupResource) -> bool;
 
     /// Sets defaults that depend on other objects. Runs a second time if admission changes the object.

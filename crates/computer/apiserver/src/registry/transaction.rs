@@ -1,6 +1,9 @@
 //! Commits the write of one object together with the keys that its strategies add.
 
+use super::accounts::{Writer, allowance};
 use super::{Extensions, Registry};
+use crate::concurrency::keyed_mutex::KeyedGuard;
+use crate::concurrency::sessions::Revocation;
 use crate::storage::encoding::{Object, Stored};
 use crate::storage::logical_clusters::{check_cluster_name, new_authority};
 use crate::storage::objects::{CommitResult, Slot};
@@ -22,6 +25,10 @@ pub struct Transaction<'a> {
     /// State that lives until the commit has finished, such as lock guards.
     pub extensions: Extensions,
     pub(super) registry: &'a Registry,
+    pub(super) writer: Writer,
+    /// The sessions to end after the commit.
+    pub(super) revocation: Option<Revocation>,
+    locks: Vec<KeyedGuard>,
     conflict_errors: Vec<(Bytes, ApiError)>,
 }
 
@@ -44,6 +51,9 @@ impl<'a> Transaction<'a> {
             txn: Txn::default(),
             extensions: Extensions::default(),
             registry,
+            writer: Writer::Client,
+            revocation: None,
+            locks: Vec::new(),
             conflict_errors: Vec::new(),
         }
     }
@@ -63,6 +73,12 @@ impl<'a> Transaction<'a> {
         let condition = entry.as_ref().map_or(Condition::Absent, |entry| Condition::ModifiedAt(entry.modified));
         self.txn.conditions.push((key, condition));
         Ok(entry)
+    }
+
+    /// Like [`Self::read_key`], but first waits for other transactions that have locked the key, to avoid conflicts.
+    pub(super) async fn lock_key(&mut self, key: Bytes) -> Result<Option<Entry>, ApiError> {
+        self.locks.push(self.registry.0.key_locks.lock(&key).await);
+        self.read_key(key).await
     }
 
     /// Fails the request with `error`, instead of retrying it, if the condition on `key` does not hold.
@@ -108,7 +124,14 @@ impl<'a> Transaction<'a> {
         if self.dry_run {
             return Ok(Outcome::DryRun);
         }
-        match registry.storage().commit(target.record, self.txn).await? {
+        let account = api::account::account_of(&target.record.name);
+        let result = match (account.map(|_| allowance(&target, self.writer, old, new.as_deref())), self.revocation) {
+            (None, None) => registry.storage().commit(target.record, self.txn).await?,
+            (allowance, revocation) => {
+                registry.storage().commit_detached(target.record, self.txn, allowance, revocation).await?
+            }
+        };
+        match result {
             CommitResult::Done(revision) => Ok(Outcome::Committed { revision, stored }),
             CommitResult::Conflict(conflict) => {
                 match self.conflict_errors.into_iter().find(|(key, _)| *key == conflict) {

@@ -1,11 +1,13 @@
 //! The generic update path, which patch and apply also use.
 
+use super::accounts::Writer;
 use super::conventions::{self, allows_unconditional, has_generation};
 use super::field_manager::{Tracking, differs_only_in_manager_times, track};
 use super::input::Input;
 use super::transaction::Outcome;
 use super::{Registry, Transaction, WriteContext, WriteResult, validation};
 use crate::admission::{Operation, RequestScope};
+use crate::request::GROUP_CONTROLLERS;
 use crate::storage::objects::{Slot, with_resource_version};
 use crate::storage::{Kind, Part, Target, meta};
 use apimachinery::managed::Manager;
@@ -106,6 +108,8 @@ impl Registry {
             Attempts::Many => self.options().attempts.max(1),
         };
         let reviewer = self.reviewer(scope, Operation::Update, target.name).await?;
+        let is_trusted = reviewer.is_none() && scope.user.in_group(GROUP_CONTROLLERS);
+        let writer = if is_trusted { Writer::Controller } else { Writer::Client };
         for _ in 0..attempts {
             let slot = self.storage().slot(target).await?;
             let old = slot.value.as_ref().ok_or_else(|| target.not_found())?;
@@ -131,7 +135,7 @@ impl Registry {
             if let Some(reviewer) = &reviewer {
                 warnings.extend(reviewer.validate(Some(old), Some(&new)).await?);
             }
-            if let Some(updated) = self.store_update(target, &slot, new, change.dry_run).await? {
+            if let Some(updated) = self.store_update(target, &slot, new, writer, change.dry_run).await? {
                 return Ok(WriteResult::updated(updated, warnings));
             }
         }
@@ -224,6 +228,7 @@ impl Registry {
         target: &Target<'_>,
         slot: &Slot,
         mut new: Value,
+        writer: Writer,
         dry_run: bool,
     ) -> Result<Option<Value>, ApiError> {
         let Some(old) = &slot.value else { return Err(target.not_found()) };
@@ -231,7 +236,8 @@ impl Registry {
         if !removed && (new == *old || differs_only_in_manager_times(&new, old)) {
             return Ok(Some(old.clone()));
         }
-        let transaction = Transaction::new(self, *target, dry_run);
+        let mut transaction = Transaction::new(self, *target, dry_run);
+        transaction.writer = writer;
         Ok(match transaction.commit(slot, (!removed).then_some(&mut new)).await? {
             Outcome::DryRun => Some(new),
             Outcome::Committed { revision, .. } => Some(with_resource_version(new, revision)),
@@ -253,7 +259,7 @@ impl Registry {
             let mut new = old.clone();
             change(&mut new, &slot)?;
             let new = self.prepare_update(target, old, new, tracking).await?;
-            if let Some(updated) = self.store_update(target, &slot, new, dry_run).await? {
+            if let Some(updated) = self.store_update(target, &slot, new, Writer::Server, dry_run).await? {
                 return Ok(updated);
             }
         }

@@ -1,8 +1,9 @@
-//! The transport for in-process clients, which have a fixed identity and need no connection.
+//! The transports for in-process clients, which have a fixed identity and need no connection.
 
+use crate::auth::authentication::Identity;
 use crate::filters::{Caller, FilterChain};
 use crate::http_util::respond;
-use apimachinery::auth::UserInfo;
+use apimachinery::auth::{GROUP_AUTHENTICATED, GROUP_MASTERS, UserInfo};
 use async_trait::async_trait;
 use bytes::Bytes;
 use controller_runtime::{Body, BoxError, Transport};
@@ -32,5 +33,36 @@ impl LocalTransport {
 impl Transport for LocalTransport {
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Body>, BoxError> {
         Ok(self.filters.serve(Caller::Local(&self.user), request.map(respond::full_body)).await)
+    }
+}
+
+/// A [`Transport`] that acts as the owner of one cluster. Paths may omit `/clusters/<name>`.
+///
+/// Like a network client, it cannot reach other clusters, is subject to flow control, and is refused while the cluster
+/// is stopped or the account is denied.
+#[derive(Clone)]
+pub struct OwnerTransport {
+    filters: Arc<FilterChain>,
+    identity: Identity,
+}
+
+impl std::fmt::Debug for OwnerTransport {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("OwnerTransport").field("identity", &self.identity).finish_non_exhaustive()
+    }
+}
+
+impl OwnerTransport {
+    pub(super) fn new(filters: Arc<FilterChain>, cluster: &str, did: &str) -> Self {
+        let groups = [api::account::OWNERS_GROUP, GROUP_AUTHENTICATED, GROUP_MASTERS].map(str::to_owned).into();
+        let user = UserInfo { name: did.to_owned(), groups, ..UserInfo::default() };
+        Self { filters, identity: Identity { user, cluster: cluster.to_owned() } }
+    }
+}
+
+#[async_trait]
+impl Transport for OwnerTransport {
+    async fn send(&self, request: Request<Bytes>) -> Result<Response<Body>, BoxError> {
+        Ok(self.filters.serve(Caller::Owner(&self.identity), request.map(respond::full_body)).await)
     }
 }

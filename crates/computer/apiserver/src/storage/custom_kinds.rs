@@ -5,7 +5,7 @@
 use super::conversion::{ConversionWebhookFactory, Converter};
 use super::encoding::{Object, Stored};
 use super::kinds::{Definitions, Kind};
-use super::logical_clusters::LogicalClusterRecord;
+use super::logical_clusters::{LogicalClusterKind, LogicalClusterRecord};
 use super::{Storage, keys, meta, store_error};
 use apimachinery::builtin::apiextensions::{self, Version, crd_versions, is_established};
 use apimachinery::definition::GroupResource;
@@ -56,7 +56,11 @@ impl Storage {
         version: &str,
         resource: &str,
     ) -> Result<Option<Arc<Kind>>, ApiError> {
-        if let Some(kind) = self.definitions().find(group, version, resource) {
+        let registered = match record.kind {
+            LogicalClusterKind::Workspace => self.definitions().find_in_workspace(group, version, resource),
+            LogicalClusterKind::Cluster => self.definitions().find(group, version, resource),
+        };
+        if let Some(kind) = registered.filter(|kind| kind.gvk.group == group) {
             return Ok(kind.is_served_in(record.kind).then(|| kind.clone()));
         }
         let versions = self.custom_versions(record, group, resource).await?;
@@ -84,7 +88,7 @@ impl Storage {
     ) -> Result<Vec<Arc<Kind>>, ApiError> {
         let is_other =
             |other: &&Arc<Kind>| other.storage_resource() == kind.storage_resource() && other.gvk != kind.gvk;
-        if self.definitions().resource(kind.resource()).is_some() {
+        if self.definitions().resource(kind.internal_resource()).is_some() {
             return Ok(self.definitions().served_in(record.kind).filter(is_other).cloned().collect());
         }
         let versions = self.custom_versions(record, &kind.gvk.group, &kind.names.plural).await?;

@@ -4,7 +4,7 @@
 //! size. Its only state is a cursor, so a restart loses nothing.
 
 use super::encoding::{Object, Stored};
-use super::{Storage, keys, store_error};
+use super::{Storage, keys, store_error, usage};
 use apimachinery::builtin::admission::signers;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
@@ -106,7 +106,7 @@ impl Storage {
                 None => {}
             }
         }
-        let removed = self.remove_unchanged(old).await?;
+        let removed = self.remove_unchanged(sweep.kind, old).await?;
         let last = !found.more;
         *sweep = match found.entries.last().filter(|_| !last) {
             // Appending a zero byte gives the next possible key.
@@ -117,14 +117,22 @@ impl Storage {
     }
 
     /// Deletes entries in one transaction, skipping any that changed since they were read. Returns the number deleted.
-    async fn remove_unchanged(&self, mut entries: Vec<&Entry>) -> Result<usize, ApiError> {
+    async fn remove_unchanged(&self, kind: Expiring, mut entries: Vec<&Entry>) -> Result<usize, ApiError> {
         while !entries.is_empty() {
             let txn = Txn {
                 conditions: entries.iter().map(|e| (e.key.clone(), Condition::ModifiedAt(e.modified))).collect(),
                 ops: entries.iter().map(|entry| Op::Delete { key: entry.key.clone() }).collect(),
             };
             match self.store().commit(txn).await.map_err(store_error)? {
-                Commit::Done { .. } => return Ok(entries.len()),
+                Commit::Done { revision } => {
+                    let prefix = keys::kind(&kind.resource());
+                    for entry in &entries {
+                        if let Some(parts) = keys::KeyParts::parse(&entry.key, &prefix) {
+                            self.refund(parts.cluster, usage::size(entry), revision).await;
+                        }
+                    }
+                    return Ok(entries.len());
+                }
                 Commit::Conflict { key, .. } => entries.retain(|entry| entry.key != key),
             }
         }

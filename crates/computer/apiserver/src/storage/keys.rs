@@ -4,13 +4,15 @@ use apimachinery::definition::GroupResource;
 use bytes::Bytes;
 use store::KeyRange;
 
+/// The common prefix of all object keys.
+pub(crate) const OBJECTS: &str = "r/";
 /// The namespace segment of cluster-scoped objects.
 const NO_NAMESPACE: &str = "_";
 
 /// Concatenates the prefix of a resource and `rest`, with one allocation.
 fn key<const N: usize>(resource: &GroupResource, rest: [&str; N]) -> String {
     let group = if resource.group.is_empty() { "core" } else { &resource.group };
-    let parts = ["r/", group, "/", &resource.resource, "/"];
+    let parts = [OBJECTS, group, "/", &resource.resource, "/"];
     let mut key = String::with_capacity(parts.iter().chain(&rest).map(|part| part.len()).sum());
     parts.iter().chain(&rest).for_each(|part| key.push_str(part));
     key
@@ -27,6 +29,11 @@ pub(crate) fn cluster_prefix(resource: &GroupResource, cluster: &str, namespace:
         Some(namespace) => key(resource, [cluster, "/", namespace, "/"]),
         None => key(resource, [cluster, "/"]),
     }
+}
+
+/// The `r/<group>/<resource>/<cluster>/` prefix of an object's key.
+pub(crate) fn cluster_prefix_of(key: &[u8]) -> String {
+    String::from_utf8_lossy(key).split_inclusive('/').take(4).collect()
 }
 
 /// The `<namespace>/<name>` suffix of an object's key, which also determines list order.

@@ -18,11 +18,16 @@ use std::collections::HashMap;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
+/// The suffix of the group under which a registered kcp kind is indexed and stored. Tenants may install CRDs with the
+/// same names, and their objects must stay separate. The suffix puts the kind in a domain where CRDs are not allowed.
+pub(crate) const INTERNAL_GROUP_SUFFIX: &str = ".internal.socialweb.computer";
+
 /// One served version of a resource. Dereferences to its definition.
 #[derive(Debug)]
 pub struct Kind {
     definition: Arc<ResourceDefinition>,
     resource: GroupResource,
+    internal_resource: GroupResource,
     /// The resource under whose keys the objects are stored.
     storage_resource: GroupResource,
     storage_version: StorageVersion,
@@ -105,9 +110,13 @@ impl Kind {
         let fields = definition.selectable_fields.iter();
         let fields = fields.map(|name| Selectable::new(&definition, &resource, name)).collect();
         let name_rule = apimachinery::builtin::name_rule(&resource);
+        let mut internal_resource = resource.clone();
+        if definition.audience == Audience::Workspaces && resource.group.ends_with(".kcp.io") {
+            internal_resource.group.push_str(INTERNAL_GROUP_SUFFIX);
+        }
         let storage_resource = match &storage_version {
             StorageVersion::Other { kind, .. } => kind.storage_resource.clone(),
-            _ => resource.clone(),
+            _ => internal_resource.clone(),
         };
         Self {
             prefix: super::keys::kind(&storage_resource),
@@ -119,6 +128,7 @@ impl Kind {
             storage_version,
             storage_resource,
             resource,
+            internal_resource,
             name_rule,
             schema_rules: OnceLock::new(),
             fields,
@@ -134,6 +144,11 @@ impl Kind {
     /// The resource under whose keys the objects are stored.
     pub(crate) fn storage_resource(&self) -> &GroupResource {
         &self.storage_resource
+    }
+
+    /// The resource by which [`Definitions`] and strategies identify the kind. See [`INTERNAL_GROUP_SUFFIX`].
+    pub(crate) fn internal_resource(&self) -> &GroupResource {
+        &self.internal_resource
     }
 
     pub(crate) fn storage_version(&self) -> &StorageVersion {
@@ -278,7 +293,7 @@ impl Definitions {
                 }),
             };
             let kind = kind.ok_or_else(|| OpenError::KeptAsNothing(definition.group_resource().to_string()))?;
-            let versions = by_resource.entry(kind.resource.clone()).or_default();
+            let versions = by_resource.entry(kind.internal_resource.clone()).or_default();
             if versions.iter().any(|at| kinds[*at].gvk.version == kind.gvk.version) {
                 return Err(OpenError::DuplicateDefinition(kind.resource.to_string()));
             }
@@ -303,6 +318,12 @@ impl Definitions {
     #[must_use]
     pub fn resource(&self, resource: &GroupResource) -> Option<&Arc<Kind>> {
         self.by_resource.get(resource).and_then(|versions| self.kinds.get(*versions.first()?))
+    }
+
+    /// Like [`Self::find`], but also finds the kcp kinds that workspaces serve.
+    pub(crate) fn find_in_workspace(&self, group: &str, version: &str, resource: &str) -> Option<&Arc<Kind>> {
+        self.find(group, version, resource)
+            .or_else(|| self.find(&[group, INTERNAL_GROUP_SUFFIX].concat(), version, resource))
     }
 
     /// Finds a specific version of a resource.

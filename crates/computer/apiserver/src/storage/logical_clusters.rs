@@ -1,11 +1,13 @@
 //! Creates, reads and purges logical clusters.
 
+use super::tenancy::{Key, decode};
 use super::{Storage, keys, store_error};
 use crate::pki::{self, Authority};
 use apimachinery::status::ApiError;
 use bytes::Bytes;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -151,14 +153,29 @@ impl Storage {
         } else if self.store().get(&purged, None).await.map_err(store_error)?.is_none() {
             return Ok(());
         }
-        // Delete custom resources first, because a retry needs the CRDs to find them.
-        let custom = self.custom_ranges(name).await?;
-        let kinds = self.definitions().iter().filter(|kind| kind.is_stored());
-        let objects = kinds.map(|kind| KeyRange::prefix(keys::cluster_prefix(kind.storage_resource(), name, None)));
-        for range in custom.into_iter().chain(objects).chain(other_keys) {
+        self.refund(name, u64::MAX, self.store().revision()).await;
+        for range in self.object_ranges(name).await?.into_iter().chain(other_keys) {
             self.remove_range(range).await?;
         }
         Ok(())
+    }
+
+    /// The key ranges of a cluster's objects. Custom resources come first, because a retried purge needs the CRDs to
+    /// find them.
+    pub(super) async fn object_ranges(&self, name: &str) -> Result<Vec<KeyRange>, ApiError> {
+        let kinds = self.definitions().iter().filter(|kind| kind.is_stored());
+        let prefixes: BTreeSet<_> =
+            kinds.map(|kind| keys::cluster_prefix(kind.storage_resource(), name, None)).collect();
+        let mut ranges = self.custom_ranges(name).await?;
+        let custom_kinds = Key::CustomKind { cluster: name, prefix: "" };
+        for entry in self.tenancy_entries(custom_kinds).await? {
+            ranges.push(KeyRange::prefix(decode::<String>(&entry)?));
+        }
+        ranges.sort_by(|a, b| a.start.cmp(&b.start));
+        ranges.dedup();
+        ranges.push(KeyRange::prefix(custom_kinds.bytes()));
+        ranges.extend(prefixes.into_iter().map(KeyRange::prefix));
+        Ok(ranges)
     }
 
     async fn remove_range(&self, mut range: KeyRange) -> Result<(), ApiError> {

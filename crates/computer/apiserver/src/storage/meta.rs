@@ -84,6 +84,15 @@ pub(crate) fn finalizers(object: &Value) -> Vec<String> {
     list.into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
+/// Adds a finalizer, unless the object has it.
+pub(crate) fn add_finalizer(object: &mut Value, finalizer: &str) {
+    let mut all = finalizers(object);
+    if !all.iter().any(|existing| existing == finalizer) {
+        all.push(finalizer.to_owned());
+        metadata_mut(object).insert("finalizers".into(), all.into());
+    }
+}
+
 /// Whether the object is being deleted.
 pub(crate) fn is_deleting(object: &Value) -> bool {
     !field(object, "deletionTimestamp").is_empty()

@@ -3,7 +3,9 @@
 use super::encoding::{Object, Stored, tombstone};
 use super::kinds::Kind;
 use super::logical_clusters::LogicalClusterRecord;
+use super::usage::Allowance;
 use super::{Storage, keys, meta, no_such_cluster, store_error};
+use crate::concurrency::sessions::Revocation;
 use apimachinery::definition::GroupResource;
 use apimachinery::status::ApiError;
 use bytes::Bytes;
@@ -202,6 +204,29 @@ impl Storage {
         }
         let recreate = self.base().recreate(target.kind, &target.relative());
         Op::Put { key, value: recreate.map_or_else(tombstone, |object| object.bytes()) }
+    }
+
+    /// Like [`Self::commit`], but meters the write if it has an `allowance`, and ends the sessions of `revocation`. It
+    /// runs in a task of its own, so that a cancelled request cannot skip these steps.
+    pub(crate) async fn commit_detached(
+        &self,
+        record: &LogicalClusterRecord,
+        txn: Txn,
+        allowance: Option<Allowance>,
+        revocation: Option<Revocation>,
+    ) -> Result<CommitResult, ApiError> {
+        let (storage, record) = (self.clone(), record.clone());
+        let task = runtime::spawn(async move {
+            let result = match allowance {
+                Some(allowance) => storage.commit_metered(&record, txn, allowance).await?,
+                None => storage.commit(&record, txn).await?,
+            };
+            if let (CommitResult::Done(_), Some(revocation)) = (&result, revocation) {
+                storage.sessions().end(&revocation);
+            }
+            Ok(result)
+        });
+        task.await.map_err(ApiError::internal)?
     }
 
     /// Commits a transaction, on the additional condition that the logical cluster still exists.

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests panic on failure")]
 
+mod accounts;
 mod audit;
 mod backends;
 mod blocked_tenants;

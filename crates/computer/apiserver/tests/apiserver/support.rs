@@ -2,6 +2,7 @@
 
 use apimachinery::auth::{GROUP_MASTERS, UserInfo};
 use apimachinery::builtin::{self, base};
+use apimachinery::definition::ResourceDefinition;
 use apiserver::registry::LogicalClusterKind;
 use apiserver::{Options, Server, ServerBuilder, pki, registry};
 use bytes::Bytes;
@@ -59,6 +60,16 @@ pub(crate) async fn builder(options: Options) -> ServerBuilder {
 
 /// Like `builder`, with custom registry options.
 pub(crate) async fn builder_with(options: Options, registry: registry::Options) -> ServerBuilder {
+    builder_on(Arc::new(store::Memory::default()), builtin::definitions(), options, registry).await
+}
+
+/// Like `builder_with`, with a given store and set of kinds.
+pub(crate) async fn builder_on(
+    store: Arc<dyn store::Store>,
+    definitions: Vec<ResourceDefinition>,
+    options: Options,
+    registry: registry::Options,
+) -> ServerBuilder {
     let base = |root_ca_pem: &str| {
         base::objects(&base::BaseParams {
             root_ca_pem: root_ca_pem.to_owned(),
@@ -68,8 +79,7 @@ pub(crate) async fn builder_with(options: Options, registry: registry::Options) 
             service_network: (Ipv4Addr::new(10, 96, 0, 0), 16),
         })
     };
-    let store = Arc::new(store::Memory::default());
-    ServerBuilder::open(store, builtin::definitions(), base, options, registry).await.unwrap()
+    ServerBuilder::open(store, definitions, base, options, registry).await.unwrap()
 }
 
 /// Builds a server and starts it on an ephemeral port.

@@ -16,8 +16,10 @@ pub(super) enum Obstacle {
     Constraints(String),
     #[error("the cluster has its maximum of {limit} node(s); raise it with `cluster update --max-nodes`")]
     MaxNodes { limit: usize, size: NodeSize },
-    #[error("the account has its maximum of {limit} node(s) across all clusters; stop another cluster, or ask the operator to \
-         raise the limit")]
+    #[error(
+        "the account has its maximum of {limit} node(s) across all clusters; stop another cluster, or ask the operator to \
+         raise the limit"
+    )]
     AccountNodes { limit: u64, size: NodeSize },
     #[error("a node failed to start and will be retried: {0}")]
     BackingOff(String),
@@ -30,8 +32,8 @@ impl Obstacle {
             Self::TooLarge(_) => "PodTooLarge",
             Self::Constraints(_) => "Unschedulable",
             Self::MaxNodes { .. } => "MaxNodesReached",
-Self::AccountNodes { .. } => "AccountLimitReached",
-Self::BackingOff(_) => "BackingOff",
+            Self::AccountNodes { .. } => "AccountLimitReached",
+            Self::BackingOff(_) => "BackingOff",
         }
     }
 }

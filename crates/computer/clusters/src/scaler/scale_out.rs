@@ -40,8 +40,9 @@ pub(super) fn plan(view: &View, state: &State, settings: &Settings, now: i64) ->
     while !simulation.pending.is_empty() {
         let trials = Trials::new(&simulation, settings);
         let at_limit = view.active().count() + plan.launch.len() >= settings.max_nodes;
-let exhausted = settings.account.filter(|budget| budget.is_exhausted_by(view.machines.len() + plan.launch.len()));
-verdicts.clear();
+        let exhausted =
+            settings.account.filter(|budget| budget.is_exhausted_by(view.machines.len() + plan.launch.len()));
+        verdicts.clear();
         for Pending { pod, class } in &simulation.pending {
             verdicts.entry(*class).or_insert_with(|| {
                 let requested = pod.spec.as_ref().map(requests).unwrap_or_default();
@@ -52,8 +53,8 @@ verdicts.clear();
                     .unwrap_or(smallest);
                 match state.failures.get(&size).filter(|failure| now < failure.backoff.until) {
                     _ if at_limit => Err(Obstacle::MaxNodes { limit: settings.max_nodes, size }),
-_ if let Some(budget) = exhausted => Err(Obstacle::AccountNodes { limit: budget.limit, size }),
-Some(failure) => Err(Obstacle::BackingOff(failure.message.clone())),
+                    _ if let Some(budget) = exhausted => Err(Obstacle::AccountNodes { limit: budget.limit, size }),
+                    Some(failure) => Err(Obstacle::BackingOff(failure.message.clone())),
                     None => Ok(size),
                 }
             });

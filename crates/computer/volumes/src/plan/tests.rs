@@ -25,7 +25,7 @@ const COMMITTED: Option<Image> = Some(Image { bytes: 1 << 30, pending: false });
 const PENDING: Option<Image> = Some(Image { bytes: 1 << 30, pending: true });
 
 fn steps(claims: &[Value], volumes: &[Value], image: Option<Image>) -> Vec<String> {
-steps_in_account(None, claims, volumes, image)
+    steps_in_account(None, claims, volumes, image)
 }
 
 fn steps_in_account(account: Option<Budget>, claims: &[Value], volumes: &[Value], image: Option<Image>) -> Vec<String> {
@@ -34,7 +34,8 @@ fn steps_in_account(account: Option<Budget>, claims: &[Value], volumes: &[Value]
         volumes: volumes.iter().map(|volume| Arc::new(test_support::from_value(volume.clone()).unwrap())).collect(),
         images: image.map(|image| ("pvc-a".to_owned(), image)).into_iter().collect(),
         max_bytes: 3 << 30,
-        max_volumes: 3, account,
+        max_volumes: 3,
+        account,
     };
     let describe = |step| match step {
         Step::Provision { bytes, .. } => format!("provision {}", quantity(bytes)),

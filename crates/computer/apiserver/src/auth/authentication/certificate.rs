@@ -2,12 +2,16 @@
 
 use super::CREDENTIAL_ID;
 use crate::pki::CLIENT_AUTHORITY_ORGANISATION;
-use apimachinery::auth::{GROUP_AUTHENTICATED, UserInfo};
+use apimachinery::auth::{GROUP_AUTHENTICATED, GROUP_MASTERS, UserInfo};
+use jiff::Timestamp;
 use std::fmt::Write as _;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer as _;
 use x509_parser::time::ASN1Time;
 use x509_parser::x509::X509Name;
+
+/// The key in a user's `extra` with the serial number of an owner certificate.
+const OWNER_SERIAL: &str = "socialweb.computer/serial";
 
 /// The logical cluster in the certificate's issuer name. This does not verify the certificate.
 pub(crate) fn issuing_cluster(der: &[u8]) -> Option<String> {
@@ -46,6 +50,29 @@ pub(crate) fn verify(der: &[u8], authority: &[u8], now: i64) -> Option<UserInfo>
     });
     let extra = [(CREDENTIAL_ID.to_owned(), vec![id])].into();
     Some(UserInfo { name, groups, extra, ..UserInfo::default() })
+}
+
+/// Makes the user of an owner certificate an administrator. The access filter then requires a record of its serial
+/// number, so a certificate from a CSR cannot claim the group.
+pub(super) fn promote_owner(user: &mut UserInfo, der: &[u8]) {
+    if user.in_group(api::account::OWNERS_GROUP)
+        && let Some((serial, _)) = serial_and_expiry(der)
+    {
+        user.groups.push(GROUP_MASTERS.to_owned());
+        user.extra.insert(OWNER_SERIAL.to_owned(), vec![serial]);
+    }
+}
+
+/// The serial number of the user's certificate, if it is an owner certificate.
+pub(crate) fn owner_serial(user: &UserInfo) -> Option<&str> {
+    user.extra.get(OWNER_SERIAL)?.first().map(String::as_str)
+}
+
+/// Returns the serial number in lower-case hexadecimal, with two digits per byte, and the end of validity.
+pub(crate) fn serial_and_expiry(der: &[u8]) -> Option<(String, Timestamp)> {
+    let (_, certificate) = X509Certificate::from_der(der).ok()?;
+    let serial = certificate.raw_serial_as_string().trim_start_matches("00:").replace(':', "");
+    Some((serial, Timestamp::from_second(certificate.validity().not_after.timestamp()).ok()?))
 }
 
 fn common_name(name: &X509Name<'_>) -> Option<String> {

@@ -1,12 +1,15 @@
-//! `Cluster` objects: creating one in a workspace creates its logical cluster in the same transaction.
+//! `Cluster` objects: creates, stops and starts the logical cluster in the transaction that writes the object.
 
+use crate::concurrency::sessions::Revocation;
+use crate::registry::accounts::admit_one_more;
 use crate::registry::{Strategy, Transaction};
-use crate::storage::{LogicalClusterKind, Part, meta};
+use crate::storage::tenancy::{Closed, Key};
+use crate::storage::{LogicalClusterKind, Part, Target, meta};
+use api::account::{account_of, logical_cluster_name};
 use apimachinery::definition::GroupResource;
-use apimachinery::status::{ApiError, FieldError, FieldErrorKind};
+use apimachinery::status::ApiError;
 use async_trait::async_trait;
-use serde_json::{Value, json};
-use std::fmt::Write as _;
+use serde_json::Value;
 
 #[derive(Debug)]
 pub(super) struct Clusters {
@@ -33,35 +36,50 @@ impl Strategy for Clusters {
         if old.is_some() || transaction.target.record.kind != LogicalClusterKind::Workspace {
             return Ok(());
         }
-        transaction.create_logical_cluster(&assign_logical_cluster(new)?, LogicalClusterKind::Cluster)
+        let Target { record, name, .. } = transaction.target;
+        let in_account = admit_one_more(transaction, "cluster", |limits| limits.clusters).await?;
+        let account = in_account.then_some(record.name.as_str());
+        // If the name was ever used, the transaction conflicts and the registry retries with a new UID.
+        let logical = logical_cluster_name(account, name, meta::field(new, "uid"));
+        transaction.create_logical_cluster(&logical, LogicalClusterKind::Cluster)?;
+        if let Some(account) = account {
+            transaction.txn.ops.push(Key::Cluster { account, name }.put(&logical)?);
+        }
+        meta::add_finalizer(new, api::CLUSTER_FINALIZER);
+        meta::object_mut(new, "status").insert("logicalCluster".into(), logical.into());
+        Ok(())
+    }
+
+    async fn before_commit(
+        &self,
+        transaction: &mut Transaction<'_>,
+        old: Option<&Value>,
+        new: Option<&Value>,
+    ) -> Result<(), ApiError> {
+        let cluster = new.or(old).map_or("", logical_cluster);
+        if let (Some(account), None) = (account_of(cluster), new) {
+            transaction.txn.ops.push(Key::Cluster { account, name: transaction.target.name }.delete());
+        }
+        match new.and_then(closed) {
+            state if state == old.and_then(closed) => {}
+            None => transaction.txn.ops.push(Key::Closed { cluster }.delete()),
+            Some(state) => {
+                transaction.txn.ops.push(Key::Closed { cluster }.put(&state)?);
+                transaction.revocation = Some(Revocation::Cluster(cluster.to_owned()));
+            }
+        }
+        Ok(())
     }
 }
 
-/// Derives the logical cluster's name from the object's name and UID, stores it in the status, and returns it. Also
-/// adds the finalizer that blocks removal until the cluster is drained.
-fn assign_logical_cluster(object: &mut Value) -> Result<String, ApiError> {
-    let name = meta::field(object, "name").to_owned();
-    let digest = ring::digest::digest(&ring::digest::SHA256, meta::field(object, "uid").as_bytes());
-    let mut logical = format!("{name}-");
-    for byte in digest.as_ref().iter().take(4) {
-        // Writing to a String cannot fail.
-        let _ = write!(logical, "{byte:02x}");
+fn logical_cluster(object: &Value) -> &str {
+    meta::text(&object["status"], "logicalCluster")
+}
+
+/// Deleting an account's cluster revokes its credentials at once. A cluster in `root` answers until it is purged.
+fn closed(object: &Value) -> Option<Closed> {
+    if meta::is_deleting(object) && account_of(logical_cluster(object)).is_some() {
+        return Some(Closed::Deleted);
     }
-    let wrong = apimachinery::validation::dns1123_label(&logical);
-    if let Some(why) = wrong.first() {
-        let error = FieldError {
-            kind: FieldErrorKind::Invalid,
-            field: "metadata.name".into(),
-            value: Some(name.as_str().into()),
-            detail: why.clone(),
-        };
-        return Err(ApiError::invalid(api::GROUP, meta::text(object, "kind"), &name, &[error]));
-    }
-    let mut finalizers = meta::finalizers(object);
-    if !finalizers.iter().any(|finalizer| finalizer == api::CLUSTER_FINALIZER) {
-        finalizers.push(api::CLUSTER_FINALIZER.into());
-    }
-    meta::metadata_mut(object).insert("finalizers".into(), json!(finalizers));
-    meta::object_mut(object, "status").insert("logicalCluster".into(), logical.as_str().into());
-    Ok(logical)
+    (object["spec"]["running"] == false).then_some(Closed::Stopped)
 }

@@ -69,7 +69,8 @@ impl Strategy for Crds {
     }
 }
 
-/// Rejects a `spec.group` that equals, or is a subdomain of, a group that only workspaces serve.
+/// Rejects a `spec.group` that equals, or is a subdomain of, a group that only workspaces serve. Clusters may use
+/// kcp's groups, because the server stores those kinds under other keys.
 pub(super) fn check_group_not_reserved(context: &WriteContext<'_>, object: &Value) -> Result<(), ApiError> {
     let group = meta::text(&object["spec"], "group");
     let is_reserved = context
@@ -77,7 +78,8 @@ pub(super) fn check_group_not_reserved(context: &WriteContext<'_>, object: &Valu
         .definitions()
         .iter()
         .filter(|kind| !kind.is_served_in(LogicalClusterKind::Cluster))
-        .filter_map(|kind| group.strip_suffix(kind.gvk.group.as_str()))
+        .map(|kind| if kind.is_served_in(context.record.kind) { kind.resource() } else { kind.internal_resource() })
+        .filter_map(|resource| group.strip_suffix(resource.group.as_str()))
         .any(|prefix| prefix.is_empty() || prefix.ends_with('.'));
     if is_reserved { reject_group(context, object, "is this server's own group") } else { Ok(()) }
 }

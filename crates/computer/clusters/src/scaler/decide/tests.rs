@@ -215,7 +215,9 @@ fn a_node_that_stays_not_ready_is_removed() {
 fn an_account_limits_the_number_and_size_of_nodes() {
     let mut world = World::new(json!({"cpus": 64, "memoryMiB": 1_000_000}));
     world.deploy("web", 3, &plain(3000, 0));
-    for (used_elsewhere, nodes, reason) in [(3, 0, "AccountLimitReached"), (1, 2, "AccountLimitReached"), (0, 3, "Steady")] {
+    for (used_elsewhere, nodes, reason) in
+        [(3, 0, "AccountLimitReached"), (1, 2, "AccountLimitReached"), (0, 3, "Steady")]
+    {
         let budget = crate::accounts::NodeBudget { limit: 3, used_elsewhere };
         world.settings.limit_to_account(&crate::Options::default(), budget);
         world.settle();

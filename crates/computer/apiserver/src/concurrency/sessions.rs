@@ -1,0 +1,131 @@
+//! Tracks which connections use which clusters, so that a revocation can end their requests.
+//!
+//! A connection registers a session *before* it checks its access in the store, and a revocation ends sessions *after*
+//! it commits. A session that has not ended therefore needs no further checks.
+
+use super::socket::CloseHandle;
+use runtime::Shutdown;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+
+/// Selects the sessions to end.
+#[derive(Clone, Debug)]
+pub(crate) enum Revocation {
+    /// All sessions in the clusters of this account ID.
+    Account(String),
+    /// All sessions in this logical cluster.
+    Cluster(String),
+    /// The sessions of the owner certificate with this serial number.
+    Certificate(String),
+}
+
+/// All open sessions, by address. Clones share the same state.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sessions(Arc<Mutex<BTreeMap<usize, Weak<Session>>>>);
+
+/// One connection's access to one logical cluster. It is unregistered on drop.
+#[derive(Debug)]
+pub(crate) struct Session {
+    pub(crate) ended: Shutdown,
+    cluster: String,
+    serial: Option<String>,
+    /// Set once the session has served a watch or a stream. Other connections stay open and get an error response.
+    socket: Mutex<Option<CloseHandle>>,
+    sessions: Sessions,
+}
+
+impl Sessions {
+    pub(crate) fn register(&self, cluster: &str, serial: Option<&str>) -> Arc<Session> {
+        let session = Arc::new(Session {
+            ended: Shutdown::new(),
+            cluster: cluster.to_owned(),
+            serial: serial.map(str::to_owned),
+            socket: Mutex::default(),
+            sessions: self.clone(),
+        });
+        lock(&self.0).insert(Arc::as_ptr(&session).addr(), Arc::downgrade(&session));
+        session
+    }
+
+    pub(crate) fn end(&self, revocation: &Revocation) {
+        // Collect first, because dropping a session takes the same lock.
+        let sessions: Vec<_> = lock(&self.0).values().filter_map(Weak::upgrade).collect();
+        sessions.iter().filter(|session| session.matches(revocation)).for_each(|session| session.end());
+    }
+}
+
+impl Session {
+    fn matches(&self, revocation: &Revocation) -> bool {
+        match revocation {
+            Revocation::Account(account) => api::account::account_of(&self.cluster) == Some(account),
+            Revocation::Cluster(cluster) => self.cluster == *cluster,
+            Revocation::Certificate(serial) => self.serial.as_ref() == Some(serial),
+        }
+    }
+
+    fn end(&self) {
+        self.ended.trigger();
+        lock(&self.socket).iter().for_each(CloseHandle::close);
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        lock(&self.sessions.0).remove(&std::ptr::from_ref(self).addr());
+    }
+}
+
+/// The sessions of one connection. With bearer tokens, a connection can use several clusters.
+#[derive(Debug, Default)]
+pub(crate) struct ConnectionSessions {
+    pub(crate) socket: OnceLock<CloseHandle>,
+    /// The newest session, and all that have served a stream.
+    sessions: Mutex<Vec<Arc<Session>>>,
+}
+
+impl ConnectionSessions {
+    pub(crate) fn get(&self, cluster: &str, serial: Option<&str>) -> Option<Arc<Session>> {
+        let sessions = lock(&self.sessions);
+        let mut open = sessions.iter().filter(|session| !session.ended.is_triggered());
+        open.find(|session| session.cluster == cluster && session.serial.as_deref() == serial).cloned()
+    }
+
+    /// Caches a session that has passed the access check.
+    pub(crate) fn insert(&self, session: &Arc<Session>) {
+        let mut sessions = lock(&self.sessions);
+        sessions.retain(|other| !Arc::ptr_eq(other, session) && lock(&other.socket).is_some());
+        sessions.push(Arc::clone(session));
+    }
+
+    /// Closes the connection when `session` ends, or now if it has ended.
+    pub(crate) fn close_with(&self, session: &Arc<Session>) {
+        *lock(&session.socket) = self.socket.get().cloned();
+        self.insert(session);
+        if session.ended.is_triggered() {
+            session.end();
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_without_streams_keeps_one_session() {
+        let (sessions, connection) = (Sessions::default(), ConnectionSessions::default());
+        for cluster in ["a", "b", "c"] {
+            connection.insert(&sessions.register(cluster, None));
+        }
+        assert_eq!(lock(&sessions.0).len(), 1);
+        assert!(connection.get("c", None).is_some());
+        sessions.end(&Revocation::Cluster("c".into()));
+        assert!(connection.get("c", None).is_none());
+        drop(connection);
+        assert!(lock(&sessions.0).is_empty());
+    }
+}

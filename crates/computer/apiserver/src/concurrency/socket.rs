@@ -1,0 +1,79 @@
+//! A TCP stream that another task can close, even after a protocol upgrade has moved the stream out of the HTTP server.
+
+use std::io::{self, ErrorKind, IoSlice};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::task::{Context, Poll};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+
+pub(crate) struct ClosableStream(Arc<Mutex<State>>);
+
+/// Closes a [`ClosableStream`]. It does not keep the stream open.
+#[derive(Clone, Debug)]
+pub(crate) struct CloseHandle(Weak<Mutex<State>>);
+
+struct State {
+    stream: TcpStream,
+    closed: bool,
+}
+
+impl ClosableStream {
+    pub(crate) fn new(stream: TcpStream) -> (Self, CloseHandle) {
+        let state = Arc::new(Mutex::new(State { stream, closed: false }));
+        let handle = CloseHandle(Arc::downgrade(&state));
+        (Self(state), handle)
+    }
+
+    fn poll<T>(&self, poll: impl FnOnce(Pin<&mut TcpStream>) -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if state.closed {
+            Poll::Ready(Err(ErrorKind::ConnectionAborted.into()))
+        } else {
+            poll(Pin::new(&mut state.stream))
+        }
+    }
+}
+
+impl CloseHandle {
+    /// Fails all pending and future reads and writes.
+    pub(crate) fn close(&self) {
+        let Some(state) = self.0.upgrade() else { return };
+        let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.closed = true;
+        // This notifies the peer and wakes the waiting tasks. It fails only if the connection has already ended.
+        let _ = rustix::net::shutdown(&state.stream, rustix::net::Shutdown::Both);
+    }
+}
+
+impl AsyncRead for ClosableStream {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.poll(|stream| stream.poll_read(cx, buf))
+    }
+}
+
+impl AsyncWrite for ClosableStream {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll(|stream| stream.poll_write(cx, buf))
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.poll(|stream| stream.poll_write_vectored(cx, bufs))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll(|stream| stream.poll_flush(cx))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll(|stream| stream.poll_shutdown(cx))
+    }
+}

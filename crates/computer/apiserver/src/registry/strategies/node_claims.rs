@@ -1,0 +1,49 @@
+//! NodeClaims: enforces an account's node limit, and records the node history of each cluster.
+
+use crate::registry::accounts::admit_one_more;
+use crate::registry::{Strategy, Transaction};
+use crate::storage::meta;
+use crate::storage::tenancy::{JoinedNodes, Key, decode};
+use apimachinery::definition::GroupResource;
+use apimachinery::status::ApiError;
+use async_trait::async_trait;
+use serde_json::Value;
+
+#[derive(Debug)]
+pub(super) struct NodeClaims;
+
+#[async_trait]
+impl Strategy for NodeClaims {
+    fn applies_to(&self, resource: &GroupResource) -> bool {
+        resource.resource == "nodeclaims" && resource.group == api::GROUP
+    }
+
+    async fn before_commit(
+        &self,
+        transaction: &mut Transaction<'_>,
+        old: Option<&Value>,
+        new: Option<&Value>,
+    ) -> Result<(), ApiError> {
+        let Some(old) = old else { return admit_one_more(transaction, "node", |limits| limits.nodes).await.map(drop) };
+        let (cluster, node) = (meta::text(&old["spec"], "logicalCluster"), meta::text(&old["spec"], "nodeName"));
+        let joined = new.is_some_and(is_joined);
+        if joined == is_joined(old) || !transaction.reader().has_logical_cluster(cluster).await? {
+            return Ok(());
+        }
+        let key = Key::Nodes { cluster };
+        let entry = transaction.lock_key(key.bytes()).await?;
+        let mut nodes: JoinedNodes = entry.as_ref().map(decode).transpose()?.unwrap_or_default();
+        if joined {
+            nodes.names.insert(node.to_owned());
+        } else {
+            nodes.names.remove(node);
+        }
+        nodes.history.record(meta::now().as_second(), u32::try_from(nodes.names.len()).unwrap_or(u32::MAX));
+        transaction.txn.ops.push(key.put(&nodes)?);
+        Ok(())
+    }
+}
+
+fn is_joined(claim: &Value) -> bool {
+    claim["status"]["phase"] == "Joined"
+}

@@ -1,0 +1,139 @@
+//! Account management, for a gateway in the same process.
+
+mod certificates;
+
+use super::local::{LocalTransport, OwnerTransport};
+use crate::concurrency::keyed_mutex::KeyedMutex;
+use crate::filters::FilterChain;
+use crate::request::{GROUP_CONTROLLERS, ROOT_CLUSTER};
+use crate::storage::meta;
+use api::Workspace;
+use api::account::{DENIED_ANNOTATION, Denial, HANDLE_ANNOTATION, NodeHistory, workspace_name, workspace_path};
+use apimachinery::auth::{GROUP_MASTERS, UserInfo};
+use apimachinery::status::ApiError;
+use controller_runtime::{Client, ClientError, ListOptions};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+const MAX_UPDATE_ATTEMPTS: usize = 8;
+
+/// Creates and denies accounts, and issues their credentials. Clones share the same state.
+///
+/// The methods do no authorization, and all fail if the store does. A `cluster` is the name of a logical cluster.
+#[derive(Clone)]
+pub struct Accounts {
+    filters: Arc<FilterChain>,
+    root: Client,
+    /// Serializes the issuing of certificates per cluster.
+    issuing: KeyedMutex,
+}
+
+impl std::fmt::Debug for Accounts {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Accounts").finish_non_exhaustive()
+    }
+}
+
+impl Accounts {
+    pub(super) fn new(filters: Arc<FilterChain>) -> Self {
+        let groups = vec![GROUP_MASTERS.to_owned(), GROUP_CONTROLLERS.to_owned()];
+        let user = UserInfo { name: "system:socialweb:accounts".into(), groups, ..UserInfo::default() };
+        let root = Client::new(Arc::new(LocalTransport::new(Arc::clone(&filters), user)), ROOT_CLUSTER);
+        Self { filters, root, issuing: KeyedMutex::default() }
+    }
+
+    /// Returns the Workspace of a DID.
+    pub async fn get(&self, did: &str) -> Result<Option<Workspace>, ApiError> {
+        self.root.get("", &workspace_name(did)).await.map_err(api_error)
+    }
+
+    /// Lists all Workspaces.
+    pub async fn list(&self) -> Result<Vec<Workspace>, ApiError> {
+        self.root.list("", &ListOptions::default()).await.map_err(api_error)
+    }
+
+    /// Creates the Workspace of a DID if it is missing, and records `handle` if one is given.
+    pub async fn ensure(&self, did: &str, handle: Option<&str>) -> Result<Workspace, ApiError> {
+        self.annotate(did, |annotations| {
+            annotations.extend(handle.map(|handle| (HANDLE_ANNOTATION.to_owned(), handle.to_owned())));
+        })
+        .await
+    }
+
+    /// Returns the reason why a DID is denied, even if its Workspace has been deleted.
+    pub async fn denial(&self, did: &str) -> Result<Option<Denial>, ApiError> {
+        self.filters.storage().denial(&workspace_name(did)).await
+    }
+
+    /// Denies an account and revokes its certificates in one transaction, then ends the open requests to its clusters.
+    /// [`Denial::User`] never replaces another reason.
+    pub async fn deny(&self, did: &str, reason: Denial) -> Result<(), ApiError> {
+        // Recreating a deleted Workspace restores its denial, which the edit must see.
+        self.ensure(did, None).await?;
+        let edit = |annotations: &mut BTreeMap<String, String>| {
+            if reason != Denial::User || !annotations.contains_key(DENIED_ANNOTATION) {
+                annotations.insert(DENIED_ANNOTATION.to_owned(), reason.as_str().to_owned());
+            }
+        };
+        self.annotate(did, edit).await.map(drop)
+    }
+
+    /// Lifts an account's denial if it has this reason. The certificates stay revoked.
+    pub async fn lift_denial(&self, did: &str, reason: Denial) -> Result<(), ApiError> {
+        if self.denial(did).await? != Some(reason) {
+            return Ok(());
+        }
+        self.ensure(did, None).await?;
+        let edit = |annotations: &mut BTreeMap<String, String>| {
+            annotations.retain(|key, value| key != DENIED_ANNOTATION || value != reason.as_str());
+        };
+        self.annotate(did, edit).await.map(drop)
+    }
+
+    /// Returns a cluster's node history. Unless it is empty, its last sample and its total are for the current time.
+    pub async fn node_history(&self, cluster: &str) -> Result<NodeHistory, ApiError> {
+        let mut history = self.filters.storage().joined_nodes(cluster).await?.history;
+        if let Some(last) = history.samples.last() {
+            history.record(meta::now().as_second(), last.nodes);
+        }
+        Ok(history)
+    }
+
+    /// A privileged client for the Clusters and NodeClaims of a DID. Its requests get 404 if there is no such account.
+    #[must_use]
+    pub fn workspace_client(&self, did: &str) -> Client {
+        self.root.cluster(workspace_path(&workspace_name(did)))
+    }
+
+    /// A transport that acts as the owner of a cluster.
+    #[must_use]
+    pub fn owner_transport(&self, cluster: &str, did: &str) -> OwnerTransport {
+        OwnerTransport::new(Arc::clone(&self.filters), cluster, did)
+    }
+
+    /// Edits the annotations of a DID's Workspace, which is created if it is missing.
+    async fn annotate(&self, did: &str, edit: impl Fn(&mut BTreeMap<String, String>)) -> Result<Workspace, ApiError> {
+        for _ in 0..MAX_UPDATE_ATTEMPTS {
+            let existing = self.get(did).await?;
+            let mut desired = existing.clone().unwrap_or_else(|| Workspace::for_account(did));
+            edit(desired.metadata.annotations.get_or_insert_default());
+            let result = match existing {
+                Some(existing) if existing == desired => return Ok(existing),
+                Some(_) => self.root.update(&desired).await,
+                None => self.root.create(&desired).await,
+            };
+            if !result.as_ref().is_err_and(|error| error.is_conflict() || error.is_already_exists()) {
+                return result.map_err(api_error);
+            }
+        }
+        Err(concurrent_update())
+    }
+}
+
+fn concurrent_update() -> ApiError {
+    ApiError::too_many_requests("the account is being modified; try again", 1)
+}
+
+fn api_error(error: ClientError) -> ApiError {
+    error.api().cloned().unwrap_or_else(|| ApiError::internal(runtime::error_chain(&error)))
+}

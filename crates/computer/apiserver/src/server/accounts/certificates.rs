@@ -1,0 +1,130 @@
+//! Issues, lists and revokes the certificates of cluster owners.
+//!
+//! An owner certificate is valid only while it has a record, so the record of a revoked one can be dropped safely.
+
+use super::{Accounts, MAX_UPDATE_ATTEMPTS, concurrent_update};
+use crate::auth::authentication::certificate;
+use crate::concurrency::sessions::Revocation;
+use crate::pki::{self, Leaf};
+use crate::storage::objects::CommitResult;
+use crate::storage::tenancy::{Account, Key, account_denied, decode};
+use crate::storage::{meta, no_such_cluster};
+use api::account::{CertificateRecord, OWNERS_GROUP, account_of};
+use apimachinery::status::ApiError;
+use controller_runtime::ClientCredential;
+use jiff::Timestamp;
+use std::time::Duration;
+use store::{Condition, Txn};
+
+/// Maximum number of certificate records per cluster.
+const MAX_RECORDS: usize = 500;
+
+impl Accounts {
+    /// Issues and records a certificate that makes `did` an administrator of an account's cluster. Without a
+    /// `lifetime`, it expires with the cluster's CA. `issued_by` is a label for the record.
+    ///
+    /// # Errors
+    /// 403 if the account is denied, 404 if no account has this cluster, and 429 if it has too many valid certificates.
+    pub async fn issue_certificate(
+        &self,
+        cluster: &str,
+        did: &str,
+        lifetime: Option<Duration>,
+        issued_by: &str,
+    ) -> Result<(ClientCredential, CertificateRecord), ApiError> {
+        let (storage, not_found) = (self.filters.storage(), || no_such_cluster(cluster));
+        let account = account_of(cluster).ok_or_else(not_found)?;
+        let logical = storage.logical_cluster(cluster).await?.ok_or_else(not_found)?;
+        let now = meta::now();
+        let (_, ca_expiry) = describe(&logical.authority.certificate())?;
+        let max_lifetime = Duration::try_from(ca_expiry.duration_since(now)).unwrap_or_default();
+        let leaf = Leaf {
+            common_name: did,
+            organisations: &[OWNERS_GROUP.to_owned()],
+            names: &[],
+            addresses: &[],
+            lifetime: lifetime.unwrap_or(Duration::MAX).min(max_lifetime),
+        };
+        let (der, key) = logical.authority.issue(&leaf).map_err(ApiError::internal)?;
+        let credential = ClientCredential { certificate: pki::certificate_pem(&der), key: pki::key_pem(&key) };
+        let (serial, not_after) = describe(&der)?;
+        let record = CertificateRecord {
+            serial,
+            issued_by: issued_by.to_owned(),
+            created_at: now,
+            not_after,
+            no_expiry: lifetime.is_none(),
+            revoked_at: None,
+        };
+
+        let _guard = self.issuing.lock(cluster.as_bytes()).await;
+        let existing = storage.certificates(cluster).await?;
+        let mut ops = vec![Key::Certificate { cluster, serial: &record.serial }.put(&record)?];
+        ops.extend(make_room(&existing, now)?.into_iter().map(|serial| Key::Certificate { cluster, serial }.delete()));
+        for _ in 0..MAX_UPDATE_ATTEMPTS {
+            let entry = storage.tenancy_entry(Key::Account { account }).await?.ok_or_else(not_found)?;
+            if decode::<Account>(&entry)?.denied {
+                return Err(account_denied());
+            }
+            // A certificate that is committed after a denial would not be revoked by it.
+            let txn = Txn { conditions: vec![(entry.key, Condition::ModifiedAt(entry.modified))], ops: ops.clone() };
+            if let CommitResult::Done(_) = storage.commit(&logical, txn).await? {
+                return Ok((credential, record));
+            }
+        }
+        Err(concurrent_update())
+    }
+
+    /// Lists a cluster's unexpired certificates, including revoked ones, oldest first.
+    pub async fn certificates(&self, cluster: &str) -> Result<Vec<CertificateRecord>, ApiError> {
+        let (mut records, now) = (self.filters.storage().certificates(cluster).await?, meta::now());
+        records.retain(|record| record.not_after >= now);
+        Ok(records)
+    }
+
+    /// Revokes a certificate, then ends its open requests. Idempotent. Returns false if the cluster has no such record.
+    pub async fn revoke_certificate(&self, cluster: &str, serial: &str) -> Result<bool, ApiError> {
+        let (storage, serial) = (self.filters.storage(), serial.to_ascii_lowercase());
+        let Some(logical) = storage.logical_cluster(cluster).await? else { return Ok(false) };
+        let Some(mut record) = storage.certificate(cluster, &serial).await? else { return Ok(false) };
+        record.revoked_at.get_or_insert_with(meta::now);
+        let txn =
+            Txn { conditions: Vec::new(), ops: vec![Key::Certificate { cluster, serial: &serial }.put(&record)?] };
+        storage.commit_detached(&logical, txn, None, Some(Revocation::Certificate(serial))).await?;
+        Ok(true)
+    }
+}
+
+fn describe(der: &[u8]) -> Result<(String, Timestamp), ApiError> {
+    certificate::serial_and_expiry(der).ok_or_else(|| ApiError::internal("a certificate cannot be parsed"))
+}
+
+/// Selects the serial numbers to drop before a record is added: all expired ones, and if necessary the oldest revoked.
+fn make_room(records: &[CertificateRecord], now: Timestamp) -> Result<Vec<&str>, ApiError> {
+    let (mut dropped, kept): (Vec<_>, Vec<_>) = records.iter().partition(|record| record.not_after < now);
+    if kept.len() >= MAX_RECORDS {
+        let message = format!("the cluster has its maximum of {MAX_RECORDS} valid kubeconfigs; revoke one");
+        let revoked = kept.into_iter().find(|record| record.revoked_at.is_some());
+        dropped.push(revoked.ok_or_else(|| ApiError::new(429, "TooManyRequests", message))?);
+    }
+    Ok(dropped.into_iter().map(|record| record.serial.as_str()).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_expired_and_revoked_records_are_dropped() {
+        let now = meta::now();
+        let valid =
+            |serial: usize| CertificateRecord { serial: serial.to_string(), not_after: now, ..Default::default() };
+        let mut records: Vec<_> = (0..MAX_RECORDS).map(valid).collect();
+        assert!(make_room(&records[1..], now).unwrap().is_empty());
+        assert_eq!(make_room(&records, now).unwrap_err().code, 429);
+        records[7].revoked_at = Some(now);
+        assert_eq!(make_room(&records, now).unwrap(), ["7"]);
+        records[9].not_after = Timestamp::UNIX_EPOCH;
+        assert_eq!(make_room(&records, now).unwrap(), ["9"]);
+    }
+}

@@ -1,0 +1,189 @@
+//! The records of accounts, stopped clusters, owner certificates and node history. All values are JSON.
+//!
+//! Strategies derive most records from Workspaces, Clusters and NodeClaims, in the transaction that writes the object.
+
+use super::{Storage, store_error};
+use api::account::{CertificateRecord, Denial, NodeHistory, Resources, account_of, parse_path};
+use apimachinery::status::ApiError;
+use bytes::Bytes;
+use jiff::Timestamp;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use store::{Entry, KeyRange, Op, RangeOptions};
+
+/// The key of a record. `account` is an account ID, and `cluster` is the name of a logical cluster.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Key<'a> {
+    /// The account ID of a Workspace.
+    AccountId { workspace: &'a str },
+    /// A [`Denial`]. It outlives the Workspace.
+    Denial { workspace: &'a str },
+    /// An [`Account`].
+    Account { account: &'a str },
+    /// The logical cluster of a Cluster.
+    Cluster { account: &'a str, name: &'a str },
+    /// The time of the last denial, which revoked all certificates with an older revision.
+    LastDenied { account: &'a str },
+    /// Serializes the creation of Clusters and NodeClaims.
+    Ledger { account: &'a str },
+    /// A [`Closed`] state.
+    Closed { cluster: &'a str },
+    /// A [`CertificateRecord`].
+    Certificate { cluster: &'a str, serial: &'a str },
+    /// The key prefix of a custom kind that an account's cluster has used. Objects can outlive their CRD.
+    CustomKind { cluster: &'a str, prefix: &'a str },
+    /// [`JoinedNodes`].
+    Nodes { cluster: &'a str },
+}
+
+/// Keys below `<prefix>/<logical cluster>/` are purged with that logical cluster.
+pub(crate) const PURGED_PREFIX: &str = "tenancy/lc";
+
+impl Key<'_> {
+    pub(crate) fn bytes(self) -> Bytes {
+        Bytes::from(match self {
+            Self::AccountId { workspace } => format!("tenancy/workspaces/{workspace}"),
+            Self::Denial { workspace } => format!("tenancy/denials/{workspace}"),
+            Self::Account { account } => format!("tenancy/accounts/{account}"),
+            Self::Cluster { account, name } => format!("{PURGED_PREFIX}/{account}/clusters/{name}"),
+            Self::LastDenied { account } => format!("{PURGED_PREFIX}/{account}/denied"),
+            Self::Ledger { account } => format!("{PURGED_PREFIX}/{account}/ledger"),
+            Self::Closed { cluster } => format!("{PURGED_PREFIX}/{cluster}/closed"),
+            Self::Certificate { cluster, serial } => format!("{PURGED_PREFIX}/{cluster}/certificates/{serial}"),
+            Self::CustomKind { cluster, prefix } => format!("{PURGED_PREFIX}/{cluster}/kinds/{prefix}"),
+            Self::Nodes { cluster } => format!("{PURGED_PREFIX}/{cluster}/nodes"),
+        })
+    }
+
+    pub(crate) fn put(self, value: &impl Serialize) -> Result<Op, ApiError> {
+        Ok(Op::Put { key: self.bytes(), value: serde_json::to_vec(value).map_err(ApiError::internal)?.into() })
+    }
+
+    pub(crate) fn delete(self) -> Op {
+        Op::Delete { key: self.bytes() }
+    }
+}
+
+/// The parts of a Workspace that requests to its clusters need.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Account {
+    pub(crate) annotations: BTreeMap<String, String>,
+    pub(crate) denied: bool,
+    pub(crate) terminating: bool,
+}
+
+/// The reason why a cluster refuses requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Closed {
+    Stopped,
+    Deleted,
+}
+
+/// The current nodes of a cluster, and their count over time.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct JoinedNodes {
+    pub(crate) names: BTreeSet<String>,
+    pub(crate) history: NodeHistory,
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(entry: &Entry) -> Result<T, ApiError> {
+    serde_json::from_slice(&entry.value).map_err(|error| {
+        tracing::error!(%error, key = %String::from_utf8_lossy(&entry.key), "a tenancy record is corrupt");
+        ApiError::internal("a tenancy record is corrupt")
+    })
+}
+
+pub(crate) fn account_denied() -> ApiError {
+    ApiError::new(403, "Forbidden", "the account's access is revoked; sign in again, or contact the operator")
+}
+
+impl Storage {
+    pub(crate) async fn tenancy_entry(&self, key: Key<'_>) -> Result<Option<Entry>, ApiError> {
+        self.store().get(&key.bytes(), None).await.map_err(store_error)
+    }
+
+    pub(crate) async fn tenancy_record<T: DeserializeOwned>(&self, key: Key<'_>) -> Result<Option<T>, ApiError> {
+        self.tenancy_entry(key).await?.as_ref().map(decode).transpose()
+    }
+
+    pub(super) async fn tenancy_entries(&self, prefix: Key<'_>) -> Result<Vec<Entry>, ApiError> {
+        let range = KeyRange::prefix(prefix.bytes());
+        Ok(self.store().range(&range, RangeOptions::default()).await.map_err(store_error)?.entries)
+    }
+
+    /// Returns the logical cluster at a path such as `root:<workspace>:<name>:clusters`.
+    pub(crate) async fn resolve_path(&self, path: &str) -> Result<Option<String>, ApiError> {
+        let Some((workspace, name)) = parse_path(path) else { return Ok(None) };
+        match (self.tenancy_record::<String>(Key::AccountId { workspace }).await?, name) {
+            (Some(account), Some(name)) => self.tenancy_record(Key::Cluster { account: &account, name }).await,
+            (account, _) => Ok(account),
+        }
+    }
+
+    pub(crate) async fn denial(&self, workspace: &str) -> Result<Option<Denial>, ApiError> {
+        self.tenancy_record(Key::Denial { workspace }).await
+    }
+
+    /// Returns `None` if there is no such account.
+    pub(crate) async fn account_limits(&self, account: &str) -> Result<Option<Resources>, ApiError> {
+        let record = self.tenancy_record::<Account>(Key::Account { account }).await?;
+        Ok(record.map(|record| self.limits().account_limits.with_overrides(&record.annotations)))
+    }
+
+    /// The logical clusters of an account's Clusters.
+    pub(crate) async fn account_clusters(&self, account: &str) -> Result<Vec<String>, ApiError> {
+        self.tenancy_entries(Key::Cluster { account, name: "" }).await?.iter().map(decode).collect()
+    }
+
+    pub(crate) async fn joined_nodes(&self, cluster: &str) -> Result<JoinedNodes, ApiError> {
+        Ok(self.tenancy_record(Key::Nodes { cluster }).await?.unwrap_or_default())
+    }
+
+    /// Lists the owner certificates of a cluster, oldest first.
+    pub(crate) async fn certificates(&self, cluster: &str) -> Result<Vec<CertificateRecord>, ApiError> {
+        let mut entries = self.tenancy_entries(Key::Certificate { cluster, serial: "" }).await?;
+        entries.sort_by_key(|entry| entry.created);
+        let last_denied = self.last_denied(cluster).await?;
+        entries.iter().map(|entry| decode_certificate(entry, last_denied.as_ref())).collect()
+    }
+
+    pub(crate) async fn certificate(&self, cluster: &str, serial: &str) -> Result<Option<CertificateRecord>, ApiError> {
+        let Some(entry) = self.tenancy_entry(Key::Certificate { cluster, serial }).await? else { return Ok(None) };
+        decode_certificate(&entry, self.last_denied(cluster).await?.as_ref()).map(Some)
+    }
+
+    async fn last_denied(&self, cluster: &str) -> Result<Option<Entry>, ApiError> {
+        let Some(account) = account_of(cluster) else { return Ok(None) };
+        self.tenancy_entry(Key::LastDenied { account }).await
+    }
+
+    /// Fails if the owner certificate `serial` is revoked or has no record, the account is denied, or the cluster is
+    /// closed.
+    pub(crate) async fn check_access(&self, cluster: &str, serial: Option<&str>) -> Result<(), ApiError> {
+        if let Some(serial) = serial
+            && self.certificate(cluster, serial).await?.is_none_or(|record| record.revoked_at.is_some())
+        {
+            return Err(ApiError::unauthorized());
+        }
+        if let Some(account) = account_of(cluster)
+            && self.tenancy_record::<Account>(Key::Account { account }).await?.is_some_and(|record| record.denied)
+        {
+            return Err(account_denied());
+        }
+        match self.tenancy_record(Key::Closed { cluster }).await? {
+            None => Ok(()),
+            Some(Closed::Stopped) => {
+                Err(ApiError::unavailable("the cluster is stopped; start it with `cluster start`"))
+            }
+            Some(Closed::Deleted) => Err(ApiError::unauthorized()),
+        }
+    }
+}
+
+fn decode_certificate(entry: &Entry, last_denied: Option<&Entry>) -> Result<CertificateRecord, ApiError> {
+    let record: CertificateRecord = decode(entry)?;
+    let denied_at =
+        last_denied.filter(|denied| denied.modified > entry.created).map(decode::<Timestamp>).transpose()?;
+    Ok(CertificateRecord { revoked_at: record.revoked_at.or(denied_at), ..record })
+}

@@ -1,0 +1,231 @@
+//! Counts the bytes that each account stores, and enforces the limit.
+//!
+//! The count is not persisted, because a shared counter key would serialize all writes of an account. An account's
+//! first write scans its objects, later writes update the result, and an idle account's count is evicted.
+
+use super::custom_kinds::is_custom;
+use super::objects::CommitResult;
+use super::tenancy::Key;
+use super::{LogicalClusterRecord, Storage, keys, store_error};
+use api::account::account_of;
+use apimachinery::quantity::{Format, Quantity};
+use apimachinery::status::ApiError;
+use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use store::{Entry, KeyRange, Op, RangeOptions, Revision, Txn};
+use tokio::sync::OnceCell;
+use tokio::time::Instant;
+
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Small, because each entry can have several megabytes.
+const SCAN_PAGE_ENTRIES: usize = 64;
+/// The reserve is a quarter of the limit, but at least this size.
+const MIN_RESERVE_BYTES: u64 = 1 << 20;
+
+/// How far a write may raise an account's usage. A write that does not raise it is always accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Allowance {
+    Limit,
+    /// The limit plus half of the reserve.
+    HalfReserve,
+    /// The limit plus the reserve.
+    Reserve,
+    Unlimited,
+}
+
+impl Allowance {
+    fn ceiling(self, limit: u64) -> u64 {
+        let reserve = (limit / 4).max(MIN_RESERVE_BYTES);
+        match self {
+            Self::Limit => limit,
+            Self::HalfReserve => limit.saturating_add(reserve / 2),
+            Self::Reserve => limit.saturating_add(reserve),
+            Self::Unlimited => u64::MAX,
+        }
+    }
+}
+
+type SharedMeter = Arc<OnceCell<Meter>>;
+
+/// The meters of the active accounts, with the time of their last use.
+#[derive(Default)]
+pub(super) struct Meters(Mutex<BTreeMap<String, (SharedMeter, Instant)>>);
+
+impl Meters {
+    /// Returns an account's meter. Holding it prevents its eviction, so no scan overlaps a write.
+    fn acquire(&self, account: &str) -> SharedMeter {
+        let (mut meters, now) = (lock(&self.0), Instant::now());
+        let (meter, last_used) = meters.entry(account.to_owned()).or_insert_with(|| (Arc::default(), now));
+        *last_used = now;
+        Arc::clone(meter)
+    }
+
+    pub(super) fn sweep(&self) {
+        lock(&self.0).retain(|_, (meter, used)| Arc::strong_count(meter) > 1 || used.elapsed() < IDLE_TIMEOUT);
+    }
+}
+
+struct Meter {
+    scanned_at: Revision,
+    /// Bytes per logical cluster, including the growth of writes in flight.
+    clusters: Mutex<BTreeMap<String, u64>>,
+}
+
+impl Meter {
+    /// Adds `bytes`, or returns the current usage if the result would exceed `ceiling`.
+    fn charge(&self, cluster: &str, bytes: u64, ceiling: u64) -> Result<(), u64> {
+        let mut clusters = lock(&self.clusters);
+        let used: u64 = clusters.values().sum();
+        if bytes > 0 && used + bytes > ceiling {
+            return Err(used);
+        }
+        *clusters.entry(cluster.to_owned()).or_default() += bytes;
+        Ok(())
+    }
+
+    fn refund(&self, cluster: &str, bytes: u64) {
+        if let Some(used) = lock(&self.clusters).get_mut(cluster) {
+            *used = used.saturating_sub(bytes);
+        }
+    }
+}
+
+impl Storage {
+    /// The size of the objects in an account's clusters.
+    pub(crate) async fn stored_bytes(&self, account: &str) -> Result<u64, ApiError> {
+        let shared = self.0.meters.acquire(account);
+        let meter = shared.get_or_try_init(|| self.scan_account(account)).await?;
+        Ok(lock(&meter.clusters).values().sum())
+    }
+
+    /// Like [`Self::commit`], and charges the change in size to the cluster's account, if it has one. Not cancel safe.
+    pub(crate) async fn commit_metered(
+        &self,
+        record: &LogicalClusterRecord,
+        mut txn: Txn,
+        allowance: Allowance,
+    ) -> Result<CommitResult, ApiError> {
+        let Some(account) = account_of(&record.name) else { return self.commit(record, txn).await };
+        let limit = self.account_limits(account).await?.map_or(u64::MAX, |limits| limits.stored_bytes);
+        let shared = self.0.meters.acquire(account);
+        let meter = shared.get_or_try_init(|| self.scan_account(account)).await?;
+        let (before, mut after) = self.sizes(&txn).await?;
+        after += self.record_custom_kind(&record.name, &mut txn).await?;
+        let growth = after.saturating_sub(before);
+        meter.charge(&record.name, growth, allowance.ceiling(limit)).map_err(|used| exceeded(growth, used, limit))?;
+        let result = self.commit(record, txn).await;
+        let committed = matches!(result, Ok(CommitResult::Done(_)));
+        meter.refund(&record.name, if committed { before.saturating_sub(after) } else { growth });
+        result
+    }
+
+    /// Subtracts bytes that were deleted at `revision` without [`Self::commit_metered`].
+    pub(super) async fn refund(&self, cluster: &str, bytes: u64, revision: Revision) {
+        let Some(account) = account_of(cluster).filter(|id| lock(&self.0.meters.0).contains_key(*id)) else { return };
+        let shared = self.0.meters.acquire(account);
+        // If this scan fails, the next one sees the deletion.
+        if let Ok(meter) = shared.get_or_try_init(|| self.scan_account(account)).await
+            && meter.scanned_at < revision
+        {
+            meter.refund(cluster, bytes);
+            lock(&meter.clusters).retain(|_, used| *used > 0);
+        }
+    }
+
+    /// The size of a transaction's objects before and after it. If one changes after this read, the commit conflicts.
+    async fn sizes(&self, txn: &Txn) -> Result<(u64, u64), ApiError> {
+        let (mut before, mut after) = (0, 0);
+        for op in &txn.ops {
+            let (key, new_size) = match op {
+                Op::Put { key, value } => (key, key.len() + value.len()),
+                Op::Delete { key } => (key, 0),
+                Op::DeleteRange { .. } => continue,
+            };
+            if key.starts_with(keys::OBJECTS.as_bytes()) {
+                before += self.store().get(key, None).await.map_err(store_error)?.as_ref().map_or(0, size);
+                after += new_size as u64;
+            }
+        }
+        Ok((before, after))
+    }
+
+    /// Adds a [`Key::CustomKind`] record to the first write of a custom kind, and returns the record's size. Otherwise,
+    /// force-deleting a CRD would hide its objects from the scan.
+    async fn record_custom_kind(&self, cluster: &str, txn: &mut Txn) -> Result<u64, ApiError> {
+        let prefix = txn.ops.iter().find_map(|op| match op {
+            Op::Put { key, .. } if is_custom(self.definitions(), key) => Some(keys::cluster_prefix_of(key)),
+            _ => None,
+        });
+        let Some(prefix) = &prefix else { return Ok(0) };
+        let key = Key::CustomKind { cluster, prefix };
+        if self.tenancy_entry(key).await?.is_some() {
+            return Ok(0);
+        }
+        let (key, value) = (key.bytes(), serde_json::to_vec(prefix).map_err(ApiError::internal)?);
+        let size = key.len() + value.len();
+        txn.ops.push(Op::Put { key, value: value.into() });
+        Ok(size as u64)
+    }
+
+    async fn scan_account(&self, account: &str) -> Result<Meter, ApiError> {
+        let scanned_at = self.store().revision();
+        let mut clusters = BTreeMap::new();
+        for cluster in self.account_clusters(account).await? {
+            if self.has_logical_cluster(&cluster).await? {
+                let mut bytes = 0;
+                for range in self.object_ranges(&cluster).await? {
+                    bytes += self.scan_range(range, scanned_at).await?;
+                }
+                clusters.insert(cluster, bytes);
+            }
+        }
+        Ok(Meter { scanned_at, clusters: Mutex::new(clusters) })
+    }
+
+    async fn scan_range(&self, mut range: KeyRange, at: Revision) -> Result<u64, ApiError> {
+        let options = RangeOptions { at: Some(at), limit: NonZeroUsize::new(SCAN_PAGE_ENTRIES) };
+        let mut bytes = 0;
+        loop {
+            let page = self.store().range(&range, options).await.map_err(store_error)?;
+            bytes += page.entries.iter().map(size).sum::<u64>();
+            let Some(last) = page.entries.last().filter(|_| page.more) else { return Ok(bytes) };
+            range.start = [&last.key[..], &[0]].concat().into();
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+pub(super) fn size(entry: &Entry) -> u64 {
+    (entry.key.len() + entry.value.len()) as u64
+}
+
+fn exceeded(growth: u64, used: u64, limit: u64) -> ApiError {
+    let limit = Quantity::from_units(i64::try_from(limit).unwrap_or(i64::MAX), Format::BinarySi);
+    let message = format!(
+        "{growth} more bytes would exceed the account's limit of {limit} for stored objects ({used} bytes in use across \
+         its clusters); delete objects, or ask the operator to raise the limit"
+    );
+    ApiError::new(403, "Forbidden", message)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_idle_meters_are_evicted() {
+        let meters = Meters::default();
+        let _held = meters.acquire("held");
+        meters.acquire("idle");
+        tokio::time::advance(IDLE_TIMEOUT).await;
+        meters.acquire("recent");
+        meters.sweep();
+        assert!(lock(&meters.0).keys().eq(["held", "recent"]));
+    }
+}

@@ -1,0 +1,48 @@
+//! Reports the limits and usage of accounts, and serves them as the `usage` subresource of a Workspace.
+
+use api::Workspace;
+use api::account::AccountUsage;
+use apimachinery::status::ApiError;
+use apiserver::connect::ConnectHandler;
+use apiserver::registry::Registry;
+use apiserver::request::RequestContext;
+use async_trait::async_trait;
+use bytes::Bytes;
+use controller_runtime::Body;
+use http::{Request, Response, header};
+use http_body_util::{BodyExt, Full};
+use serde_json::{Value, json};
+use std::path::PathBuf;
+
+/// Combines the API server's counts with the size of the volumes in the state directory.
+pub(super) struct UsageReader {
+    pub(super) registry: Registry,
+    pub(super) state_dir: PathBuf,
+}
+
+impl UsageReader {
+    pub(super) async fn read(&self, workspace: &Workspace) -> Result<AccountUsage, ApiError> {
+        let account = workspace.spec.cluster.as_deref().unwrap_or_default();
+        let mut report = self.registry.account_usage(account).await?;
+        let clusters = self.registry.account_clusters(account).await?;
+        report.usage.volume_bytes = volumes::used_bytes(&self.state_dir, &clusters).await.map_err(ApiError::internal)?;
+        Ok(report)
+    }
+}
+
+#[async_trait]
+impl ConnectHandler for UsageReader {
+    async fn connect(&self, _: &RequestContext, object: Value, _: Request<Body>) -> Result<Response<Body>, ApiError> {
+        let workspace: Workspace = serde_json::from_value(object).map_err(ApiError::internal)?;
+        let AccountUsage { limits, usage } = self.read(&workspace).await?;
+        let report = json!({
+            "apiVersion": api::API_VERSION,
+            "kind": "AccountUsage",
+            "metadata": {"name": workspace.metadata.name},
+            "limits": limits,
+            "usage": usage,
+        });
+        let body = Full::new(Bytes::from(report.to_string())).map_err(|never| match never {}).boxed_unsync();
+        Response::builder().header(header::CONTENT_TYPE, "application/json").body(body).map_err(ApiError::internal)
+    }
+}
