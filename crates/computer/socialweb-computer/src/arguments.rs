@@ -1,5 +1,6 @@
 //! Command-line arguments.
 
+mod accounts;
 mod cluster;
 mod egress;
 pub(crate) mod encryption;
@@ -117,6 +118,8 @@ pub(crate) struct ServeOptions {
     /// Maximum total capacity of one cluster's persistent volumes
     #[arg(long, value_name = "SIZE", default_value = "100Gi", value_parser = units::mebibytes)]
     pub(crate) max_cluster_storage: u32,
+    #[command(flatten)]
+    pub(crate) account_limits: accounts::AccountLimitFlags,
     /// AuthenticationConfiguration file (apiserver.config.k8s.io/v1) with OpenID Connect issuers. Each issuer's
     /// `clusters` field lists the logical clusters that accept its tokens
     #[arg(long, value_name = "FILE")]

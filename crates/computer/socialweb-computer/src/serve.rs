@@ -1,5 +1,6 @@
 //! `serve`: the whole control plane in one process.
 
+mod accounts;
 mod agent;
 mod cluster_files;
 mod credential;

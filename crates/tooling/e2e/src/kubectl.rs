@@ -27,6 +27,12 @@ impl Kubectl {
         Self { program: program.to_owned(), home: home.to_owned(), kubeconfig }
     }
 
+    /// Returns the same kubectl with another kubeconfig.
+    #[must_use]
+    pub fn with_kubeconfig(&self, kubeconfig: PathBuf) -> Self {
+        Self { kubeconfig, ..self.clone() }
+    }
+
     /// The path of the kubeconfig.
     #[must_use]
     pub fn kubeconfig(&self) -> &Path {

@@ -4,7 +4,7 @@ use super::units;
 use api::account::Resources;
 use clap::Args;
 
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(crate) struct AccountLimitFlags {
     /// Maximum number of clusters per account
     #[arg(long, value_name = "COUNT", default_value_t = Resources::DEFAULT_LIMITS.clusters)]

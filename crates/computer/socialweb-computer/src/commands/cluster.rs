@@ -111,6 +111,7 @@ fn spec(flags: &NodeFlags) -> ClusterSpec {
     // The flags' parsers reject values above `i32::MAX`.
     let signed = |value: Option<u32>| value.map(u32::cast_signed);
     ClusterSpec {
+        running: None,
         nodes: NodeScaling {
             max: flags.max_nodes,
             pods_per_node: flags.pods_per_node,

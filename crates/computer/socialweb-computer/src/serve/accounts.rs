@@ -25,7 +25,8 @@ impl UsageReader {
         let account = workspace.spec.cluster.as_deref().unwrap_or_default();
         let mut report = self.registry.account_usage(account).await?;
         let clusters = self.registry.account_clusters(account).await?;
-        report.usage.volume_bytes = volumes::used_bytes(&self.state_dir, &clusters).await.map_err(ApiError::internal)?;
+        report.usage.volume_bytes =
+            volumes::used_bytes(&self.state_dir, &clusters).await.map_err(ApiError::internal)?;
         Ok(report)
     }
 }

@@ -1,5 +1,6 @@
 //! Creates the components of the control plane and connects them.
 
+use super::accounts::UsageReader;
 use super::cluster_files::WithFiles;
 use super::credential::{Admin, Kubeconfig};
 use super::node_services::{Router, Services};
@@ -18,6 +19,7 @@ use controller_runtime::{Client, InformerOptions, Informers, LogicalClusters};
 use microvm::{HostOptions, HostProvider};
 use runtime::{BackoffOptions, Shutdown, TaskPolicy, TaskSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use store::Store;
@@ -53,9 +55,10 @@ pub(super) async fn start(
     let router = Arc::new(Router::default());
     let logs = LogArchive::new(&machines.state_dir);
     let hub = TunnelHub::new(StreamOptions::default());
-    let server = build_server(store, address, options, router.clone(), logs.clone(), hub.clone()).await?;
+    let server = build_server(store, &state, address, options, router.clone(), logs.clone(), hub.clone()).await?;
     let mut storage = volumes::Options::new(state.clone());
     storage.max_cluster_bytes = u64::from(options.max_cluster_storage) << 20;
+    storage.account_limits = options.account_limits.limits();
     let logical_clusters: Arc<dyn LogicalClusters> =
         Arc::new(WithFiles { inner: Arc::new(server.administration()), state_dir: state.clone() });
 
@@ -129,6 +132,7 @@ pub(super) async fn start(
             max_node_disk_mib: options.node_limits.max_node_disk,
             insecure_registries: options.insecure_registries.clone(),
             registry_mirrors: super::images::node_endpoints(&options.image_flags, HOST_FROM_GUEST),
+            account_limits: options.account_limits.limits(),
             ..defaults
         },
     }
@@ -147,6 +151,7 @@ async fn trim_heap_periodically(stop: Shutdown) -> Result<(), runtime::BoxError>
 
 async fn build_server(
     store: Arc<dyn Store>,
+    state: &Path,
     address: SocketAddr,
     options: &ServeOptions,
     router: Arc<Router>,
@@ -176,6 +181,7 @@ async fn build_server(
         hosts: Some(clusters.clone()),
         nodes: Some(hub.clone()),
         webhook_networks: options.webhook_networks.clone(),
+        account_limits: options.account_limits.limits(),
         ..apiserver::registry::Options::default()
     };
     let service_network = registry_options.service_network;
@@ -193,7 +199,10 @@ async fn build_server(
         .context("cannot open the API server")?;
     let administration = Arc::new(builder.administration());
     let pods = || GroupResource { group: String::new(), resource: "pods".to_owned() };
+    let workspaces = GroupResource { group: api::TENANCY_GROUP.to_owned(), resource: "workspaces".to_owned() };
+    let usage = UsageReader { registry: builder.registry(), state_dir: state.to_owned() };
     Ok(builder
+        .connect(workspaces, api::USAGE, Arc::new(usage))
         .connect(
             clusters,
             api::KUBECONFIG,

@@ -1,5 +1,6 @@
 //! The end-to-end tests, one module per scenario. Run them with `cargo xtask e2e [filter]`.
 
+mod accounts;
 mod applying;
 mod atproto_interop;
 mod bad_input;
