@@ -1,0 +1,77 @@
+//! Association chains, which link an agent, such as a bidder's own account, to its operator.
+//!
+//! A link needs the consent of both sides. The agent's DID document names the principal, and the principal's repository
+//! holds an [`Endorsement`] and an [`Association`] for the agent.
+
+use crate::error::ensure;
+use crate::records::{Accept, Association, Endorsement, Event, Receipt};
+use crate::{Facts, RecordUri, Result, StrongRef, rkey};
+use atproto::Did;
+use jiff::Timestamp;
+use std::collections::BTreeSet;
+
+/// The prefix of the principal's DID in an agent's `alsoKnownAs`.
+pub const AGENT_OF_PREFIX: &str = "https://ident.link/agent-of/";
+const MAX_LINKS: usize = 100;
+
+/// The accounts on whose behalf an account acts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Chain {
+    /// The account and its direct and indirect principals.
+    pub members: BTreeSet<Did>,
+    /// The members that have no principal.
+    pub operators: BTreeSet<Did>,
+}
+
+/// Follows the confirmed links from `account`. Fails if a link cannot be read or the chain claims more than 100 links.
+pub fn resolve(facts: &dyn Facts, account: &Did, now: Timestamp) -> Result<Chain> {
+    let mut chain = Chain { members: BTreeSet::from([account.clone()]), operators: BTreeSet::new() };
+    let mut pending = vec![account.clone()];
+    let mut links = 0;
+    while let Some(agent) = pending.pop() {
+        let aliases = facts.document(&agent)?.map(|document| document.also_known_as).unwrap_or_default();
+        let mut has_principal = false;
+        for principal in aliases.iter().filter_map(|alias| alias.strip_prefix(AGENT_OF_PREFIX)?.parse::<Did>().ok()) {
+            links += 1;
+            ensure!(
+                links <= MAX_LINKS,
+                Forbidden,
+                "the association chain of {account} has more than {MAX_LINKS} links"
+            );
+            if is_confirmed(facts, &agent, &principal, now)? {
+                has_principal = true;
+                if chain.members.insert(principal.clone()) {
+                    pending.push(principal);
+                }
+            }
+        }
+        if !has_principal {
+            chain.operators.insert(agent);
+        }
+    }
+    Ok(chain)
+}
+
+fn is_confirmed(facts: &dyn Facts, agent: &Did, principal: &Did, now: Timestamp) -> Result<bool> {
+    let Some(key) = rkey::subject(agent) else { return Ok(false) };
+    let endorsement = facts.find::<Endorsement>(principal, key.clone());
+    let association = facts.find::<Association>(principal, key);
+    let (Some(endorsement), Some(association)) = (endorsement?, association?) else { return Ok(false) };
+    if endorsement.agent != *agent
+        || association.agent != *agent
+        || association.expires_at.is_some_and(|time| time <= now)
+    {
+        return Ok(false);
+    }
+    match &association.contract {
+        Some(accept) => Ok(association.expires_at.is_some() && is_contract_active(facts, accept)?),
+        None => Ok(true),
+    }
+}
+
+fn is_contract_active(facts: &dyn Facts, accept: &StrongRef) -> Result<bool> {
+    let record = facts.record(&accept.uri)?.filter(|record| record.cid == accept.cid);
+    let Some(Accept { bid, .. }) = record.and_then(|record| record.parse().ok()) else { return Ok(false) };
+    let receipt = RecordUri::new::<Receipt>(&bid.uri.repo, rkey::receipt(accept));
+    Ok(facts.find::<Event>(&bid.uri.repo, rkey::terminated(&receipt).event)?.is_none())
+}

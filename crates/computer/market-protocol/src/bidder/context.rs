@@ -1,0 +1,127 @@
+//! The bidder's configuration and capacity checks.
+
+use super::{Bid, Phase};
+use crate::error::ensure;
+use crate::policy::Perspective;
+use crate::records::{Endpoint, Offering, Policy, Resources, Vm};
+use crate::{ErrorKind, Facts, RecordType, Result, Signer};
+use jiff::{SignedDuration, Timestamp};
+
+/// The bidder's configuration.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// The total resources of all VMs.
+    pub capacity: Resources,
+    /// The public URL of the server that issues workload tokens.
+    pub guest_control_plane_url: String,
+    /// The bidder's own policy.
+    pub policy: Policy,
+    /// Rejects new RFPs and accepts. Existing VMs keep running.
+    pub suspended: bool,
+    /// The maximum number of bids that await an accept.
+    pub max_open_bids: usize,
+    /// The interval between reads of the requester's repository while a VM runs.
+    pub poll_interval: SignedDuration,
+    /// The time for which an accept must be absent before its VM is destroyed.
+    pub orphan_grace_period: SignedDuration,
+}
+
+impl Options {
+    /// Returns the default configuration for a host.
+    pub fn new(capacity: Resources, guest_control_plane_url: String) -> Self {
+        Self {
+            capacity,
+            guest_control_plane_url,
+            policy: Policy::default_for(Perspective::Bidder),
+            suspended: false,
+            max_open_bids: 256,
+            poll_interval: SignedDuration::from_secs(30),
+            orphan_grace_period: SignedDuration::from_mins(2),
+        }
+    }
+
+    /// Returns the offering that advertises this configuration.
+    pub fn offering(&self, endpoints: Vec<Endpoint>, now: Timestamp) -> Offering {
+        Offering {
+            applies_to: if self.suspended { Vec::new() } else { vec![Vm::NSID.into()] },
+            endpoints,
+            endpoint_url: None,
+            max_cpus: Some(self.capacity.cpus),
+            max_mem: Some(format!("{}M", self.capacity.memory_mib)),
+            refreshed_at: Some(now),
+            withdrawn_at: self.suspended.then_some(now),
+        }
+    }
+}
+
+/// The totals over all stored bids. Open bids reserve no resources, because most of them lose.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// The resources of accepted bids whose VM has not been destroyed.
+    pub reserved: Resources,
+    /// The number of bids that await an accept.
+    pub open_bids: usize,
+}
+
+impl Usage {
+    /// Computes the totals.
+    pub fn of<'a>(bids: impl IntoIterator<Item = &'a Bid>) -> Self {
+        let mut usage = Self::default();
+        for bid in bids {
+            match bid.phase {
+                Phase::Open => usage.open_bids += 1,
+                Phase::Accepted | Phase::Running | Phase::Terminating => {
+                    usage.reserved = usage.reserved.saturating_add(bid.resources)
+                }
+                Phase::Closed | Phase::Terminated => {}
+            }
+        }
+        usage
+    }
+}
+
+/// The inputs of a bidder's state transition.
+#[derive(Clone, Copy)]
+pub struct Context<'a> {
+    /// The public data.
+    pub facts: &'a dyn Facts,
+    /// The bidder's identity.
+    pub signer: &'a Signer,
+    /// The configuration.
+    pub options: &'a Options,
+    /// The current totals. The runtime must handle accepts one at a time, so that these stay accurate.
+    pub usage: Usage,
+    /// Checks that the host supports a VM's user data, image and location. The error is sent to the requester.
+    pub check_vm: &'a dyn Fn(&Vm) -> Result<(), String>,
+    /// The current time.
+    pub now: Timestamp,
+}
+
+impl Context<'_> {
+    /// Checks that the bidder can bid on `vm`, and returns its size.
+    pub(super) fn admit(&self, vm: &Vm) -> Result<Resources> {
+        let resources = vm.resources()?;
+        ensure!(
+            matches!(vm.kind.as_deref(), None | Some("" | "vm")),
+            Unservable,
+            "this bidder serves only the kind \"vm\""
+        );
+        ensure!(resources.fits_in(self.options.capacity), Unservable, "the VM exceeds the bidder's total capacity");
+        (self.check_vm)(vm).map_err(|reason| ErrorKind::Unservable.error(reason))?;
+        ensure!(
+            self.usage.open_bids < self.options.max_open_bids,
+            CapacityExceeded,
+            "the bidder has too many open bids"
+        );
+        self.check_capacity(resources)?;
+        Ok(resources)
+    }
+
+    pub(super) fn check_capacity(&self, resources: Resources) -> Result<()> {
+        ensure!(!self.options.suspended, CapacityExceeded, "the bidder is suspended");
+        let total = self.usage.reserved.saturating_add(resources);
+        ensure!(total.fits_in(self.options.capacity), CapacityExceeded, "the bidder has too little free capacity");
+        Ok(())
+    }
+}

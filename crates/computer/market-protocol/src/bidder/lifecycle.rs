@@ -1,0 +1,160 @@
+//! The transitions after a bid is placed: expiry, VM start, guest reports and termination.
+
+use super::{Bid, Context, Phase};
+use crate::attestation::verify;
+use crate::error::{ensure, invalid};
+use crate::outbox::Action;
+use crate::records::{Delete, Event, HostKeys, OnNetwork, Terminated, TerminationReason};
+use crate::rkey::{self, EventKeys};
+use crate::{Message, MessageKind, Record, RecordType, RecordUri, Result};
+use jiff::Timestamp;
+
+/// Limits the records that a guest can cause in the bidder's repository.
+const MAX_GUEST_REPORTS: usize = 32;
+
+impl Bid {
+    /// Applies timeouts and polls the requester's repository. Returns the time of the next reconcile, if one is needed.
+    pub fn reconcile(&mut self, context: &Context<'_>) -> Option<Timestamp> {
+        match self.phase {
+            Phase::Open if context.now >= self.expires_at => {
+                self.phase = Phase::Closed;
+                // An expired bid is useless, so its unwritten records are dropped too.
+                self.outbox.cancel(|_| true);
+            }
+            Phase::Accepted | Phase::Running => {
+                self.poll_requester(context);
+                return Some(context.now + context.options.poll_interval);
+            }
+            _ => {}
+        }
+        (context.now < self.expires_at).then_some(self.expires_at)
+    }
+
+    /// Records the result of an outbox entry. Unknown IDs are ignored. After an error, the state must not be stored.
+    pub fn complete(&mut self, context: &Context<'_>, id: u64, result: &Result<()>) -> Result<()> {
+        let (Some(action), Some(contract)) = (self.outbox.complete(id, result, context.now), &self.contract) else {
+            return Ok(());
+        };
+        match (action, contract.termination.clone()) {
+            // The requester needs the receipt to release the VM, so the VM starts only after that write.
+            (Action::CreateRecord(record), None) if record.uri == contract.receipt.uri => {
+                self.outbox.push(Action::StartVm(record.uri.rkey.to_string()));
+                self.phase = Phase::Running;
+            }
+            (Action::StartVm(_), _) if result.is_err() => {
+                self.terminate(TerminationReason::VmmExited, None, context.now)
+            }
+            (Action::DestroyVm(_), Some(termination)) => {
+                self.publish(context, rkey::terminated, &termination)?;
+                self.phase = Phase::Terminated;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Publishes an address of the guest. Only the first report for each tag has an effect.
+    pub fn report_address(&mut self, context: &Context<'_>, address: &OnNetwork) -> Result<()> {
+        self.check_can_report()?;
+        self.publish(context, |receipt| rkey::on_network(receipt, address.tag.as_deref()), address)
+    }
+
+    /// Publishes the guest's host keys. Only the first report has an effect.
+    pub fn report_host_keys(&mut self, context: &Context<'_>, keys: &HostKeys) -> Result<()> {
+        self.check_can_report()?;
+        self.publish(context, rkey::host_keys, keys)
+    }
+
+    /// Ends the contract because the VM exited or the operator is draining the host. The first reason is reported.
+    pub fn terminate(&mut self, reason: TerminationReason, exit_code: Option<i32>, now: Timestamp) {
+        self.begin_termination(Terminated { reason, observed_at: now, exit_code, request: None });
+    }
+
+    /// Returns whether the runtime may delete this state. By then, a replay of the RFP is rejected because of its age.
+    pub fn is_finished(&self, now: Timestamp) -> bool {
+        matches!(self.phase, Phase::Closed | Phase::Terminated)
+            && self.outbox.entries().is_empty()
+            && now >= self.expires_at
+    }
+
+    pub(super) fn receive_event(&mut self, context: &Context<'_>, record: &Record) -> Result<()> {
+        let requester = &self.rfp.uri.repo;
+        ensure!(record.uri.repo == *requester, Forbidden, "only the requester can send events for this contract");
+        let Event { receipt, payload } = verify(context.facts, record)?;
+        ensure!(
+            self.contract.as_ref().is_some_and(|contract| contract.receipt == receipt),
+            InvalidRequest,
+            "the event is for another contract"
+        );
+        ensure!(payload.uri.repo == *requester, Forbidden, "{} is not in the repository of {requester}", payload.uri);
+        // The payload is not read, because the requester deletes it as soon as the event is acknowledged.
+        if payload.uri.is::<Delete>() {
+            let reason = TerminationReason::DeletedOnRequest;
+            self.begin_termination(Terminated {
+                reason,
+                observed_at: context.now,
+                exit_code: None,
+                request: Some(payload),
+            });
+        }
+        Ok(())
+    }
+
+    /// Detects a release whose message was lost, and a requester that withdrew its accept without seeing the receipt.
+    fn poll_requester(&mut self, context: &Context<'_>) {
+        let Some(contract) = &mut self.contract else { return };
+        let delete = RecordUri::new::<Event>(&self.rfp.uri.repo, rkey::delete(&contract.receipt.uri).event);
+        match context.facts.record(&contract.accept.uri) {
+            Ok(Some(_)) => contract.accept_missing_since = None,
+            Ok(None) => {
+                let since = *contract.accept_missing_since.get_or_insert(context.now);
+                if context.now.duration_since(since) >= context.options.orphan_grace_period {
+                    self.terminate(TerminationReason::DeletedOnRequest, None, context.now);
+                }
+            }
+            // An outage is not evidence of a release.
+            Err(_) => {}
+        }
+        if let Ok(Some(event)) = context.facts.record(&delete) {
+            // The next poll retries after an error.
+            let _ = self.receive_event(context, &event);
+        }
+    }
+
+    fn begin_termination(&mut self, termination: Terminated) {
+        let Some(contract) = self.contract.as_mut().filter(|contract| contract.termination.is_none()) else { return };
+        contract.termination = Some(termination);
+        self.phase = Phase::Terminating;
+        self.outbox.cancel(|action| matches!(action, Action::StartVm(_)));
+        self.outbox.push(Action::DestroyVm(contract.receipt.uri.rkey.to_string()));
+    }
+
+    fn check_can_report(&self) -> Result<()> {
+        ensure!(self.phase == Phase::Running, InvalidRequest, "the VM is not running");
+        let reports = self.contract.as_ref().map_or(0, |contract| contract.published_events.len());
+        ensure!(reports < MAX_GUEST_REPORTS, InvalidRequest, "a guest can publish at most {MAX_GUEST_REPORTS} reports");
+        Ok(())
+    }
+
+    fn publish<T: RecordType>(
+        &mut self,
+        context: &Context<'_>,
+        keys: impl FnOnce(&RecordUri) -> EventKeys,
+        payload: &T,
+    ) -> Result<()> {
+        let contract = self.contract.as_mut().ok_or_else(|| invalid("the bid has not been accepted"))?;
+        let keys = keys(&contract.receipt.uri);
+        if contract.published_events.contains(&keys.event) {
+            return Ok(());
+        }
+        let [payload, event] = context.signer.sign_event(keys, &contract.receipt, payload, context.now)?;
+        let message = Message::new(MessageKind::Event, &event);
+        contract.published_events.insert(event.uri.rkey.clone());
+        self.outbox.push(Action::CreateRecord(payload));
+        self.outbox.push(Action::CreateRecord(event));
+        if contract.callback.is_some() {
+            self.outbox.push_call(&self.rfp.uri.repo, contract.callback.clone(), message);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,27 @@
+//! The compute market protocol, without I/O.
+//!
+//! A requester publishes a request for proposals (RFP) for a VM in its AT Protocol repository. Bidders publish bids,
+//! the requester accepts one, and the winner publishes a receipt and starts the VM.
+//!
+//! [`requester::Contract`] and [`bidder::Bid`] are the serializable state machines of the two roles. They read through
+//! [`Facts`], receive [`Message`]s, and queue their side effects in an [`outbox::Outbox`]. The caller, referred to as
+//! the runtime, stores the state and then performs the effects. See `docs/internals/market.md`.
+
+pub mod association;
+pub mod attestation;
+pub mod bidder;
+mod error;
+pub mod facts;
+mod message;
+pub mod outbox;
+pub mod policy;
+mod record;
+pub mod records;
+pub mod requester;
+pub mod rkey;
+
+pub use attestation::Signer;
+pub use error::{Error, ErrorKind, Result};
+pub use facts::Facts;
+pub use message::{MAX_BODY_BYTES, Message, MessageKind};
+pub use record::{Record, RecordType, RecordUri, StrongRef};

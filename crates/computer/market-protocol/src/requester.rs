@@ -1,0 +1,145 @@
+//! The requester's state machine. There is one [`Contract`] per rented VM.
+
+mod auction;
+mod context;
+mod lifecycle;
+mod state;
+
+pub use context::{Context, Options, Spec};
+pub use state::{Candidate, Contract, Outcome, Step, Transition, Winner};
+
+use crate::error::{ensure, invalid};
+use crate::outbox::{Action, Outbox};
+use crate::{ErrorKind, Message, MessageKind, Record, RecordUri, Result};
+use jiff::Timestamp;
+use std::collections::BTreeMap;
+
+impl Contract {
+    /// Validates `spec` and queues the RFP.
+    pub fn new(context: &Context<'_>, spec: Spec) -> Result<Self> {
+        // Other bidders silently drop an RFP with any other user data.
+        ensure!(
+            spec.vm.user_data.starts_with("#cloud-config"),
+            InvalidRequest,
+            "user_data must start with #cloud-config"
+        );
+        spec.policy.check()?;
+        let mut contract = Self {
+            spec,
+            history: Vec::new(),
+            rfp: None,
+            invited: Vec::new(),
+            bids: Vec::new(),
+            declined: BTreeMap::new(),
+            denied: BTreeMap::new(),
+            replaced: BTreeMap::new(),
+            winner: None,
+            outcome: None,
+            message: String::new(),
+            outbox: Outbox::default(),
+            owned_records: Vec::new(),
+        };
+        contract.open_rfp(context)?;
+        Ok(contract)
+    }
+
+    /// Returns the current step.
+    pub fn step(&self) -> Step {
+        self.history.last().map_or(Step::Requested, |transition| transition.step)
+    }
+
+    /// Returns whether the runtime may delete this state. Deleting it earlier can leak a VM.
+    pub fn is_finished(&self) -> bool {
+        self.step() == Step::Released && self.outbox.entries().is_empty()
+    }
+
+    /// Handles a message. The caller must store the state even after an error, because it lists denied bids.
+    pub fn receive(&mut self, context: &Context<'_>, message: &Message) -> Result<()> {
+        let record = message.record(context.facts)?;
+        match message.kind {
+            MessageKind::Bid => self.receive_bid(context, &record),
+            MessageKind::Receipt => self.receive_receipt(context, &record),
+            MessageKind::Event => self.receive_event(context, &record),
+            MessageKind::Rfp | MessageKind::Accept => Err(invalid("a requester does not accept RFPs or accepts")),
+        }
+    }
+
+    /// Polls the bidders' repositories, selects a winner and applies timeouts.
+    ///
+    /// The runtime calls this after every change to the state, and at the returned time.
+    pub fn reconcile(&mut self, context: &Context<'_>) -> Option<Timestamp> {
+        let Context { options, now, .. } = *context;
+        // Polling precedes the timeouts, so that records published during a restart still count.
+        self.poll_bids(context);
+        self.poll_winner(context);
+        let elapsed = now.duration_since(self.history.last().map_or(now, |transition| transition.time));
+        match (self.step(), self.outbox.pending_write()) {
+            (Step::Requested, None) => self.enter(Step::RfpSubmitted, now),
+            (Step::WinnerSelected, None) => self.enter(Step::Accepted, now),
+            (Step::Requested | Step::WinnerSelected, Some(write)) if elapsed >= options.write_timeout => {
+                if let Some(error) = &write.last_error {
+                    self.end(context, Outcome::WriteFailed, format!("cannot write to the repository: {error}"));
+                }
+            }
+            (Step::RfpSubmitted, _) => self.select_winner(context, elapsed),
+            (Step::Accepted, _) if elapsed >= options.receipt_timeout => {
+                let error = ErrorKind::Unavailable.error(format!("no receipt within {:#}", options.receipt_timeout));
+                self.replace_winner(context, error);
+            }
+            (Step::Receipt, _) if self.is_guest_ready() => self.enter(Step::Held, now),
+            (Step::Receipt, _) if elapsed >= options.network_timeout => {
+                let message =
+                    format!("the guest did not report its address and host keys within {:#}", options.network_timeout);
+                self.end(context, Outcome::NetworkTimeout, message);
+            }
+            (Step::Releasing, _) if elapsed >= options.release_timeout => self.clean_up(now),
+            _ => {}
+        }
+        match self.step() {
+            Step::Released => None,
+            Step::Held => Some(now + options.held_poll_interval),
+            _ => Some(now + options.poll_interval),
+        }
+    }
+
+    /// Records the result of an outbox entry. Unknown IDs are ignored.
+    pub fn complete(&mut self, context: &Context<'_>, id: u64, result: &Result<()>) {
+        let Some(Action::Call(call)) = self.outbox.complete(id, result, context.now) else { return };
+        match (call.message.kind, result) {
+            (MessageKind::Rfp, Err(error)) => {
+                self.declined.insert(call.peer, error.clone());
+            }
+            (MessageKind::Accept, Err(error)) if !error.is_retryable() => self.replace_winner(context, error.clone()),
+            // Success only means that the bidder queued the message. Repeating the call reveals a later rejection.
+            (MessageKind::Rfp | MessageKind::Accept, _) => {
+                self.outbox.push_at(Action::Call(call), context.now + context.options.poll_interval);
+            }
+            (MessageKind::Event, Ok(())) => self.clean_up(context.now),
+            _ => {}
+        }
+    }
+
+    /// Releases the VM, or withdraws the request if there is no receipt yet. Repeated calls have no effect.
+    pub fn release(&mut self, context: &Context<'_>) {
+        self.end(context, Outcome::Complete, "released by the requester".into());
+    }
+
+    fn enter(&mut self, step: Step, time: Timestamp) {
+        self.history.push(Transition { step, time });
+    }
+
+    fn create_record(&mut self, record: Record) {
+        self.owned_records.push(record.uri.clone());
+        self.outbox.push(Action::CreateRecord(record));
+    }
+
+    /// Deletes the matching records, newest first, and cancels all pending creates and calls.
+    fn delete_records(&mut self, predicate: fn(&RecordUri) -> bool) {
+        // A pending create may already have taken effect, so its record is deleted too.
+        self.outbox.cancel(|action| !matches!(action, Action::DeleteRecord(_)));
+        for uri in self.owned_records.iter().rev().filter(|uri| predicate(uri)) {
+            self.outbox.push(Action::DeleteRecord(uri.clone()));
+        }
+        self.owned_records.retain(|uri| !predicate(uri));
+    }
+}

@@ -1,0 +1,99 @@
+//! The requester's configuration and the specification of a contract.
+
+use crate::policy::Perspective;
+use crate::records::{Policy, Vm};
+use crate::{Facts, Signer};
+use atproto::Did;
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+
+/// The requester's configuration.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// The requester's XRPC server, as `DID#service` or a URL. Without one, it relies on streams and polling.
+    pub callback: Option<String>,
+    /// The timeout for writing an RFP or an accept.
+    pub write_timeout: SignedDuration,
+    /// The time to wait for a free bid.
+    pub bid_window: SignedDuration,
+    /// The time to wait for the winner's receipt.
+    pub receipt_timeout: SignedDuration,
+    /// The time to wait for the guest's address and host keys.
+    pub network_timeout: SignedDuration,
+    /// The time to wait for the bidder to acknowledge a release.
+    pub release_timeout: SignedDuration,
+    /// The interval between polls while the requester waits for a bidder.
+    pub poll_interval: SignedDuration,
+    /// The interval between polls for the termination of a held VM.
+    pub held_poll_interval: SignedDuration,
+    /// The number of times that a winner without a receipt is replaced.
+    pub max_replacements: usize,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            callback: None,
+            write_timeout: SignedDuration::from_mins(2),
+            bid_window: SignedDuration::from_secs(30),
+            receipt_timeout: SignedDuration::from_mins(5),
+            network_timeout: SignedDuration::from_mins(4),
+            release_timeout: SignedDuration::from_mins(10),
+            poll_interval: SignedDuration::from_secs(2),
+            held_poll_interval: SignedDuration::from_secs(30),
+            max_replacements: 3,
+        }
+    }
+}
+
+/// The VM to rent and the acceptable bidders.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Spec {
+    /// A name that is unique among the account's contracts, such as an object's uid.
+    pub name: String,
+    /// The VM.
+    pub vm: Vm,
+    /// The policy that bids must satisfy. It is also attached to the RFP.
+    pub policy: Policy,
+    /// If not empty, only these bidders can win.
+    pub bidder_dids: Vec<Did>,
+    /// Bidders that cannot win.
+    pub deny_bidder_dids: Vec<Did>,
+    /// The audiences for which the guest may obtain workload tokens.
+    pub token_audiences: Vec<String>,
+    /// Whether the guest must report an address and host keys. A guest that only dials out needs neither.
+    pub wait_for_network: bool,
+}
+
+impl Spec {
+    /// Returns a specification with the default policy.
+    pub fn new(name: String, vm: Vm) -> Self {
+        Self {
+            name,
+            vm,
+            policy: Policy::default_for(Perspective::Requester),
+            bidder_dids: Vec::new(),
+            deny_bidder_dids: Vec::new(),
+            token_audiences: Vec::new(),
+            wait_for_network: true,
+        }
+    }
+}
+
+/// The inputs of a requester's state transition.
+#[derive(Clone, Copy)]
+pub struct Context<'a> {
+    /// The public data.
+    pub facts: &'a dyn Facts,
+    /// The requester's identity.
+    pub signer: &'a Signer,
+    /// The configuration.
+    pub options: &'a Options,
+    /// The accounts that have an offering according to the relays.
+    pub discovered_bidders: &'a [Did],
+    /// The current time.
+    pub now: Timestamp,
+}

@@ -1,0 +1,151 @@
+//! The transitions after the accept: the receipt, the bidder's events and the release.
+
+use super::{Context, Contract, Outcome, Step, Winner};
+use crate::attestation::{read_payload, verify, verify_receipt_binding};
+use crate::error::ensure;
+use crate::outbox::Action;
+use crate::records::{Accept, Delete, Event, HostKeys, OnNetwork, Receipt, Terminated};
+use crate::{ErrorKind, Facts, Message, MessageKind, Record, RecordUri, Result, rkey};
+use jiff::Timestamp;
+use serde_json::json;
+
+const MAX_ADDRESSES: usize = 32;
+
+impl Contract {
+    /// Reads the records that the winner is expected to publish next. The next poll retries after an error.
+    pub(super) fn poll_winner(&mut self, context: &Context<'_>) {
+        let Some(winner) = self.winner.as_ref().filter(|_| self.step() != Step::Released) else { return };
+        let bidder = winner.bid.bidder().clone();
+        let Some(receipt) = &winner.receipt else {
+            let uri = RecordUri::new::<Receipt>(&bidder, rkey::receipt(&winner.accept.reference()));
+            if let Ok(Some(record)) = context.facts.record(&uri) {
+                let _ = self.receive_receipt(context, &record);
+            }
+            return;
+        };
+        let is_starting = self.step() == Step::Receipt && self.spec.wait_for_network;
+        let expected = [
+            (is_starting && winner.address().is_none()).then(|| rkey::on_network(&receipt.uri, None)),
+            (is_starting && winner.host_keys.is_empty()).then(|| rkey::host_keys(&receipt.uri)),
+            Some(rkey::terminated(&receipt.uri)),
+        ];
+        for keys in expected.into_iter().flatten() {
+            if let Ok(Some(record)) = context.facts.record(&RecordUri::new::<Event>(&bidder, keys.event)) {
+                let _ = self.receive_event(context, &record);
+            }
+        }
+    }
+
+    /// Returns the winner if it is the author of `record`.
+    fn authorize(&mut self, record: &Record) -> Result<&mut Winner> {
+        let author = &record.uri.repo;
+        let winner = self.winner.as_mut().filter(|winner| winner.bid.bidder() == author);
+        winner.ok_or_else(|| ErrorKind::Forbidden.error(format!("{author} is not the winner of this contract")))
+    }
+
+    pub(super) fn receive_receipt(&mut self, context: &Context<'_>, record: &Record) -> Result<()> {
+        let is_expected = matches!(self.step(), Step::WinnerSelected | Step::Accepted);
+        let winner = self.authorize(record)?;
+        if !is_expected {
+            return Ok(());
+        }
+        let result = winner.store_receipt(context.facts, record);
+        match &result {
+            Ok(()) => {
+                self.outbox.cancel(Action::is_call);
+                self.enter(Step::Receipt, context.now);
+            }
+            Err(error) if error.is_retryable() => {}
+            Err(error) => self.end(context, Outcome::ReceiptInvalid, error.to_string()),
+        }
+        result
+    }
+
+    pub(super) fn receive_event(&mut self, context: &Context<'_>, record: &Record) -> Result<()> {
+        let (facts, bidder) = (context.facts, &record.uri.repo);
+        let is_released = self.step() == Step::Released;
+        let winner = self.authorize(record)?;
+        if is_released {
+            return Ok(());
+        }
+        let Event { receipt, payload } = verify(facts, record)?;
+        // An event can arrive before its receipt.
+        if winner.receipt.is_none() {
+            self.receive_receipt(context, &facts.resolve(&receipt)?)?;
+        }
+        let winner = self.authorize(record)?;
+        ensure!(winner.receipt == Some(receipt), InvalidRequest, "the event is for another contract");
+        if payload.uri.is::<OnNetwork>() {
+            let address: OnNetwork = read_payload(facts, bidder, &payload)?;
+            if winner.addresses.iter().all(|known| known.tag != address.tag) {
+                ensure!(
+                    winner.addresses.len() < MAX_ADDRESSES,
+                    InvalidRequest,
+                    "a guest can have at most {MAX_ADDRESSES} addresses"
+                );
+                winner.addresses.push(address);
+            }
+        } else if payload.uri.is::<HostKeys>() && winner.host_keys.is_empty() {
+            winner.host_keys = read_payload::<HostKeys>(facts, bidder, &payload)?.keys;
+        } else if payload.uri.is::<Terminated>() {
+            let reason = winner.termination.insert(read_payload(facts, bidder, &payload)?).reason;
+            if self.outcome.is_none() {
+                self.outcome = Some(Outcome::Terminated);
+                self.message = format!("the VM stopped with the reason {}", json!(reason));
+            }
+            self.clean_up(context.now);
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_guest_ready(&self) -> bool {
+        !self.spec.wait_for_network
+            || self.winner.as_ref().is_some_and(|winner| winner.address().is_some() && !winner.host_keys.is_empty())
+    }
+
+    /// Sets the outcome and starts the release, unless the contract is already ending.
+    pub(super) fn end(&mut self, context: &Context<'_>, outcome: Outcome, message: String) {
+        if self.outcome.is_some() {
+            return;
+        }
+        self.outcome = Some(outcome);
+        self.message = message;
+        let Some(Winner { bid, receipt: Some(receipt), .. }) = self.winner.clone() else {
+            return self.clean_up(context.now);
+        };
+        let delete = Delete { reason: "released".into() };
+        let Ok([payload, event]) =
+            context.signer.sign_event(rkey::delete(&receipt.uri), &receipt, &delete, context.now)
+        else {
+            return self.clean_up(context.now);
+        };
+        let message = Message::new(MessageKind::Event, &event);
+        self.create_record(payload);
+        self.create_record(event);
+        self.outbox.push_call(bid.bidder(), bid.callback.clone(), message);
+        self.enter(Step::Releasing, context.now);
+    }
+
+    /// Deletes the contract's records. A bidder that missed the release destroys the VM once the accept is absent.
+    pub(super) fn clean_up(&mut self, now: Timestamp) {
+        self.delete_records(|_| true);
+        self.enter(Step::Released, now);
+    }
+}
+
+impl Winner {
+    fn store_receipt(&mut self, facts: &dyn Facts, record: &Record) -> Result<()> {
+        let receipt: Receipt = verify(facts, record)?;
+        let accept: Accept = self.accept.parse()?;
+        let is_match =
+            receipt.accept == self.accept.reference() && receipt.rfp == accept.rfp && receipt.bid == accept.bid;
+        ensure!(is_match, InvalidRequest, "the receipt is for another contract");
+        verify_receipt_binding(record, &self.accept)?;
+        // Only older bidders put their own callback in the receipt.
+        if receipt.submit_event.is_some() && receipt.submit_event != accept.submit_event {
+            self.bid.callback = receipt.submit_event;
+        }
+        self.receipt = Some(record.reference());
+        Ok(())
+    }
+}

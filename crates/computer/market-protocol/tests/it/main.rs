@@ -1,0 +1,10 @@
+//! Tests of the market protocol through its public API.
+#![cfg(test)]
+
+mod contracts;
+mod lexicons;
+mod oracle;
+mod policies;
+mod records;
+mod simulation;
+mod support;
