@@ -151,6 +151,12 @@ impl Resolver {
         Ok(current != cached && current.as_ref().is_some_and(&verify))
     }
 
+    /// Frees expired cache entries, which otherwise stay until the cache is full.
+    pub fn remove_expired(&self) {
+        self.0.documents.remove_expired();
+        self.0.handles.remove_expired();
+    }
+
     async fn refresh_rate_limited(&self, did: &Did) -> Result<Arc<DidDocument>, ResolveError> {
         self.document(did, self.0.documents.limit_refresh(did.as_str(), self.0.options.min_refresh_interval)).await
     }

@@ -1,1 +1,38 @@
 //! The XRPC cluster API and the web console.
+//!
+//! A request passes through `listener` (connections and TLS), `dispatch` (rate limit, Host and Origin checks), `auth`
+//! (credentials and sign-in policy) and a handler from the table in `routes`. The gateway stores sessions in a
+//! [`vault::Vault`], and everything else through a [`ControlPlane`]. The schemas of its methods are in `lexicons/`.
+
+mod auth;
+mod cluster;
+mod console;
+mod control_plane;
+mod dispatch;
+mod error;
+mod kubernetes;
+mod limits;
+mod listener;
+mod manifest;
+mod methods;
+mod options;
+mod pending;
+mod policy;
+mod proxy;
+mod routes;
+mod service;
+mod sessions;
+mod sign_in;
+mod site;
+mod subscription;
+mod sweep;
+mod tls;
+mod websocket;
+
+pub use control_plane::{Account, ControlPlane};
+pub use error::{Error, ErrorKind, Result, StartError};
+pub use options::{Limits, Options};
+pub use policy::SignInPolicy;
+pub use routes::{ROUTES, Route};
+pub use service::start;
+pub use tls::TlsFiles;

@@ -1,9 +1,11 @@
 //! Command-line arguments.
 
+pub(crate) mod account;
 mod accounts;
 mod cluster;
 mod egress;
 pub(crate) mod encryption;
+pub(crate) mod gateway;
 pub(crate) mod images;
 #[cfg(test)]
 mod reference;
@@ -42,6 +44,9 @@ pub(crate) enum Command {
     /// Create, list, show, update and delete clusters
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    /// List, limit, suspend and delete the accounts of the gateway
+    #[command(subcommand)]
+    Account(account::AccountCommand),
     /// Import, list and remove container images
     #[command(subcommand)]
     Image(images::ImageCommand),
@@ -138,6 +143,8 @@ pub(crate) struct ServeOptions {
     /// Log filter, such as info or "info,apiserver=debug"
     #[arg(long, value_name = "FILTER")]
     pub(crate) log: Option<String>,
+    #[command(flatten)]
+    pub(crate) gateway: gateway::GatewayFlags,
 }
 
 /// Flags for the audit log.

@@ -1,5 +1,6 @@
 //! Implementations of the subcommands other than `serve`.
 
+pub(crate) mod account;
 pub(crate) mod check_host;
 pub(crate) mod cluster;
 pub(crate) mod image;

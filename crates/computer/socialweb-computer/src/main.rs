@@ -45,6 +45,7 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
             block_on(serve::run(&arguments.paths, *options))
         }
         Command::Cluster(command) => block_on(commands::cluster::run(&arguments.paths, output, command)),
+        Command::Account(command) => block_on(commands::account::run(&arguments.paths, output, command)),
         Command::Image(command) => commands::image::run(&arguments.paths, output, command),
         Command::Key(command) => commands::key::run(&arguments.paths, output, command),
         Command::Status => block_on(commands::status::run(&arguments.paths, output)),

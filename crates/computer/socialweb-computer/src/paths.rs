@@ -33,6 +33,11 @@ impl Paths {
         Ok(self.state()?.join("address"))
     }
 
+    /// The file with the gateway's public URL.
+    pub(crate) fn gateway_url(&self) -> Result<PathBuf> {
+        Ok(self.state()?.join("gateway-url"))
+    }
+
     /// The administrator's kubeconfig.
     pub(crate) fn admin_kubeconfig(&self) -> Result<PathBuf> {
         Ok(self.state()?.join("admin.kubeconfig"))

@@ -6,6 +6,7 @@ mod cluster_files;
 mod credential;
 pub(crate) mod encryption;
 mod file_limit;
+mod gateway;
 pub(crate) mod images;
 mod listen;
 mod node_services;
@@ -25,7 +26,7 @@ use std::time::{Duration, Instant};
 const STOP_GRACE: Duration = Duration::from_secs(10);
 
 /// Serves until SIGINT or SIGTERM. VMs keep running, and the next start adopts them.
-pub(crate) async fn run(paths: &Paths, options: ServeOptions) -> Result<ExitCode> {
+pub(crate) async fn run(paths: &Paths, mut options: ServeOptions) -> Result<ExitCode> {
     let started = Instant::now();
     runtime::logging::init(options.log_format.parse()?, &runtime::logging::filter_from_env(options.log.as_deref()))?;
     file_limit::raise();
@@ -37,8 +38,10 @@ pub(crate) async fn run(paths: &Paths, options: ServeOptions) -> Result<ExitCode
     let store = encryption::open_store(&state, options.encryption.encryption_key_file.as_deref()).await?;
     let listener = listen::bind(&paths.address()?, options.listen).await?;
     let address = listener.local_addr().context("the listener has no address")?;
+    let gateway = gateway::BoundGateway::bind(paths, &options, address).await?;
+    options.names.extend(gateway.as_ref().map(gateway::BoundGateway::api_host));
     let machines = host_options(paths, &options.machines)?;
-    let plane = wiring::start(store, listener, machines, &options, shutdown.clone()).await?;
+    let plane = wiring::start(store, listener, gateway, machines, &options, shutdown.clone()).await?;
 
     let (kubeconfig, address_file) = (paths.admin_kubeconfig()?, paths.address()?);
     let written =

@@ -8,6 +8,7 @@ mod artifacts;
 mod clients;
 mod debian_images;
 mod deprecated;
+pub mod gateway;
 pub mod idunn;
 pub mod interop;
 mod kubectl;

@@ -68,6 +68,18 @@ impl<V: Clone> Cache<V> {
         })
     }
 
+    /// Removes the entries that have no usable result and no fetch in progress.
+    pub(super) fn remove_expired(&self) {
+        let (mut entries, now) = (self.entries.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let is_unused = |entry: &Entry<V>| {
+            entry.result.as_ref().is_none_or(|(_, expiry)| *expiry <= now) && Arc::strong_count(&entry.fetch_lock) == 1
+        };
+        let keys: Vec<_> = entries.iter().filter(|(_, entry)| is_unused(entry)).map(|(key, _)| key.clone()).collect();
+        for key in keys {
+            entries.pop(&key);
+        }
+    }
+
     fn unexpired(&self, key: &str) -> Option<Result<V, ResolveError>> {
         let (result, expiry) = self.with_entry(key, |entry| entry.result.clone())?;
         (Instant::now() < expiry).then_some(result)

@@ -55,7 +55,7 @@ pub(crate) async fn run(paths: &Paths, output: Format, command: ClusterCommand) 
 }
 
 /// Waits until the server responds, and returns a client for the root workspace.
-async fn connect(paths: &Paths) -> Result<Client> {
+pub(super) async fn connect(paths: &Paths) -> Result<Client> {
     let (path, started, mut progress) = (paths.admin_kubeconfig()?, Instant::now(), Progress::new());
     loop {
         kubeconfig::check_permission(&path)?;

@@ -17,9 +17,14 @@ pub(super) fn raise() {
     }
 }
 
+/// The current soft limit.
+pub(super) fn open_files() -> usize {
+    getrlimit(Resource::Nofile).current.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX)
+}
+
 /// The API server's defaults, reduced so that clients leave descriptors for the store, VMs and outgoing connections.
 pub(super) fn server_defaults() -> apiserver::Options {
-    let open_files = getrlimit(Resource::Nofile).current.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX);
+    let open_files = open_files();
     let defaults = apiserver::Options::default();
     let max_connections = defaults.max_connections.min(open_files / 2);
     if max_connections < defaults.max_connections {

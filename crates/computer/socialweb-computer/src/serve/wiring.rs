@@ -3,6 +3,7 @@
 use super::accounts::UsageReader;
 use super::cluster_files::WithFiles;
 use super::credential::{Admin, Kubeconfig};
+use super::gateway::BoundGateway;
 use super::node_services::{Router, Services};
 use super::retained_logs::ArchiveReader;
 use super::volume_flush::TunnelFlusher;
@@ -40,10 +41,11 @@ pub(super) struct ControlPlane {
     pub(super) admin: Admin,
 }
 
-/// Starts the API server, the controllers and the VM provider.
+/// Starts the API server, the controllers, the VM provider and the gateway.
 pub(super) async fn start(
     store: Arc<dyn Store>,
     listener: TcpListener,
+    gateway: Option<BoundGateway>,
     mut machines: HostOptions,
     options: &ServeOptions,
     shutdown: Shutdown,
@@ -55,7 +57,8 @@ pub(super) async fn start(
     let router = Arc::new(Router::default());
     let logs = LogArchive::new(&machines.state_dir);
     let hub = TunnelHub::new(StreamOptions::default());
-    let server = build_server(store, &state, address, options, router.clone(), logs.clone(), hub.clone()).await?;
+    let server =
+        build_server(store.clone(), &state, address, options, router.clone(), logs.clone(), hub.clone()).await?;
     let mut storage = volumes::Options::new(state.clone());
     storage.max_cluster_bytes = u64::from(options.max_cluster_storage) << 20;
     storage.account_limits = options.account_limits.limits();
@@ -138,6 +141,9 @@ pub(super) async fn start(
     }
     .spawn(&mut tasks);
     informers.start(&mut tasks);
+    if let Some(gateway) = gateway {
+        gateway.start(&server, store, &mut tasks).await?;
+    }
     Ok(ControlPlane { tasks, admin: Admin { logical_clusters, url } })
 }
 
@@ -243,7 +249,7 @@ fn controller_user() -> UserInfo {
 }
 
 /// Returns the server's URLs for local clients and for guests.
-fn urls(address: SocketAddr) -> (String, String) {
+pub(super) fn urls(address: SocketAddr) -> (String, String) {
     let ip = address.ip();
     let host = if ip.is_unspecified() { IpAddr::from(Ipv4Addr::LOCALHOST) } else { ip };
     (format!("https://{}", SocketAddr::new(host, address.port())), format!("https://{}", from_guest(address)))

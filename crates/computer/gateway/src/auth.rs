@@ -1,0 +1,171 @@
+//! Authenticates a request by its service token, session token or session cookie, and authorizes the account.
+
+use crate::service::Gateway;
+use crate::sessions::{Session, SessionKind, TOKEN_PREFIX};
+use crate::site::CookieKind;
+use crate::{Account, Error, ErrorKind, Result};
+use api::account::Denial;
+use atproto::{Did, ResolveError, service_auth};
+use http::request::Parts;
+use http::{Method, header};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How often an open stream checks for changes that it is not notified of, such as a withdrawn vouch.
+const REVALIDATION_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The requirement that a method places on the account.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// The policy admits the account, and it is not denied.
+    Full,
+    /// Like `Full`, but also open to the service tokens of a user who called `revokeIdentity`.
+    Cleanup,
+    /// Open to every existing account, because the method only revokes credentials.
+    Revoke,
+}
+
+/// An authenticated and authorized account.
+pub(crate) struct Caller {
+    pub(crate) gateway: Arc<Gateway>,
+    pub(crate) account: Account,
+    /// `None` for a service token.
+    pub(crate) session: Option<Session>,
+}
+
+impl Caller {
+    /// Authenticates a request, and creates the account on its first call. Without an `nsid`, only sessions are accepted.
+    pub(crate) async fn authenticate(
+        gateway: &Arc<Gateway>,
+        parts: &Parts,
+        nsid: Option<&str>,
+        access: Access,
+    ) -> Result<Self> {
+        let (did, session) = identify(gateway, parts, nsid).await?;
+        // A stolen credential must not be able to block its own revocation by exhausting the rate limit.
+        if access != Access::Revoke {
+            gateway.account_rates.check(did.clone(), 1, Instant::now())?;
+        }
+        let account = match authorize(gateway, &did, session.as_ref(), access).await? {
+            Some(account) => account,
+            None => {
+                let identity = gateway.resolver.resolve(&did.clone().into()).await.map_err(resolve_error)?;
+                gateway.ensure_account(&did, identity.handle.as_ref()).await?
+            }
+        };
+        Ok(Self { gateway: gateway.clone(), account, session })
+    }
+
+    /// Checks that the caller still has full access.
+    pub(crate) async fn revalidate(&self) -> Result<()> {
+        authorize(&self.gateway, &self.account.did, self.session.as_ref(), Access::Full)
+            .await?
+            .ok_or_else(session_ended)?;
+        if let Some(session) = &self.session {
+            self.gateway.sessions.get(&session.path).await?.ok_or_else(session_ended)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until an open stream must end, and returns the reason.
+    pub(crate) async fn wait_for_access_end(&self) -> Error {
+        let sign_outs = self.gateway.sign_outs.acquire(&self.account.did);
+        let revoked = async {
+            loop {
+                let signed_out = sign_outs.value.notified();
+                if let Err(error) = self.revalidate().await {
+                    return error;
+                }
+                let _ = tokio::time::timeout(REVALIDATION_INTERVAL, signed_out).await;
+            }
+        };
+        tokio::select! {
+            error = revoked => error,
+            () = tokio::time::sleep(self.gateway.options.limits.stream_lifetime) => {
+                ErrorKind::TokenExpired.with("the stream has reached its maximum duration; connect again")
+            }
+            () = self.gateway.shutdown.triggered() => ErrorKind::ClusterUnavailable.with("the server is stopping"),
+        }
+    }
+}
+
+async fn identify(gateway: &Gateway, parts: &Parts, nsid: Option<&str>) -> Result<(Did, Option<Session>)> {
+    let (token, kind) = match bearer_token(parts)? {
+        Some(token) if token.starts_with(TOKEN_PREFIX) => (token.to_owned(), SessionKind::Cli),
+        Some(token) => {
+            let nsid = nsid.ok_or_else(|| ErrorKind::Unauthorized.with("this path needs a session; sign in"))?;
+            return match gateway.verifier.verify(token, nsid).await {
+                Ok(claims) => Ok((claims.iss, None)),
+                Err(service_auth::Error::Resolve(error)) => Err(resolve_error(error)),
+                Err(error) => Err(ErrorKind::Unauthorized.with(error)),
+            };
+        }
+        None => (session_cookie(gateway, parts)?, SessionKind::Browser),
+    };
+    let session =
+        gateway.sessions.find(&token).await?.filter(|session| session.kind == kind).ok_or_else(session_ended)?;
+    Ok((session.did.clone(), Some(session)))
+}
+
+fn bearer_token(parts: &Parts) -> Result<Option<&str>> {
+    let Some(value) = parts.headers.get(header::AUTHORIZATION) else { return Ok(None) };
+    match value.to_str().unwrap_or_default().split_once(' ') {
+        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => Ok(Some(token.trim())),
+        _ => Err(ErrorKind::Unauthorized.with("the Authorization header must have the form `Bearer TOKEN`")),
+    }
+}
+
+fn session_cookie(gateway: &Gateway, parts: &Parts) -> Result<String> {
+    let token = gateway.site.cookie(&parts.headers, CookieKind::Session);
+    let token = token.ok_or_else(|| ErrorKind::Unauthorized.with("sign in, or send a service token"))?;
+    // The dispatcher has checked the header's value.
+    let needs_origin = parts.method == Method::POST || parts.headers.contains_key(header::UPGRADE);
+    if needs_origin && !parts.headers.contains_key(header::ORIGIN) {
+        return Err(ErrorKind::Forbidden.with("a request with a session cookie needs an Origin header"));
+    }
+    Ok(token)
+}
+
+/// Returns `None` if the DID has no account yet and may create one.
+async fn authorize(gateway: &Gateway, did: &Did, session: Option<&Session>, access: Access) -> Result<Option<Account>> {
+    let account = gateway.control_plane.account(did).await?;
+    if session.is_some_and(|session| !account.as_ref().is_some_and(|account| session.is_valid_for(account))) {
+        return Err(session_ended());
+    }
+    if access == Access::Revoke && account.is_some() {
+        return Ok(account);
+    }
+    match gateway.control_plane.denial(did).await? {
+        Some(Denial::User) if access != Access::Full && session.is_none() => {}
+        Some(reason) => return Err(denied(reason)),
+        None => {}
+    }
+    account.as_ref().map_or(Ok(()), check_not_deleting)?;
+    // A session relies on the handle that was verified at sign-in, so that it works during a resolver outage.
+    let handle = session.and(account.as_ref()).and_then(|account| account.handle.as_ref());
+    gateway.policy.check(did, handle).await?;
+    Ok(account)
+}
+
+pub(crate) fn check_not_deleting(account: &Account) -> Result<()> {
+    if account.deleting { Err(ErrorKind::Forbidden.with("this account is being deleted")) } else { Ok(()) }
+}
+
+pub(crate) fn denied(reason: Denial) -> Error {
+    ErrorKind::IdentityRevoked.with(match reason {
+        Denial::User => "this account's credentials were revoked; sign in to the web console to use it again",
+        Denial::Operator => "this account is suspended; contact the gateway's operator",
+        Denial::Tombstone => "this account's DID has been deleted",
+    })
+}
+
+fn session_ended() -> Error {
+    ErrorKind::Unauthorized.with("the session has ended; sign in again")
+}
+
+fn resolve_error(error: ResolveError) -> Error {
+    match error {
+        ResolveError::Tombstoned(_) => denied(Denial::Tombstone),
+        error => ErrorKind::ClusterUnavailable.with(error),
+    }
+}

@@ -1,0 +1,185 @@
+//! Looks up a caller's clusters, and derives their phase.
+
+use crate::auth::Caller;
+use crate::{Error, ErrorKind, Result};
+use api::{API_VERSION, Cluster, ClusterPhase};
+use apimachinery::k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use controller_runtime::{Client, ClientOptions, ListOptions};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+
+/// A cluster usually becomes Ready in milliseconds, so a short wait saves the client a retry after five seconds.
+const READY_TIMEOUT: Duration = Duration::from_secs(2);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
+const MAX_RESPONSE_BYTES: usize = 8 << 20;
+
+/// A validated cluster name.
+#[derive(Deserialize)]
+#[serde(try_from = "String")]
+pub(crate) struct ClusterName(String);
+
+impl TryFrom<String> for ClusterName {
+    type Error = &'static str;
+
+    fn try_from(name: String) -> Result<Self, Self::Error> {
+        if apimachinery::validation::dns1123_label(&name).is_empty() {
+            return Ok(Self(name));
+        }
+        Err("a cluster name must have 1 to 63 lowercase letters, digits or hyphens, and no hyphen at either end")
+    }
+}
+
+impl std::ops::Deref for ClusterName {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.0
+    }
+}
+
+/// The phase that the XRPC API reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub(crate) enum Phase {
+    /// The cluster is stopped, or its account is denied.
+    Unavailable,
+    Initializing,
+    Ready,
+    Draining,
+}
+
+impl Phase {
+    pub(crate) fn of(cluster: &Cluster) -> Self {
+        if cluster.metadata.deletion_timestamp.is_some() {
+            Self::Draining
+        } else if !cluster.is_running() || ready_condition(cluster).is_some_and(|ready| ready.reason == api::SUSPENDED)
+        {
+            Self::Unavailable
+        } else if cluster.status.phase == ClusterPhase::Ready
+            && ready_condition(cluster).is_none_or(|ready| ready.status == "True")
+        {
+            Self::Ready
+        } else {
+            Self::Initializing
+        }
+    }
+}
+
+pub(crate) fn name_of(cluster: &Cluster) -> &str {
+    cluster.metadata.name.as_deref().unwrap_or_default()
+}
+
+pub(crate) fn ready_condition(cluster: &Cluster) -> Option<&Condition> {
+    cluster.status.conditions.iter().find(|condition| condition.type_ == "Ready")
+}
+
+pub(crate) fn check_ready(cluster: &Cluster) -> Result<()> {
+    let (kind, state) = match Phase::of(cluster) {
+        Phase::Ready => return Ok(()),
+        Phase::Unavailable => (ErrorKind::ClusterNotRunning, "stopped; start it first"),
+        Phase::Initializing => (ErrorKind::ClusterInitializing, "starting; try again in a few seconds"),
+        Phase::Draining => (ErrorKind::ClusterDraining, "being deleted"),
+    };
+    Err(kind.with(format!("cluster {:?} is {state}", name_of(cluster))))
+}
+
+pub(crate) fn check_not_draining(cluster: &Cluster) -> Result<()> {
+    if Phase::of(cluster) == Phase::Draining { check_ready(cluster) } else { Ok(()) }
+}
+
+pub(crate) fn not_found(name: &str) -> Error {
+    ErrorKind::ClusterNotFound.with(format!("this account has no cluster {name:?}"))
+}
+
+impl Caller {
+    pub(crate) fn workspace(&self) -> Client {
+        self.gateway.control_plane.workspace_client(&self.account)
+    }
+
+    pub(crate) async fn cluster(&self, name: &str) -> Result<Cluster> {
+        self.workspace().get("", name).await?.ok_or_else(|| not_found(name))
+    }
+
+    pub(crate) async fn clusters(&self) -> Result<Vec<Cluster>> {
+        Ok(self.workspace().list("", &ListOptions::default()).await?)
+    }
+
+    /// Returns the cluster. If it is missing, creates it with the given `spec.running`.
+    pub(crate) async fn ensure_cluster(&self, name: &str, running: bool) -> Result<Cluster> {
+        let workspace = self.workspace();
+        if let Some(cluster) = workspace.get("", name).await? {
+            return Ok(cluster);
+        }
+        let mut cluster = Cluster { api_version: API_VERSION.into(), kind: "Cluster".into(), ..Cluster::default() };
+        cluster.metadata.name = Some(name.to_owned());
+        cluster.spec.running = Some(running);
+        match workspace.create(&cluster).await {
+            Ok(created) => Ok(created),
+            // A concurrent call may have created it.
+            Err(error) => workspace.get("", name).await?.ok_or_else(|| error.into()),
+        }
+    }
+
+    /// Returns the cluster if it is Ready. Waits briefly while it is starting.
+    pub(crate) async fn ready_cluster(&self, name: &str) -> Result<Cluster> {
+        let started = Instant::now();
+        loop {
+            let cluster = self.cluster(name).await?;
+            if !cluster.is_running()
+                || matches!(Phase::of(&cluster), Phase::Ready | Phase::Draining)
+                || started.elapsed() > READY_TIMEOUT
+            {
+                return check_ready(&cluster).map(|()| cluster);
+            }
+            tokio::time::sleep(MIN_POLL_INTERVAL.max(started.elapsed() / 4)).await;
+        }
+    }
+
+    /// Returns a client that acts as the owner of a Ready cluster.
+    pub(crate) async fn owner_client(&self, name: &str) -> Result<Client> {
+        let client = self.gateway.control_plane.owner_client(&self.account, &self.ready_cluster(name).await?);
+        Ok(client.limited(ClientOptions { max_response_bytes: MAX_RESPONSE_BYTES, ..*client.options() }))
+    }
+
+    pub(crate) fn server_url(&self, cluster: &Cluster) -> String {
+        self.gateway.control_plane.server_url(&self.account, name_of(cluster))
+    }
+
+    /// Returns the fields that `listClusters` and `subscribeClusters` share.
+    pub(crate) fn summary(&self, cluster: &Cluster) -> Value {
+        let mut summary = json!({
+            "name": name_of(cluster),
+            "phase": Phase::of(cluster),
+            "running": cluster.is_running(),
+            "instance": cluster.metadata.uid,
+            "server": self.server_url(cluster),
+        });
+        if let Some(refused) = cluster.status.conditions.iter().find(|condition| condition.reason == "TeardownRefused")
+        {
+            summary["teardownBlocked"] = refused.message.as_str().into();
+        }
+        summary
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use apimachinery::k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+    use axum::response::IntoResponse;
+
+    #[test]
+    fn each_phase_has_its_error() {
+        let mut cluster = Cluster::default();
+        let response = check_ready(&cluster).into_response();
+        assert_eq!(response.status(), 429);
+        assert_eq!(response.headers()["retry-after"], "5");
+        cluster.status.phase = ClusterPhase::Ready;
+        check_ready(&cluster).unwrap();
+        cluster.spec.running = Some(false);
+        assert_eq!(check_ready(&cluster).unwrap_err().kind, ErrorKind::ClusterNotRunning);
+        check_not_draining(&cluster).unwrap();
+        cluster.metadata.deletion_timestamp = Some(Time(jiff::Timestamp::now()));
+        assert_eq!(check_not_draining(&cluster).unwrap_err().kind, ErrorKind::ClusterDraining);
+    }
+}

@@ -1,0 +1,74 @@
+//! The gateway's interface to the control plane.
+
+use crate::Result;
+use api::Cluster;
+use api::account::{AccountUsage, CertificateRecord, Denial, NodeHistory};
+use async_trait::async_trait;
+use atproto::{Did, Handle, Secret};
+use controller_runtime::Client;
+use std::time::Duration;
+
+/// Stores accounts and issues their credentials. Every change is durable when its method returns.
+#[async_trait]
+pub trait ControlPlane: Send + Sync + 'static {
+    /// Returns the account of a DID, if it has one.
+    async fn account(&self, did: &Did) -> Result<Option<Account>>;
+
+    /// Creates the account if it is missing, and records its current handle.
+    async fn ensure_account(&self, did: &Did, handle: Option<&Handle>) -> Result<Account>;
+
+    /// Lists the DIDs of all accounts.
+    async fn account_dids(&self) -> Result<Vec<Did>>;
+
+    /// Returns an account's limits and usage.
+    async fn usage(&self, account: &Account) -> Result<AccountUsage>;
+
+    /// Returns the reason that a DID is denied, if it is.
+    async fn denial(&self, did: &Did) -> Result<Option<Denial>>;
+
+    /// Atomically denies the account and revokes its certificates. [`Denial::User`] never replaces another reason.
+    async fn deny(&self, did: &Did, reason: Denial) -> Result<()>;
+
+    /// Removes the deny record if its reason is [`Denial::User`]. Certificates stay revoked.
+    async fn lift_user_denial(&self, did: &Did) -> Result<()>;
+
+    /// Returns a privileged client for the account's Clusters and NodeClaims.
+    fn workspace_client(&self, account: &Account) -> Client;
+
+    /// Returns a client that acts as the owner, and is confined to `cluster`.
+    fn owner_client(&self, account: &Account, cluster: &Cluster) -> Client;
+
+    /// Returns the public URL of a cluster's Kubernetes API.
+    fn server_url(&self, account: &Account, cluster_name: &str) -> String;
+
+    /// Issues a recorded certificate and returns its kubeconfig. Without a `lifetime`, it does not expire.
+    async fn issue_kubeconfig(
+        &self,
+        account: &Account,
+        cluster: &Cluster,
+        lifetime: Option<Duration>,
+        issued_by: &str,
+    ) -> Result<(Secret, CertificateRecord)>;
+
+    /// Lists a cluster's unexpired certificates, including revoked ones.
+    async fn certificates(&self, cluster: &Cluster) -> Result<Vec<CertificateRecord>>;
+
+    /// Revokes a certificate and ends its open requests. Returns whether the cluster has this serial number.
+    async fn revoke_certificate(&self, cluster: &Cluster, serial: &str) -> Result<bool>;
+
+    /// Returns a cluster's node count over time.
+    async fn node_history(&self, cluster: &Cluster) -> Result<NodeHistory>;
+}
+
+/// An account in the control plane.
+#[derive(Clone, Debug)]
+pub struct Account {
+    /// The owner.
+    pub did: Did,
+    /// The handle at the last sign-in.
+    pub handle: Option<Handle>,
+    /// Changes when the account is suspended or created again, which invalidates its sessions.
+    pub session_epoch: String,
+    /// Whether the account is being deleted.
+    pub deleting: bool,
+}

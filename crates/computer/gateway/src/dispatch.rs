@@ -1,0 +1,123 @@
+//! Applies the checks that all requests share, and calls the route's handler.
+
+use crate::auth::Caller;
+use crate::limits::address_key;
+use crate::methods::{AnonymousCall, Call, Input};
+use crate::routes::{self, Handler, MAX_BODY_BYTES};
+use crate::service::Gateway;
+use crate::{Error, ErrorKind, Result, console, proxy, sign_in, subscription};
+use axum::Json;
+use axum::extract::Request;
+use axum::response::{IntoResponse, Redirect, Response};
+use http::request::Parts;
+use http::{HeaderMap, Method, StatusCode, header};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+pub(crate) async fn handle(gateway: Arc<Gateway>, peer: IpAddr, request: Request) -> Response {
+    let address = client_address(peer, request.headers(), &gateway.options.trusted_proxies);
+    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let mut response = route(gateway.clone(), address, request).await.into_response();
+    gateway.site.add_security_headers(response.headers_mut());
+    // The query is omitted, because it can contain an authorization code.
+    tracing::debug!(%address, %method, path = uri.path(), status = response.status().as_u16(), "request");
+    response
+}
+
+async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Result<Response> {
+    let (parts, body) = request.into_parts();
+    let route = routes::find(parts.uri.path()).ok_or_else(not_found)?;
+    if !matches!(route.handler, Handler::Health) {
+        gateway.address_rates.check(address_key(address), 1, Instant::now())?;
+        gateway.site.check_host(&parts.headers)?;
+    }
+    if route.nsid().is_none() && parts.uri.path().starts_with("/xrpc/") {
+        return Err(ErrorKind::MethodNotImplemented.with("the gateway has no such method"));
+    }
+    if parts.method != route.method && (&parts.method, &route.method) != (&Method::HEAD, &Method::GET) {
+        let error = ErrorKind::MethodNotAllowed.with(format!("this path needs a {} request", route.method));
+        return Ok(([(header::ALLOW, route.method.as_str())], error).into_response());
+    }
+    if route.is_authenticated() || route.method == Method::POST {
+        gateway.site.check_origin(&parts.headers)?;
+    }
+    let limits = &gateway.options.limits;
+    match route.handler {
+        Handler::Method { access, max_body_bytes, run } => {
+            let caller = Caller::authenticate(&gateway, &parts, route.nsid(), access).await?;
+            let permit = gateway.calls.try_acquire(&caller.account.did, limits.calls_per_account, "calls")?;
+            let input = Input::read(&parts, body, max_body_bytes, limits.read_timeout).await?;
+            // A separate task finishes the call's writes even if the client disconnects.
+            let task = runtime::spawn(async move {
+                let _permit = permit;
+                run(Call { caller, input }).await
+            });
+            Ok(Json(task.await.map_err(Error::internal)??).into_response())
+        }
+        Handler::AnonymousMethod(run) => {
+            let input = Input::read(&parts, body, MAX_BODY_BYTES, limits.read_timeout).await?;
+            Ok(Json(run(AnonymousCall { gateway, address, input }).await?).into_response())
+        }
+        Handler::StartSignIn => {
+            let input = Input::read(&parts, body, MAX_BODY_BYTES, limits.read_timeout).await?;
+            sign_in::start(AnonymousCall { gateway, address, input }, &parts.headers).await
+        }
+        Handler::SignInCallback => Ok(sign_in::callback(&gateway, &parts).await),
+        Handler::Subscription => subscription::serve(&gateway, parts, route.nsid()).await,
+        Handler::KubernetesProxy => proxy::serve(&gateway, parts).await,
+        Handler::ClientMetadata => Ok(Json(gateway.oauth.config().metadata()).into_response()),
+        Handler::DidDocument => Ok(Json(gateway.site.did_document()).into_response()),
+        Handler::Health => Ok("ok".into_response()),
+        Handler::Console => serve_asset(&gateway, &parts),
+    }
+}
+
+fn not_found() -> Error {
+    ErrorKind::NotFound.with("the gateway has no such path")
+}
+
+fn serve_asset(gateway: &Gateway, parts: &Parts) -> Result<Response> {
+    let asset = console::asset(parts.uri.path()).ok_or_else(not_found)?;
+    // Cookies and the OAuth callback work only at the public URL.
+    if !gateway.site.is_canonical_host(&parts.headers) {
+        let mut url = gateway.site.url(parts.uri.path());
+        url.set_query(parts.uri.query());
+        return Ok(Redirect::temporary(url.as_str()).into_response());
+    }
+    let etag = format!("\"{}\"", atproto::sha256_base64url(asset.body));
+    let headers =
+        [(header::CONTENT_TYPE, asset.content_type), (header::CACHE_CONTROL, "no-cache"), (header::ETAG, &etag)];
+    if parts.headers.get(header::IF_NONE_MATCH).is_some_and(|cached| *cached == etag) {
+        return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
+    }
+    Ok((headers, asset.body).into_response())
+}
+
+/// Follows `X-Forwarded-For` from right to left, for as long as the sender is a trusted proxy.
+fn client_address(peer: IpAddr, headers: &HeaderMap, trusted_proxies: &[IpAddr]) -> IpAddr {
+    let mut hops =
+        headers.get_all("x-forwarded-for").iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
+    let mut address = peer;
+    while trusted_proxies.contains(&address)
+        && let Some(sender) = hops.next_back().and_then(|hop| str::from_utf8(hop).ok()?.trim().parse().ok())
+    {
+        address = sender;
+    }
+    address
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_trusted_proxies_can_name_the_client() {
+        let ip = |host: u8| IpAddr::from([192, 0, 2, host]);
+        let mut headers = HeaderMap::new();
+        headers.insert("x-forwarded-for", "192.0.2.4, 192.0.2.3,192.0.2.2".parse().unwrap());
+        assert_eq!(client_address(ip(1), &headers, &[ip(2)]), ip(1));
+        assert_eq!(client_address(ip(1), &headers, &[ip(1), ip(2)]), ip(3));
+        assert_eq!(client_address(ip(1), &HeaderMap::new(), &[ip(1)]), ip(1));
+    }
+}

@@ -1,0 +1,188 @@
+//! XRPC errors and startup errors.
+
+use apimachinery::status::ApiError;
+use axum::Json;
+use axum::response::{IntoResponse, Response};
+use controller_runtime::ClientError;
+use http::{HeaderValue, StatusCode, header};
+use serde_json::{Value, json};
+use std::path::PathBuf;
+
+/// The result of a request.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// An error that is sent to the client.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct Error {
+    pub(crate) kind: ErrorKind,
+    pub(crate) message: String,
+}
+
+/// The `error` field of an XRPC error response. The variant names are part of the API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// The input is invalid.
+    InvalidRequest,
+    /// The credential is missing or invalid.
+    Unauthorized,
+    /// A stream has reached its maximum duration.
+    TokenExpired,
+    /// The sign-in policy, a quota or the Origin check rejected the request.
+    Forbidden,
+    /// The account is denied.
+    IdentityRevoked,
+    /// The user declined a device login.
+    LoginDeclined,
+    /// The path or Kubernetes object does not exist.
+    NotFound,
+    /// The account has no such cluster.
+    ClusterNotFound,
+    /// The cluster has no certificate with this serial number.
+    KubeconfigNotFound,
+    /// The device login is unknown or has expired.
+    LoginNotFound,
+    /// The route needs another HTTP method.
+    MethodNotAllowed,
+    /// A write conflicts with another write or field manager.
+    Conflict,
+    /// The cluster is being deleted.
+    ClusterDraining,
+    /// The cluster is stopped.
+    ClusterNotRunning,
+    /// The Host header does not name this gateway.
+    InvalidHost,
+    /// The route needs a WebSocket.
+    UpgradeRequired,
+    /// The cluster is not Ready yet.
+    ClusterInitializing,
+    /// A rate or concurrency limit was exceeded.
+    RateLimitExceeded,
+    /// A subscriber does not read its events.
+    ConsumerTooSlow,
+    /// The server failed. The cause is in its log.
+    InternalError,
+    /// The XRPC method is unknown.
+    MethodNotImplemented,
+    /// The cluster or an identity server is unavailable.
+    ClusterUnavailable,
+}
+
+impl ErrorKind {
+    /// Creates an error of this kind.
+    pub fn with(self, message: impl ToString) -> Error {
+        Error { kind: self, message: message.to_string() }
+    }
+
+    pub(crate) fn name(self) -> String {
+        format!("{self:?}")
+    }
+
+    fn status(self) -> StatusCode {
+        match self {
+            Self::InvalidRequest => StatusCode::BAD_REQUEST,
+            Self::Unauthorized | Self::TokenExpired => StatusCode::UNAUTHORIZED,
+            Self::Forbidden | Self::IdentityRevoked | Self::LoginDeclined => StatusCode::FORBIDDEN,
+            Self::NotFound | Self::ClusterNotFound | Self::KubeconfigNotFound | Self::LoginNotFound => {
+                StatusCode::NOT_FOUND
+            }
+            Self::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
+            Self::Conflict | Self::ClusterDraining | Self::ClusterNotRunning => StatusCode::CONFLICT,
+            Self::InvalidHost => StatusCode::MISDIRECTED_REQUEST,
+            Self::UpgradeRequired => StatusCode::UPGRADE_REQUIRED,
+            Self::ClusterInitializing | Self::RateLimitExceeded | Self::ConsumerTooSlow => {
+                StatusCode::TOO_MANY_REQUESTS
+            }
+            Self::InternalError => StatusCode::INTERNAL_SERVER_ERROR,
+            Self::MethodNotImplemented => StatusCode::NOT_IMPLEMENTED,
+            Self::ClusterUnavailable => StatusCode::SERVICE_UNAVAILABLE,
+        }
+    }
+}
+
+impl Error {
+    /// Logs `cause`, and returns an error that does not reveal it.
+    pub fn internal(cause: impl Into<runtime::BoxError>) -> Self {
+        tracing::error!(error = runtime::error_chain(&*cause.into()), "a gateway operation failed");
+        ErrorKind::InternalError.with("internal error; the cause is in the server's log")
+    }
+
+    pub(crate) fn invalid(message: impl ToString) -> Self {
+        ErrorKind::InvalidRequest.with(message)
+    }
+
+    /// Converts an error of the Kubernetes API.
+    pub(crate) fn from_status(code: u16, message: &str) -> Self {
+        let kind = match code {
+            401 => ErrorKind::IdentityRevoked,
+            403 => ErrorKind::Forbidden,
+            404 => ErrorKind::NotFound,
+            409 => ErrorKind::Conflict,
+            429 => ErrorKind::RateLimitExceeded,
+            400..500 => ErrorKind::InvalidRequest,
+            _ => ErrorKind::ClusterUnavailable,
+        };
+        kind.with(message)
+    }
+
+    pub(crate) fn to_json(&self) -> Value {
+        json!({"error": self.kind.name(), "message": self.message})
+    }
+}
+
+impl From<ClientError> for Error {
+    fn from(error: ClientError) -> Self {
+        match error.api() {
+            Some(status) => Self::from_status(status.code, &status.message),
+            None => ErrorKind::ClusterUnavailable.with(runtime::error_chain(&error)),
+        }
+    }
+}
+
+impl From<ApiError> for Error {
+    fn from(error: ApiError) -> Self {
+        if error.code == 500 { Self::internal(error) } else { Self::from_status(error.code, &error.message) }
+    }
+}
+
+impl From<vault::Error> for Error {
+    fn from(error: vault::Error) -> Self {
+        Self::internal(error)
+    }
+}
+
+impl IntoResponse for Error {
+    fn into_response(self) -> Response {
+        let mut response = (self.kind.status(), Json(self.to_json())).into_response();
+        let (name, value) = match self.kind {
+            ErrorKind::ClusterInitializing => (header::RETRY_AFTER, "5"),
+            ErrorKind::RateLimitExceeded => (header::RETRY_AFTER, "1"),
+            ErrorKind::Unauthorized => (header::WWW_AUTHENTICATE, "Bearer"),
+            ErrorKind::UpgradeRequired => (header::UPGRADE, "websocket"),
+            _ => return response,
+        };
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+        response
+    }
+}
+
+/// The gateway cannot start.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StartError {
+    /// A certificate or key file is unusable.
+    #[error("cannot use {} for TLS: {reason}", path.display())]
+    Tls {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        reason: String,
+    },
+    /// The public URL is not valid for an OAuth client.
+    #[error(transparent)]
+    OAuth(#[from] atproto::oauth::Error),
+    /// The vault failed.
+    #[error("cannot load the OAuth client key")]
+    ClientKey(#[source] Error),
+}

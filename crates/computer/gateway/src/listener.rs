@@ -1,0 +1,103 @@
+//! Accepts connections and serves HTTP/1.1 on them.
+
+use crate::dispatch;
+use crate::limits::{Lease, Leases, address_key};
+use crate::service::Gateway;
+use axum::body::Body;
+use hyper::body::Incoming;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_rustls::TlsAcceptor;
+
+const MAX_HEADER_BYTES: usize = 32 << 10;
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+const CERTIFICATE_RELOAD_INTERVAL: Duration = Duration::from_secs(60);
+/// The kernel closes a connection whose peer accepts no data for this long.
+const WRITE_TIMEOUT_MILLIS: u32 = 60_000;
+
+/// Counts a connection against the limits. It is a request extension, so that a WebSocket can hold it after the upgrade.
+pub(crate) struct ConnectionPermit {
+    _total: OwnedSemaphorePermit,
+    _per_address: Lease<IpAddr>,
+}
+
+trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
+
+/// Accepts connections until it is cancelled. A connection above a limit is closed immediately.
+pub(crate) async fn serve(gateway: Arc<Gateway>, listener: Arc<TcpListener>, mut tls: Option<TlsAcceptor>) {
+    let options = &gateway.options;
+    let (total, per_address) = (Arc::new(Semaphore::new(options.limits.connections)), Leases::new());
+    let mut certificate_loaded_at = Instant::now();
+    loop {
+        let (stream, peer) = match listener.accept().await {
+            Ok((stream, peer)) => (stream, peer.ip().to_canonical()),
+            Err(error) => {
+                tracing::warn!(%error, "the gateway cannot accept a connection");
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+                continue;
+            }
+        };
+        let limit =
+            if options.trusted_proxies.contains(&peer) { usize::MAX } else { options.limits.connections_per_address };
+        let (Ok(_total), Ok(_per_address)) =
+            (total.clone().try_acquire_owned(), per_address.try_acquire(&address_key(peer), limit, "connections"))
+        else {
+            tracing::debug!(%peer, "closing a connection above the gateway's limit");
+            continue;
+        };
+        if let Some(files) = &options.tls
+            && certificate_loaded_at.elapsed() > CERTIFICATE_RELOAD_INTERVAL
+        {
+            certificate_loaded_at = Instant::now();
+            match files.load() {
+                Ok(reloaded) => tls = Some(reloaded),
+                Err(error) => tracing::warn!(%error, "the gateway keeps its previous certificate"),
+            }
+        }
+        let permit = Arc::new(ConnectionPermit { _total, _per_address });
+        let connection = serve_connection(gateway.clone(), stream, peer, tls.clone(), permit);
+        let shutdown = gateway.shutdown.clone();
+        runtime::spawn(async move {
+            if let Some(Err(error)) = shutdown.unless_triggered(connection).await {
+                tracing::debug!(%peer, %error, "a gateway connection failed");
+            }
+        });
+    }
+}
+
+async fn serve_connection(
+    gateway: Arc<Gateway>,
+    stream: TcpStream,
+    peer: IpAddr,
+    tls: Option<TlsAcceptor>,
+    permit: Arc<ConnectionPermit>,
+) -> std::io::Result<()> {
+    let read_timeout = gateway.options.limits.read_timeout;
+    stream.set_nodelay(true)?;
+    rustix::net::sockopt::set_tcp_user_timeout(&stream, WRITE_TIMEOUT_MILLIS)?;
+    let socket: Box<dyn Socket> = match tls {
+        Some(tls) => Box::new(tokio::time::timeout(read_timeout, tls.accept(stream)).await??),
+        None => Box::new(stream),
+    };
+    let service = hyper::service::service_fn(move |mut request: http::Request<Incoming>| {
+        request.extensions_mut().insert(permit.clone());
+        let response = Box::pin(dispatch::handle(gateway.clone(), peer, request.map(Body::new)));
+        async { Ok::<_, Infallible>(response.await) }
+    });
+    hyper::server::conn::http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(read_timeout)
+        .max_buf_size(MAX_HEADER_BYTES)
+        .serve_connection(TokioIo::new(socket), service)
+        .with_upgrades()
+        .await
+        .map_err(std::io::Error::other)
+}

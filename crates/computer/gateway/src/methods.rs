@@ -1,0 +1,116 @@
+//! The XRPC queries and procedures, and their input and output conventions.
+
+pub(crate) mod account;
+pub(crate) mod clusters;
+pub(crate) mod device_login;
+pub(crate) mod jobs;
+pub(crate) mod kubeconfigs;
+pub(crate) mod objects;
+
+use crate::auth::Caller;
+use crate::cluster::ClusterName;
+use crate::service::Gateway;
+use crate::{Error, Result};
+use axum::body::Body;
+use bytes::Bytes;
+use http::request::Parts;
+use http::{Method, header};
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// An authenticated call.
+pub(crate) struct Call {
+    pub(crate) caller: Caller,
+    pub(crate) input: Input,
+}
+
+/// A call of a method that needs no authentication.
+pub(crate) struct AnonymousCall {
+    pub(crate) gateway: Arc<Gateway>,
+    pub(crate) address: IpAddr,
+    pub(crate) input: Input,
+}
+
+/// The parameters of a query, or the body of a procedure.
+pub(crate) enum Input {
+    Query(String),
+    Json(Bytes),
+}
+
+impl Input {
+    pub(crate) fn query(parts: &Parts) -> Self {
+        Self::Query(parts.uri.query().unwrap_or_default().to_owned())
+    }
+
+    pub(crate) async fn read(parts: &Parts, body: Body, max_bytes: usize, timeout: Duration) -> Result<Self> {
+        if parts.method != Method::POST {
+            return Ok(Self::query(parts));
+        }
+        let bytes = tokio::time::timeout(timeout, axum::body::to_bytes(body, max_bytes))
+            .await
+            .map_err(|_| Error::invalid(format!("the request body did not arrive within {timeout:?}")))?
+            .map_err(|_| {
+                Error::invalid(format!("the request body is incomplete or larger than {} KiB", max_bytes >> 10))
+            })?;
+        if bytes.is_empty() {
+            return Ok(Self::Json("{}".into()));
+        }
+        let media_type =
+            parts.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
+        if !media_type.is_some_and(|media_type| media_type.trim().eq_ignore_ascii_case("application/json")) {
+            return Err(Error::invalid("the Content-Type must be application/json"));
+        }
+        if !bytes.trim_ascii_start().starts_with(b"{") {
+            return Err(Error::invalid("the request body must be a JSON object"));
+        }
+        Ok(Self::Json(bytes))
+    }
+
+    pub(crate) fn parse<T: DeserializeOwned>(&self) -> Result<T> {
+        match self {
+            Self::Query(query) => serde_urlencoded::from_str(query).map_err(Error::invalid),
+            // Parsing in two steps keeps line and column numbers out of the messages about fields.
+            Self::Json(body) => serde_json::from_slice(body).and_then(serde_json::from_value).map_err(Error::invalid),
+        }
+    }
+
+    /// Parses the `name` field.
+    fn cluster_name(&self) -> Result<ClusterName> {
+        #[derive(Deserialize)]
+        struct Named {
+            name: ClusterName,
+        }
+        Ok(self.parse::<Named>()?.name)
+    }
+}
+
+/// Removes an object's null fields, because a lexicon's optional fields cannot be null.
+pub(crate) fn omit_nulls(mut object: Value) -> Value {
+    if let Some(fields) = object.as_object_mut() {
+        fields.retain(|_, value| !value.is_null());
+    }
+    object
+}
+
+/// Formats a lexicon `datetime`.
+pub(crate) fn datetime(time: Timestamp) -> String {
+    format!("{time:.3}")
+}
+
+/// Returns the elements of an array, or none for any other value.
+fn elements(array: &Value) -> &[Value] {
+    array.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// Checks that a value is a single segment of a Kubernetes path, and percent-encodes it.
+fn path_segment(field: &str, value: &str) -> Result<String> {
+    if matches!(value, "" | "." | "..") || value.len() > 253 || value.contains(['/', '%']) {
+        return Err(Error::invalid(format!("{field} is missing or is not a valid Kubernetes name")));
+    }
+    Ok(controller_runtime::encode(value).into_owned())
+}

@@ -1,0 +1,131 @@
+//! The methods that create, read, change and delete clusters.
+
+use super::{Call, datetime, kubeconfigs};
+use crate::auth::Caller;
+use crate::cluster::{ClusterName, Phase, check_not_draining, name_of, not_found};
+use crate::{Error, Limits, Result};
+use api::Cluster;
+use controller_runtime::{DeleteOptions, Patch};
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+/// `createCluster`.
+pub(crate) async fn create(Call { caller, input }: Call) -> Result<Value> {
+    let cluster = caller.ensure_cluster(&input.cluster_name()?, true).await?;
+    let cluster = set_running(&caller, cluster, true).await?;
+    check_not_draining(&cluster)?;
+    Ok(json!({"phase": Phase::of(&cluster)}))
+}
+
+/// `controlPlaneUp`.
+pub(crate) async fn start(Call { caller, input }: Call) -> Result<Value> {
+    let name = input.cluster_name()?;
+    check_not_draining(&set_running(&caller, caller.cluster(&name).await?, true).await?)?;
+    Ok(json!({"phase": Phase::of(&caller.ready_cluster(&name).await?)}))
+}
+
+/// `controlPlaneDown`.
+pub(crate) async fn stop(Call { caller, input }: Call) -> Result<Value> {
+    let cluster = caller.cluster(&input.cluster_name()?).await?;
+    Ok(json!({"phase": Phase::of(&set_running(&caller, cluster, false).await?)}))
+}
+
+async fn set_running(caller: &Caller, cluster: Cluster, running: bool) -> Result<Cluster> {
+    if cluster.is_running() == running || Phase::of(&cluster) == Phase::Draining {
+        return Ok(cluster);
+    }
+    patch_spec(caller, name_of(&cluster), json!({"running": running})).await
+}
+
+async fn patch_spec(caller: &Caller, name: &str, spec: Value) -> Result<Cluster> {
+    let patched = caller.workspace().patch("", name, &Patch::Merge(json!({"spec": spec}))).await;
+    patched.map_err(|error| if error.is_not_found() { not_found(name) } else { error.into() })
+}
+
+/// `deleteCluster`.
+pub(crate) async fn delete(Call { caller, input }: Call) -> Result<Value> {
+    let name = input.cluster_name()?;
+    let _lock = caller.gateway.lock_account(&caller.account.did).await;
+    let cluster = caller.cluster(&name).await?;
+    kubeconfigs::revoke_all(&caller, &cluster, None).await?;
+    let options = DeleteOptions::of_uid(cluster.metadata.uid.unwrap_or_default());
+    match caller.workspace().delete::<Cluster>("", &name, &options).await {
+        Err(error) if !error.is_not_found() => Err(error.into()),
+        _ => {
+            tracing::info!(did = %caller.account.did, cluster = &*name, "deleting a cluster");
+            Ok(json!({"phase": Phase::Draining}))
+        }
+    }
+}
+
+/// `listClusters`.
+pub(crate) async fn list(Call { caller, .. }: Call) -> Result<Value> {
+    let clusters: Value = caller.clusters().await?.iter().map(|cluster| caller.summary(cluster)).collect();
+    Ok(json!({"clusters": clusters}))
+}
+
+/// `listClusterDetails`.
+pub(crate) async fn list_details(Call { caller, .. }: Call) -> Result<Value> {
+    let clusters: Value = caller.clusters().await?.into_iter().map(|cluster| public_object(&caller, cluster)).collect();
+    Ok(json!({"clusters": clusters}))
+}
+
+/// `getCluster`.
+pub(crate) async fn get(Call { caller, input }: Call) -> Result<Value> {
+    let cluster = caller.cluster(&input.cluster_name()?).await?;
+    Ok(json!({"phase": Phase::of(&cluster), "cluster": public_object(&caller, cluster)}))
+}
+
+fn public_object(caller: &Caller, mut cluster: Cluster) -> Value {
+    cluster.status.url = Some(caller.server_url(&cluster));
+    cluster.metadata.managed_fields = None;
+    json!(cluster)
+}
+
+/// `updateCluster`.
+pub(crate) async fn update(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Update {
+        name: ClusterName,
+        spec: Map<String, Value>,
+    }
+    let Update { name, spec } = input.parse()?;
+    check_settings(&spec, &caller.gateway.options.limits)?;
+    check_not_draining(&caller.cluster(&name).await?)?;
+    let cluster = patch_spec(&caller, &name, spec.into()).await?;
+    Ok(json!({"phase": Phase::of(&cluster), "cluster": public_object(&caller, cluster)}))
+}
+
+/// Allows only known settings, because a privileged client writes the patch. The API server checks the minimums.
+fn check_settings(spec: &Map<String, Value>, limits: &Limits) -> Result<()> {
+    for (section, fields) in spec {
+        let Some(fields) = fields.as_object().filter(|_| matches!(section.as_str(), "nodes" | "storage")) else {
+            return Err(Error::invalid("spec may contain only the objects nodes and storage"));
+        };
+        for (field, value) in fields {
+            let maximum = match (section.as_str(), field.as_str()) {
+                ("nodes", "cpus") => limits.node_cpus,
+                ("nodes", "memoryMiB") => limits.node_memory_mib,
+                ("nodes", "max" | "podsPerNode" | "holdSeconds" | "diskMiB") | ("storage", "limitMiB") => {
+                    i32::MAX.cast_unsigned()
+                }
+                _ => return Err(Error::invalid(format!("spec.{section}.{field} is not a setting"))),
+            };
+            if !value.is_null() && value.as_u64().is_none_or(|value| value > maximum.into()) {
+                return Err(Error::invalid(format!(
+                    "spec.{section}.{field} must be a whole number of at most {maximum}"
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// `getNodeHistory`.
+pub(crate) async fn node_history(Call { caller, input }: Call) -> Result<Value> {
+    let cluster = caller.cluster(&input.cluster_name()?).await?;
+    let history = caller.gateway.control_plane.node_history(&cluster).await?;
+    let samples: Value = history.samples.iter().map(|sample| json!({"time": datetime(Timestamp::from_second(sample.time).unwrap_or_default()), "nodes": sample.nodes})).collect();
+    Ok(json!({"samples": samples, "nodeSeconds": history.node_seconds, "time": datetime(Timestamp::now())}))
+}

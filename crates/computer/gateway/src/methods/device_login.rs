@@ -1,0 +1,147 @@
+//! Command-line login, modelled on the OAuth device flow (RFC 8628).
+//!
+//! The command line holds a secret device code. The user approves the short user code that is derived from it.
+
+use super::{AnonymousCall, Call, datetime, omit_nulls};
+use crate::auth::Caller;
+use crate::pending::LOGIN_TIMEOUT;
+use crate::sessions::SessionKind;
+use crate::{Error, ErrorKind, Result, sign_in};
+use atproto::{Did, Handle, Secret};
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::net::IpAddr;
+
+/// Has no vowels or digits, so that a code spells no word and has no ambiguous characters.
+const CODE_ALPHABET: &[u8] = b"BCDFGHJKLMNPQRSTVWXZ";
+const CODE_LENGTH: usize = 8;
+const POLL_INTERVAL_SECS: u32 = 1;
+
+#[derive(Clone)]
+pub(crate) struct DeviceLogin {
+    device_code: Secret,
+    did: Did,
+    handle: Option<Handle>,
+    address: IpAddr,
+    created_at: Timestamp,
+    /// After the user's decision, the session's token and expiry, or `LoginDeclined`.
+    outcome: Option<Result<(Secret, Timestamp)>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Approval {
+    user_code: String,
+    approve: Option<bool>,
+}
+
+fn derive_user_code(device_code: &Secret) -> String {
+    let letter = |byte: &u8| char::from(CODE_ALPHABET[usize::from(*byte) % CODE_ALPHABET.len()]);
+    normalize(&atproto::sha256(device_code.expose())[..CODE_LENGTH].iter().map(letter).collect::<String>())
+}
+
+/// Converts a typed code to the form `BCDF-GHJK`.
+fn normalize(typed: &str) -> String {
+    let mut code = typed.to_ascii_uppercase();
+    code.retain(|character| character.is_ascii_alphanumeric());
+    code.insert(code.len() / 2, '-');
+    code
+}
+
+fn not_found() -> Error {
+    ErrorKind::LoginNotFound.with("the code is wrong, has expired or is for another account; start the login again")
+}
+
+/// `startDeviceLogin`.
+pub(crate) async fn start(AnonymousCall { gateway, address, input }: AnonymousCall) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Login {
+        handle: String,
+    }
+    let identity = sign_in::resolve_login(&gateway, address, &input.parse::<Login>()?.handle).await?;
+    let device_code = Secret::new(atproto::random_token());
+    let user_code = derive_user_code(&device_code);
+    let mut url = gateway.site.url("/device");
+    url.query_pairs_mut()
+        .append_pair("code", &user_code)
+        .append_pair("handle", identity.handle.as_ref().map_or(identity.did.as_str(), Handle::as_str));
+    let login = DeviceLogin {
+        device_code: device_code.clone(),
+        did: identity.did,
+        handle: identity.handle,
+        address,
+        created_at: Timestamp::now(),
+        outcome: None,
+    };
+    gateway.device_logins.insert(user_code.clone(), address, login)?;
+    Ok(json!({
+        "deviceCode": device_code,
+        "userCode": user_code,
+        "verificationUrl": url,
+        "expiresIn": LOGIN_TIMEOUT.as_secs(),
+        "interval": POLL_INTERVAL_SECS,
+    }))
+}
+
+fn undecided_login(caller: &Caller, user_code: &str) -> Result<DeviceLogin> {
+    let login = caller.gateway.device_logins.with(user_code, |login| login.clone());
+    login.filter(|login| login.did == caller.account.did && login.outcome.is_none()).ok_or_else(not_found)
+}
+
+/// `getDeviceLogin`.
+pub(crate) async fn get(Call { caller, input }: Call) -> Result<Value> {
+    let user_code = normalize(&input.parse::<Approval>()?.user_code);
+    let login = undecided_login(&caller, &user_code)?;
+    Ok(omit_nulls(json!({
+        "userCode": user_code,
+        "did": login.did,
+        "handle": login.handle,
+        "address": login.address,
+        "createdAt": datetime(login.created_at),
+    })))
+}
+
+/// `approveDeviceLogin`. It creates the session, so that a revocation before the next poll also ends it.
+pub(crate) async fn approve(Call { caller, input }: Call) -> Result<Value> {
+    let approval: Approval = input.parse()?;
+    let (gateway, user_code) = (&caller.gateway, normalize(&approval.user_code));
+    let _lock = gateway.lock_account(&caller.account.did).await;
+    caller.revalidate().await?;
+    // Otherwise a stolen token could renew itself indefinitely.
+    if caller.session.as_ref().is_some_and(|session| session.kind == SessionKind::Cli) {
+        return Err(ErrorKind::Forbidden.with("a command-line session cannot approve a login; use the web console"));
+    }
+    let address = undecided_login(&caller, &user_code)?.address;
+    let outcome = if approval.approve == Some(false) {
+        Err(ErrorKind::LoginDeclined.with("the login was declined"))
+    } else {
+        tracing::info!(did = %caller.account.did, %address, "approved a command-line login");
+        Ok(gateway.sessions.create(&caller.account, SessionKind::Cli, &gateway.options.limits).await?)
+    };
+    gateway.device_logins.with(&user_code, |login| login.outcome = Some(outcome)).ok_or_else(not_found)?;
+    Ok(json!({}))
+}
+
+/// `pollDeviceLogin`.
+pub(crate) async fn poll(AnonymousCall { gateway, input, .. }: AnonymousCall) -> Result<Value> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Poll {
+        device_code: Secret,
+    }
+    let Poll { device_code } = input.parse()?;
+    let user_code = derive_user_code(&device_code);
+    let login = gateway.device_logins.with(&user_code, |login| login.clone());
+    let login = login.filter(|login| login.device_code == device_code).ok_or_else(not_found)?;
+    let Some(outcome) = login.outcome else { return Ok(json!({"status": "pending"})) };
+    gateway.device_logins.remove(&user_code).ok_or_else(not_found)?;
+    let (token, expires_at) = outcome?;
+    Ok(omit_nulls(json!({
+        "status": "approved",
+        "token": token,
+        "did": login.did,
+        "handle": login.handle,
+        "expiresAt": datetime(expires_at),
+    })))
+}

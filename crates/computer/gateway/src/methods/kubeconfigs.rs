@@ -1,0 +1,108 @@
+//! The methods that issue, list and revoke kubeconfigs.
+
+use super::{Call, datetime, omit_nulls};
+use crate::auth::Caller;
+use crate::cluster::ClusterName;
+use crate::sessions::Session;
+use crate::{Error, ErrorKind, Result};
+use api::Cluster;
+use api::account::CertificateRecord;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+const MIN_TTL_SECS: i64 = 60;
+const MAX_TTL_SECS: i64 = 86_400;
+const DEFAULT_TTL: Duration = Duration::from_secs(28_800);
+/// RFC 5280 limits a serial number to 20 bytes.
+const MAX_SERIAL_DIGITS: usize = 40;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct KubeconfigRequest {
+    name: ClusterName,
+    ttl_seconds: Option<i64>,
+    #[serde(default)]
+    no_expiry: bool,
+}
+
+impl KubeconfigRequest {
+    /// Returns `None` for no expiry.
+    fn lifetime(&self) -> Result<Option<Duration>> {
+        match (self.ttl_seconds, self.no_expiry) {
+            (Some(0), _) | (None, true) => Ok(None),
+            (None, false) => Ok(Some(DEFAULT_TTL)),
+            (Some(_), true) => Err(Error::invalid("ttlSeconds and noExpiry cannot be combined")),
+            (Some(ttl @ MIN_TTL_SECS..=MAX_TTL_SECS), false) => Ok(Some(Duration::from_secs(ttl.unsigned_abs()))),
+            (Some(_), false) => Err(Error::invalid(format!(
+                "ttlSeconds must be from {MIN_TTL_SECS} to {MAX_TTL_SECS}, or 0 for no expiry"
+            ))),
+        }
+    }
+}
+
+/// `getKubeconfig`.
+pub(crate) async fn issue(Call { caller, input }: Call) -> Result<Value> {
+    let request: KubeconfigRequest = input.parse()?;
+    let (gateway, name, lifetime) = (&caller.gateway, &*request.name, request.lifetime()?);
+    caller.ensure_cluster(name, false).await?;
+    let _lock = gateway.lock_account(&caller.account.did).await;
+    let cluster = caller.ready_cluster(name).await?;
+    // A sign-out may have finished while this call waited for the lock.
+    caller.revalidate().await?;
+    let issued_by = caller.session.as_ref().map_or("", Session::id);
+    let (kubeconfig, CertificateRecord { serial, not_after, .. }) =
+        gateway.control_plane.issue_kubeconfig(&caller.account, &cluster, lifetime, issued_by).await?;
+    tracing::info!(did = %caller.account.did, cluster = name, %serial, "issued a kubeconfig");
+    Ok(
+        json!({"kubeconfig": kubeconfig, "instance": cluster.metadata.uid, "serial": serial, "notAfter": datetime(not_after)}),
+    )
+}
+
+/// Revokes a cluster's valid certificates, or only those that `issuer` requested. Returns their number.
+pub(super) async fn revoke_all(caller: &Caller, cluster: &Cluster, issuer: Option<&Session>) -> Result<usize> {
+    let mut records = caller.gateway.control_plane.certificates(cluster).await?;
+    records
+        .retain(|record| record.revoked_at.is_none() && issuer.is_none_or(|session| session.id() == record.issued_by));
+    for record in &records {
+        caller.gateway.control_plane.revoke_certificate(cluster, &record.serial).await?;
+    }
+    Ok(records.len())
+}
+
+/// `listKubeconfigs`.
+pub(crate) async fn list(Call { caller, input }: Call) -> Result<Value> {
+    let cluster = caller.cluster(&input.cluster_name()?).await?;
+    let certificates = caller.gateway.control_plane.certificates(&cluster).await?;
+    let kubeconfigs = certificates.iter().map(|certificate| {
+        omit_nulls(json!({
+            "serial": certificate.serial,
+            "notAfter": datetime(certificate.not_after),
+            "createdAt": datetime(certificate.created_at),
+            "noExpiry": certificate.no_expiry,
+            "revoked": certificate.revoked_at.is_some(),
+            "revokedAt": certificate.revoked_at.map(datetime),
+        }))
+    });
+    Ok(json!({"kubeconfigs": kubeconfigs.collect::<Value>()}))
+}
+
+/// `revokeKubeconfig`.
+pub(crate) async fn revoke(Call { caller, input }: Call) -> Result<Value> {
+    #[derive(Deserialize)]
+    struct Revocation {
+        name: ClusterName,
+        serial: String,
+    }
+    let Revocation { name, serial } = input.parse()?;
+    // OpenSSL prints serial numbers in upper case or with colons.
+    let serial = serial.trim().replace(':', "").to_ascii_lowercase();
+    if !(1..=MAX_SERIAL_DIGITS).contains(&serial.len()) || !serial.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Err(Error::invalid(format!("serial must have 1 to {MAX_SERIAL_DIGITS} hexadecimal digits")));
+    }
+    if !caller.gateway.control_plane.revoke_certificate(&caller.cluster(&name).await?, &serial).await? {
+        return Err(ErrorKind::KubeconfigNotFound.with(format!("the cluster has no kubeconfig with serial {serial}")));
+    }
+    tracing::info!(did = %caller.account.did, cluster = &*name, %serial, "revoked a kubeconfig");
+    Ok(json!({"serial": serial, "revoked": true}))
+}

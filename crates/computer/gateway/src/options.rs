@@ -1,0 +1,110 @@
+//! The gateway's configuration.
+
+use crate::{SignInPolicy, TlsFiles};
+use atproto::{HttpOptions, ResolverOptions, Url};
+use std::net::IpAddr;
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+/// The configuration of a gateway.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// The origin at which users reach the gateway: HTTPS, or HTTP on `127.0.0.1` or `[::1]`.
+    pub public_url: Url,
+    /// The certificate to serve. Without one, the listener serves plain HTTP.
+    pub tls: Option<TlsFiles>,
+    /// Reverse proxies whose `X-Forwarded-For` header is trusted.
+    pub trusted_proxies: Vec<IpAddr>,
+    /// Accepted audiences of service tokens, besides the gateway's DID.
+    pub audiences: Vec<String>,
+    /// The accounts that may use the gateway.
+    pub policy: SignInPolicy,
+    /// Outgoing requests to atproto servers.
+    pub http: HttpOptions,
+    /// DID and handle resolution.
+    pub resolver: ResolverOptions,
+    /// The pause between sweeps for deleted DIDs and expired sessions.
+    pub sweep_interval: Duration,
+    /// Resource limits.
+    pub limits: Limits,
+}
+
+impl Options {
+    /// Returns the defaults, which admit no account.
+    pub fn new(public_url: Url, resolver: ResolverOptions) -> Self {
+        Self {
+            public_url,
+            tls: None,
+            trusted_proxies: Vec::new(),
+            audiences: Vec::new(),
+            policy: SignInPolicy::default(),
+            http: HttpOptions::default(),
+            resolver,
+            sweep_interval: Duration::from_secs(3600),
+            limits: Limits::default(),
+        }
+    }
+}
+
+/// Upper bounds on the resources that clients can use. An IPv6 /64 counts as one address.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Limits {
+    /// Accounts.
+    pub accounts: usize,
+    /// Open connections.
+    pub connections: usize,
+    /// Open connections of an address other than a trusted proxy.
+    pub connections_per_address: usize,
+    /// The time for each of the TLS handshake, the request headers and the body.
+    pub read_timeout: Duration,
+    /// The sustained request rate of an address, and of an account.
+    pub requests_per_second: NonZeroU32,
+    /// An account's concurrent queries and procedures.
+    pub calls_per_account: usize,
+    /// An account's open subscriptions.
+    pub subscriptions_per_account: usize,
+    /// An account's open `/k8s` requests.
+    pub reads_per_account: usize,
+    /// The duration of a subscription or a `/k8s` request.
+    pub stream_lifetime: Duration,
+    /// Pending OAuth sign-ins, and pending device logins.
+    pub pending_logins: usize,
+    /// The same for one address. A further login replaces its oldest.
+    pub pending_logins_per_address: usize,
+    /// An account's sessions. A further session replaces its oldest.
+    pub sessions_per_account: usize,
+    /// The lifetime of a browser session.
+    pub browser_session_lifetime: Duration,
+    /// The lifetime of a command-line session.
+    pub cli_session_lifetime: Duration,
+    /// The value of `spec.nodes.cpus` that an account can set.
+    pub node_cpus: u32,
+    /// The value of `spec.nodes.memoryMiB` that an account can set.
+    pub node_memory_mib: u32,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        const DAY: Duration = Duration::from_secs(86_400);
+        Self {
+            accounts: 100_000,
+            connections: 4096,
+            connections_per_address: 256,
+            read_timeout: Duration::from_secs(30),
+            requests_per_second: NonZeroU32::new(50).expect("50 is not zero"),
+            calls_per_account: 32,
+            subscriptions_per_account: 8,
+            reads_per_account: 32,
+            stream_lifetime: Duration::from_secs(3600),
+            pending_logins: 4096,
+            pending_logins_per_address: 32,
+            sessions_per_account: 32,
+            browser_session_lifetime: 14 * DAY,
+            cli_session_lifetime: 90 * DAY,
+            node_cpus: 4,
+            node_memory_mib: 8192,
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! `GET /k8s/<cluster>/<path>`: read-only access to a cluster for the console.
+//!
+//! A tenant controls its cluster's responses. To keep them from running as pages of the gateway's origin, only listed
+//! resources are served, the content type is fixed, and no header is forwarded in either direction.
+
+use crate::auth::{Access, Caller};
+use crate::cluster::ClusterName;
+use crate::kubernetes::check_status;
+use crate::service::Gateway;
+use crate::websocket::{Source, Upgrade};
+use crate::{Error, ErrorKind, Result};
+use axum::body::Body;
+use axum::extract::ws::Message;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt};
+use http::request::Parts;
+use http::{Method, header};
+use std::sync::Arc;
+
+const JSON: &str = "application/json";
+const TEXT: &str = "text/plain; charset=utf-8";
+const RESOURCES: [(&str, &[&str]); 3] = [
+    ("api/v1/", &["events", "namespaces", "nodes", "persistentvolumeclaims", "pods", "services"]),
+    ("apis/apps/v1/", &["daemonsets", "deployments", "replicasets", "statefulsets"]),
+    ("apis/batch/v1/", &["cronjobs", "jobs"]),
+];
+
+pub(crate) async fn serve(gateway: &Arc<Gateway>, mut parts: Parts) -> Result<Response> {
+    let opened = open(gateway, &parts).await;
+    if let Ok(upgrade) = Upgrade::from_request(&mut parts).await {
+        return Ok(upgrade.serve(opened.map(|(_, source)| source), |error| Message::text(error.to_json().to_string())));
+    }
+    let (content_type, source) = opened?;
+    // X-Accel-Buffering keeps nginx from delaying watch events and log lines.
+    let headers = [(header::CONTENT_TYPE.as_str(), content_type), ("x-accel-buffering", "no")];
+    Ok((headers, Body::from_stream(source.messages.take_until(source.failure))).into_response())
+}
+
+/// Sends the request to the cluster, and returns the content type and body of a successful response.
+async fn open(gateway: &Arc<Gateway>, parts: &Parts) -> Result<(&'static str, Source)> {
+    let caller = Caller::authenticate(gateway, parts, None, Access::Full).await?;
+    let (cluster, path) =
+        parts.uri.path().strip_prefix("/k8s/").and_then(|rest| rest.split_once('/')).unwrap_or_default();
+    let content_type = allowed_content_type(path).ok_or_else(|| {
+        ErrorKind::Forbidden.with("the gateway does not serve this Kubernetes path; use a kubeconfig")
+    })?;
+    let cluster = ClusterName::try_from(cluster.to_owned()).map_err(Error::invalid)?;
+    let permit =
+        gateway.proxy_reads.try_acquire(&caller.account.did, gateway.options.limits.reads_per_account, "reads")?;
+    let client = caller.owner_client(&cluster).await?;
+    let target = format!("/{path}?{}", parts.uri.query().unwrap_or_default());
+    let response = client.raw(Method::GET, &target, JSON, Bytes::new()).await?;
+    let body = Body::new(check_status(&client, response).await?.into_body());
+    let messages = body.into_data_stream().map_err(|error| ErrorKind::ClusterUnavailable.with(error)).boxed();
+    let failure = Box::pin(async move {
+        let _permit = permit;
+        caller.wait_for_access_end().await
+    });
+    Ok((content_type, Source { messages, failure }))
+}
+
+/// Returns `None` unless the path is a collection or object of a listed resource, or a Pod's log.
+fn allowed_content_type(path: &str) -> Option<&'static str> {
+    let (rest, resources) =
+        RESOURCES.iter().find_map(|(prefix, resources)| Some((path.strip_prefix(prefix)?, resources)))?;
+    let segments: Vec<&str> = rest.split('/').collect();
+    if !segments.iter().all(|segment| apimachinery::validation::dns1123_subdomain(segment).is_empty()) {
+        return None;
+    }
+    let (resource, content_type) = match segments[..] {
+        ["namespaces", _, resource @ "pods", _, "log"] => (resource, TEXT),
+        [resource] | [resource, _] | ["namespaces", _, resource] | ["namespaces", _, resource, _] => (resource, JSON),
+        _ => return None,
+    };
+    resources.contains(&resource).then_some(content_type)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_listed_resources_and_logs_are_allowed() {
+        for (path, expected) in [
+            ("api/v1/pods", Some(JSON)),
+            ("api/v1/namespaces/default", Some(JSON)),
+            ("apis/apps/v1/namespaces/a/deployments/b.c", Some(JSON)),
+            ("api/v1/namespaces/a/pods/b/log", Some(TEXT)),
+            ("api/v1/secrets", None),
+            ("api/v1/namespaces/pods/secrets", None),
+            ("api/v1/nodes/a/proxy", None),
+            ("api/v1/namespaces/a/pods/b/exec", None),
+            ("api/v1/namespaces/a/services/b%2Fproxy", None),
+            ("api/v1/namespaces/../pods", None),
+            ("api/v1/namespaces//pods", None),
+            ("apis/metrics.k8s.io/v1beta1/pods", None),
+        ] {
+            assert_eq!(allowed_content_type(path), expected, "{path}");
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! The table of all routes.
+
+use crate::Result;
+use crate::auth::Access;
+use crate::methods::{AnonymousCall, Call, account, clusters, device_login, jobs, kubeconfigs, objects};
+use futures_util::future::BoxFuture;
+use http::Method;
+use serde_json::Value;
+
+pub(crate) const MAX_BODY_BYTES: usize = 64 << 10;
+const MAX_MANIFEST_BODY_BYTES: usize = 1 << 20;
+
+pub(crate) const CALLBACK_PATH: &str = "/oauth/callback";
+pub(crate) const CLIENT_METADATA_PATH: &str = "/oauth/client-metadata.json";
+
+/// An HTTP route.
+#[derive(Debug)]
+pub struct Route {
+    /// The HTTP method. A GET route also serves HEAD.
+    pub method: Method,
+    /// The path. One that ends with a slash is a prefix.
+    pub path: &'static str,
+    pub(crate) handler: Handler,
+}
+
+pub(crate) type MethodFn<C> = fn(C) -> BoxFuture<'static, Result<Value>>;
+
+#[derive(Debug)]
+pub(crate) enum Handler {
+    Method { access: Access, max_body_bytes: usize, run: MethodFn<Call> },
+    AnonymousMethod(MethodFn<AnonymousCall>),
+    Subscription,
+    KubernetesProxy,
+    StartSignIn,
+    SignInCallback,
+    ClientMetadata,
+    DidDocument,
+    Health,
+    Console,
+}
+
+impl Route {
+    const fn new(method: Method, path: &'static str, handler: Handler) -> Self {
+        Self { method, path, handler }
+    }
+
+    /// Whether the route needs a session or a service token.
+    pub fn is_authenticated(&self) -> bool {
+        matches!(self.handler, Handler::Method { .. } | Handler::Subscription | Handler::KubernetesProxy)
+    }
+
+    /// Returns the NSID, if the route is an XRPC method.
+    pub fn nsid(&self) -> Option<&'static str> {
+        self.path.strip_prefix("/xrpc/")
+    }
+}
+
+/// Defines the route of an XRPC query or procedure.
+macro_rules! xrpc {
+    ($method:ident, $nsid:literal, Anonymous, $run:path) => {
+        Route::new(Method::$method, concat!("/xrpc/", $nsid), Handler::AnonymousMethod(|call| Box::pin($run(call))))
+    };
+    ($method:ident, $nsid:literal, $access:ident, $run:path) => {
+        xrpc!($method, $nsid, $access, $run, MAX_BODY_BYTES)
+    };
+    ($method:ident, $nsid:literal, $access:ident, $run:path, $limit:expr) => {
+        Route::new(
+            Method::$method,
+            concat!("/xrpc/", $nsid),
+            Handler::Method { access: Access::$access, max_body_bytes: $limit, run: |call| Box::pin($run(call)) },
+        )
+    };
+}
+
+/// Every route of the gateway. The first one that matches a path serves it.
+pub static ROUTES: &[Route] = &[
+    xrpc!(POST, "com.publicdomainrelay.temp.cluster.createCluster", Full, clusters::create),
+    xrpc!(POST, "com.publicdomainrelay.temp.cluster.controlPlaneUp", Full, clusters::start),
+    xrpc!(POST, "com.publicdomainrelay.temp.cluster.controlPlaneDown", Cleanup, clusters::stop),
+    xrpc!(POST, "com.publicdomainrelay.temp.cluster.deleteCluster", Cleanup, clusters::delete),
+    xrpc!(GET, "com.publicdomainrelay.temp.cluster.listClusters", Cleanup, clusters::list),
+    xrpc!(POST, "com.publicdomainrelay.temp.cluster.getKubeconfig", Full, kubeconfigs::issue),
+    xrpc!(GET, "com.publicdomainrelay.temp.cluster.listKubeconfigs", Cleanup, kubeconfigs::list),
+    xrpc!(POST, "com.publicdomainrelay.temp.cluster.revokeKubeconfig", Revoke, kubeconfigs::revoke),
+    xrpc!(POST, "com.publicdomainrelay.temp.cluster.revokeIdentity", Revoke, account::revoke_identity),
+    Route::new(Method::GET, "/xrpc/com.publicdomainrelay.temp.cluster.subscribeClusters", Handler::Subscription),
+    xrpc!(POST, "computer.socialweb.k8s.kubectlApplyServerSide", Full, objects::apply_one, MAX_MANIFEST_BODY_BYTES),
+    xrpc!(GET, "computer.socialweb.k8s.getJob", Full, jobs::get),
+    xrpc!(GET, "computer.socialweb.gateway.getSession", Full, account::get_session),
+    xrpc!(POST, "computer.socialweb.gateway.deleteSession", Revoke, account::delete_session),
+    xrpc!(GET, "computer.socialweb.gateway.getCluster", Cleanup, clusters::get),
+    xrpc!(GET, "computer.socialweb.gateway.listClusterDetails", Cleanup, clusters::list_details),
+    xrpc!(POST, "computer.socialweb.gateway.updateCluster", Full, clusters::update),
+    xrpc!(GET, "computer.socialweb.gateway.getNodeHistory", Cleanup, clusters::node_history),
+    xrpc!(POST, "computer.socialweb.gateway.applyManifests", Full, objects::apply_all, MAX_MANIFEST_BODY_BYTES),
+    xrpc!(POST, "computer.socialweb.gateway.deleteObject", Full, objects::delete),
+    xrpc!(POST, "computer.socialweb.gateway.startDeviceLogin", Anonymous, device_login::start),
+    xrpc!(GET, "computer.socialweb.gateway.getDeviceLogin", Full, device_login::get),
+    xrpc!(POST, "computer.socialweb.gateway.approveDeviceLogin", Full, device_login::approve),
+    xrpc!(POST, "computer.socialweb.gateway.pollDeviceLogin", Anonymous, device_login::poll),
+    Route::new(Method::GET, "/k8s/", Handler::KubernetesProxy),
+    Route::new(Method::POST, "/oauth/login", Handler::StartSignIn),
+    Route::new(Method::GET, CALLBACK_PATH, Handler::SignInCallback),
+    Route::new(Method::GET, CLIENT_METADATA_PATH, Handler::ClientMetadata),
+    Route::new(Method::GET, "/.well-known/did.json", Handler::DidDocument),
+    Route::new(Method::GET, "/healthz", Handler::Health),
+    Route::new(Method::GET, "/", Handler::Console),
+];
+
+pub(crate) fn find(path: &str) -> Option<&'static Route> {
+    ROUTES.iter().find(|route| path == route.path || (route.path.ends_with('/') && path.starts_with(route.path)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_method_has_a_lexicon_of_its_type() {
+        for route in ROUTES {
+            let Some(nsid) = route.nsid() else { continue };
+            let file = format!("{}/../../../lexicons/{}.json", env!("CARGO_MANIFEST_DIR"), nsid.replace('.', "/"));
+            let lexicon: Value = serde_json::from_slice(&std::fs::read(file).expect(nsid)).unwrap();
+            assert_eq!(lexicon["id"], nsid);
+            assert_eq!(lexicon["defs"]["main"]["type"] == "procedure", route.method == Method::POST, "{nsid}");
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! The gateway's shared state and its tasks.
+
+use crate::limits::{Lease, Leases, RateLimiter};
+use crate::methods::device_login::DeviceLogin;
+use crate::pending::PendingLogins;
+use crate::policy::PolicyChecker;
+use crate::sessions::Sessions;
+use crate::sign_in::{self, PendingSignIn};
+use crate::site::Site;
+use crate::{Account, ControlPlane, ErrorKind, Options, Result, StartError, TlsFiles, listener, sweep};
+use api::account::Denial;
+use atproto::service_auth::{Verifier, VerifierOptions};
+use atproto::{Did, Handle, HttpClient, Resolver, oauth};
+use runtime::{BackoffOptions, Shutdown, TaskPolicy, TaskSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::net::TcpListener;
+use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
+use vault::Vault;
+
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
+/// At the account limit, the accounts are counted again at most this often.
+const RECOUNT_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(crate) struct Gateway {
+    pub(crate) options: Options,
+    pub(crate) site: Site,
+    pub(crate) control_plane: Arc<dyn ControlPlane>,
+    pub(crate) shutdown: Shutdown,
+    pub(crate) resolver: Resolver,
+    pub(crate) verifier: Verifier,
+    pub(crate) oauth: oauth::Client,
+    pub(crate) policy: PolicyChecker,
+    pub(crate) sessions: Sessions,
+    pub(crate) sign_ins: PendingLogins<PendingSignIn>,
+    pub(crate) device_logins: PendingLogins<DeviceLogin>,
+    pub(crate) address_rates: RateLimiter<IpAddr>,
+    pub(crate) account_rates: RateLimiter<Did>,
+    pub(crate) calls: Leases<Did>,
+    pub(crate) subscriptions: Leases<Did>,
+    pub(crate) proxy_reads: Leases<Did>,
+    /// Tells an account's open streams to check their credentials again.
+    pub(crate) sign_outs: Leases<Did, Notify>,
+    account_locks: Leases<Did, Mutex<()>>,
+    /// An upper bound on the number of accounts, and the time of the last exact count.
+    account_count: Mutex<Option<(usize, Instant)>>,
+}
+
+/// Serializes the issuing and revoking of one account's sessions and certificates.
+pub(crate) struct AccountLock {
+    _guard: OwnedMutexGuard<()>,
+    _lease: Lease<Did, Mutex<()>>,
+}
+
+/// Starts a gateway on `listener`. It stops when `tasks` shuts down.
+pub async fn start(
+    listener: TcpListener,
+    control_plane: Arc<dyn ControlPlane>,
+    vault: Arc<dyn Vault>,
+    options: Options,
+    tasks: &mut TaskSet,
+) -> Result<(), StartError> {
+    let tls = options.tls.as_ref().map(TlsFiles::load).transpose()?;
+    let site = Site::new(options.public_url.clone());
+    let resolver = Resolver::new(HttpClient::new(options.http.clone()), options.resolver.clone());
+    let sessions = Sessions::new(vault);
+    let client_config = sign_in::client_config(&site, &sessions).await?;
+    let audiences = [site.audiences(), options.audiences.clone()].concat();
+    let address = listener.local_addr().ok().map(tracing::field::display);
+    tracing::info!(address, url = %site.origin, did = %site.did(), "serving the gateway");
+    let gateway = Arc::new(Gateway {
+        shutdown: tasks.shutdown().clone(),
+        verifier: Verifier::new(resolver.clone(), VerifierOptions::new(audiences)),
+        oauth: oauth::Client::new(client_config, resolver.clone(), Arc::new(sessions.clone())),
+        policy: PolicyChecker::new(options.policy.clone(), resolver.clone()),
+        sign_ins: PendingLogins::new(&options.limits),
+        device_logins: PendingLogins::new(&options.limits),
+        address_rates: RateLimiter::new(options.limits.requests_per_second),
+        account_rates: RateLimiter::new(options.limits.requests_per_second),
+        calls: Leases::new(),
+        subscriptions: Leases::new(),
+        proxy_reads: Leases::new(),
+        sign_outs: Leases::new(),
+        account_locks: Leases::new(),
+        account_count: Mutex::default(),
+        options,
+        site,
+        control_plane,
+        resolver,
+        sessions,
+    });
+    let listener = Arc::new(listener);
+    spawn(tasks, "gateway", gateway.clone(), move |gateway| listener::serve(gateway, listener.clone(), tls.clone()));
+    spawn(tasks, "gateway expiry", gateway.clone(), expire_periodically);
+    spawn(tasks, "gateway sweep", gateway, sweep::run);
+    Ok(())
+}
+
+/// Spawns a task that is cancelled at shutdown.
+fn spawn<F>(tasks: &mut TaskSet, name: &str, gateway: Arc<Gateway>, run: impl Fn(Arc<Gateway>) -> F + Send + 'static)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    tasks.spawn(name, TaskPolicy::Restart(BackoffOptions::default()), move || {
+        let (shutdown, task) = (gateway.shutdown.clone(), run(gateway.clone()));
+        async move {
+            shutdown.unless_triggered(task).await;
+            Ok(())
+        }
+    });
+}
+
+/// Frees the memory of clients that have become idle.
+async fn expire_periodically(gateway: Arc<Gateway>) {
+    loop {
+        tokio::time::sleep(EXPIRY_INTERVAL).await;
+        let now = Instant::now();
+        gateway.address_rates.expire(now);
+        gateway.account_rates.expire(now);
+        gateway.sign_ins.expire(now);
+        gateway.device_logins.expire(now);
+        gateway.policy.expire(now);
+        gateway.resolver.remove_expired();
+    }
+}
+
+impl Gateway {
+    pub(crate) async fn lock_account(&self, did: &Did) -> AccountLock {
+        let lease = self.account_locks.acquire(did);
+        AccountLock { _guard: lease.value.clone().lock_owned().await, _lease: lease }
+    }
+
+    /// Creates the account if it is missing and the account limit allows it, and records its handle.
+    pub(crate) async fn ensure_account(&self, did: &Did, handle: Option<&Handle>) -> Result<Account> {
+        let _lock = self.lock_account(did).await;
+        if self.control_plane.account(did).await?.is_none() {
+            self.reserve_account().await?;
+        }
+        self.control_plane.ensure_account(did, handle).await
+    }
+
+    async fn reserve_account(&self) -> Result<()> {
+        let limit = self.options.limits.accounts;
+        let mut cached = self.account_count.lock().await;
+        let current = match *cached {
+            Some((count, counted_at)) if count < limit || counted_at.elapsed() < RECOUNT_INTERVAL => {
+                (count, counted_at)
+            }
+            _ => (self.control_plane.account_dids().await?.len(), Instant::now()),
+        };
+        let (count, _) = cached.insert(current);
+        if *count >= limit {
+            return Err(ErrorKind::Forbidden.with("this gateway has reached its account limit; contact its operator"));
+        }
+        *count += 1;
+        Ok(())
+    }
+
+    /// Denies an account, revokes its certificates and ends its sessions and streams.
+    pub(crate) async fn revoke_account(&self, did: &Did, reason: Denial) -> Result<()> {
+        let _lock = self.lock_account(did).await;
+        self.control_plane.deny(did, reason).await?;
+        tracing::info!(%did, ?reason, "revoked an account's credentials");
+        self.sessions.delete_all(did).await?;
+        self.finish_sign_out(did).await
+    }
+
+    /// Ends the streams of deleted sessions. Revokes the OAuth tokens if the account has no session left.
+    pub(crate) async fn finish_sign_out(&self, did: &Did) -> Result<()> {
+        self.sign_outs.acquire(did).value.notify_waiters();
+        if self.sessions.list(did).await?.is_empty() {
+            let (oauth, did) = (self.oauth.clone(), did.clone());
+            // The caller does not wait for the account's server.
+            runtime::spawn(async move {
+                if let Err(error) = oauth.revoke(&did).await {
+                    tracing::warn!(%did, %error, "cannot delete an OAuth session");
+                }
+            });
+        }
+        Ok(())
+    }
+}

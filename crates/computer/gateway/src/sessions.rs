@@ -1,0 +1,220 @@
+//! Stores sessions, OAuth tokens and the OAuth client key in the vault.
+//!
+//! A session token is `swc_<account key>_<random>`. Only its hash is stored, as the last segment of the session's path.
+
+use crate::{Account, Error, Limits, Result};
+use async_trait::async_trait;
+use atproto::{Curve, Did, Secret, SigningKey, oauth};
+use data_encoding::HEXLOWER;
+use jiff::Timestamp;
+use runtime::BoxError;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use vault::{Expected, Vault};
+
+pub(crate) const TOKEN_PREFIX: &str = "swc_";
+const SESSIONS_PREFIX: &str = "gateway/sessions/";
+const CLIENT_KEY_PATH: &str = "gateway/client-key";
+const ACCOUNT_KEY_BYTES: usize = 16;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum SessionKind {
+    /// The token is a cookie.
+    Browser,
+    /// The token is a bearer token.
+    Cli,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Session {
+    #[serde(skip)]
+    pub(crate) path: String,
+    pub(crate) did: Did,
+    /// The account's `session_epoch` at sign-in.
+    session_epoch: String,
+    pub(crate) kind: SessionKind,
+    created_at: Timestamp,
+    pub(crate) expires_at: Timestamp,
+}
+
+impl Session {
+    /// The hash of the token. Certificates record it as their issuer.
+    pub(crate) fn id(&self) -> &str {
+        self.path.rsplit('/').next().unwrap_or_default()
+    }
+
+    pub(crate) fn is_valid_for(&self, account: &Account) -> bool {
+        self.expires_at > Timestamp::now() && self.session_epoch == account.session_epoch
+    }
+}
+
+fn account_key(did: &Did) -> String {
+    HEXLOWER.encode(&atproto::sha256(did.as_str())[..ACCOUNT_KEY_BYTES])
+}
+
+fn session_path(account_key: &str, token: &str) -> String {
+    format!("{SESSIONS_PREFIX}{account_key}/{}", HEXLOWER.encode(&atproto::sha256(token)))
+}
+
+fn oauth_path(did: &Did) -> String {
+    format!("gateway/oauth/{}", account_key(did))
+}
+
+#[derive(Clone)]
+pub(crate) struct Sessions {
+    vault: Arc<dyn Vault>,
+}
+
+impl Sessions {
+    pub(crate) fn new(vault: Arc<dyn Vault>) -> Self {
+        Self { vault }
+    }
+
+    /// Creates a session, and returns its token and expiry. The caller holds the account's lock.
+    pub(crate) async fn create(
+        &self,
+        account: &Account,
+        kind: SessionKind,
+        limits: &Limits,
+    ) -> Result<(Secret, Timestamp)> {
+        let mut existing = self.list(&account.did).await?;
+        existing.sort_by_key(|session| (session.is_valid_for(account), session.created_at));
+        let excess = (existing.len() + 1).saturating_sub(limits.sessions_per_account);
+        for session in existing.iter().take(excess) {
+            self.delete(session).await?;
+        }
+        let lifetime = match kind {
+            SessionKind::Browser => limits.browser_session_lifetime,
+            SessionKind::Cli => limits.cli_session_lifetime,
+        };
+        let (key, now) = (account_key(&account.did), Timestamp::now());
+        let token = format!("{TOKEN_PREFIX}{key}_{}", atproto::random_token());
+        let session = Session {
+            path: session_path(&key, &token),
+            did: account.did.clone(),
+            session_epoch: account.session_epoch.clone(),
+            kind,
+            created_at: now,
+            expires_at: now + lifetime,
+        };
+        self.write(&session.path, &session, Expected::Absent).await?;
+        Ok((Secret::new(token), session.expires_at))
+    }
+
+    /// Returns the session of a token, even if it has expired.
+    pub(crate) async fn find(&self, token: &str) -> Result<Option<Session>> {
+        match token.strip_prefix(TOKEN_PREFIX).and_then(|rest| rest.get(..2 * ACCOUNT_KEY_BYTES)) {
+            Some(key) if key.bytes().all(|byte| byte.is_ascii_hexdigit()) => self.get(&session_path(key, token)).await,
+            _ => Ok(None),
+        }
+    }
+
+    pub(crate) async fn get(&self, path: &str) -> Result<Option<Session>> {
+        Ok(self.read(path).await?.map(|session| Session { path: path.to_owned(), ..session }))
+    }
+
+    pub(crate) async fn delete(&self, session: &Session) -> Result<()> {
+        self.vault.delete(&session.path, Expected::Any).await?;
+        Ok(())
+    }
+
+    pub(crate) async fn delete_all(&self, did: &Did) -> Result<()> {
+        for path in self.paths(did).await? {
+            self.vault.delete(&path, Expected::Any).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn list(&self, did: &Did) -> Result<Vec<Session>> {
+        let mut sessions = Vec::new();
+        for path in self.paths(did).await? {
+            sessions.extend(self.get(&path).await?);
+        }
+        Ok(sessions)
+    }
+
+    async fn paths(&self, did: &Did) -> Result<Vec<String>> {
+        Ok(self.vault.list(&format!("{SESSIONS_PREFIX}{}/", account_key(did))).await?)
+    }
+
+    pub(crate) async fn all_paths(&self) -> Result<Vec<String>> {
+        Ok(self.vault.list(SESSIONS_PREFIX).await?)
+    }
+
+    /// Returns the key of the confidential OAuth client, and generates it on first use.
+    pub(crate) async fn client_key(&self) -> Result<SigningKey> {
+        if let Some(key) = self.read(CLIENT_KEY_PATH).await? {
+            return Ok(key);
+        }
+        let key = SigningKey::generate(Curve::P256);
+        self.write(CLIENT_KEY_PATH, &key, Expected::Absent).await?;
+        Ok(key)
+    }
+
+    async fn read<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>> {
+        let Some(stored) = self.vault.get(path).await? else { return Ok(None) };
+        // The parser's message could quote a secret.
+        let value = serde_json::from_slice(stored.value.expose())
+            .map_err(|_| Error::internal(format!("the vault entry {path} has an unknown format")))?;
+        Ok(Some(value))
+    }
+
+    async fn write(&self, path: &str, value: &(impl Serialize + Sync), expected: Expected) -> Result<()> {
+        self.vault.put(path, &serde_json::to_vec(value).map_err(Error::internal)?, expected).await?;
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl oauth::SessionStore for Sessions {
+    async fn load(&self, did: &Did) -> Result<Option<oauth::Session>, BoxError> {
+        Ok(self.read(&oauth_path(did)).await?)
+    }
+
+    async fn save(&self, session: &oauth::Session) -> Result<(), BoxError> {
+        Ok(self.write(&oauth_path(&session.did), session, Expected::Any).await?)
+    }
+
+    async fn delete(&self, did: &Did) -> Result<(), BoxError> {
+        self.vault.delete(&oauth_path(did), Expected::Any).await?;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    fn fixture() -> (Sessions, Account) {
+        let vault = vault::Embedded::new(Arc::new(store::Memory::new(Default::default())));
+        let did = "did:web:a.test".parse().unwrap();
+        (Sessions::new(Arc::new(vault)), Account { did, handle: None, session_epoch: "a".into(), deleting: false })
+    }
+
+    #[tokio::test]
+    async fn a_session_above_the_limit_replaces_the_oldest() {
+        let (sessions, account) = fixture();
+        let limits = Limits { sessions_per_account: 2, ..Limits::default() };
+        let mut tokens = Vec::new();
+        for _ in 0..3 {
+            tokens.push(sessions.create(&account, SessionKind::Cli, &limits).await.unwrap().0);
+        }
+        for (token, exists) in tokens.iter().zip([false, true, true]) {
+            assert_eq!(sessions.find(token.expose()).await.unwrap().is_some(), exists);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_session_is_invalid_after_expiry_and_for_a_recreated_account() {
+        let (sessions, account) = fixture();
+        let limits = Limits { browser_session_lifetime: Duration::ZERO, ..Limits::default() };
+        for (kind, is_valid) in [(SessionKind::Browser, false), (SessionKind::Cli, true)] {
+            let (token, _) = sessions.create(&account, kind, &limits).await.unwrap();
+            let session = sessions.find(token.expose()).await.unwrap().unwrap();
+            assert_eq!(session.is_valid_for(&account), is_valid);
+            assert!(!session.is_valid_for(&Account { session_epoch: "b".into(), ..account.clone() }));
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Periodically revokes the accounts of deleted DIDs, and deletes expired sessions.
+
+use crate::Result;
+use crate::service::Gateway;
+use api::account::Denial;
+use atproto::{Did, ResolveError, Resolver, ResolverOptions};
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Limits the load on the PLC directory.
+const LOOKUP_INTERVAL: Duration = Duration::from_millis(100);
+/// The first sweep starts early, so that a server that restarts often still runs it.
+const MAX_INITIAL_DELAY: Duration = Duration::from_secs(60);
+
+pub(crate) async fn run(gateway: Arc<Gateway>) {
+    tokio::time::sleep(gateway.options.sweep_interval.min(MAX_INITIAL_DELAY)).await;
+    loop {
+        if let Err(error) = revoke_tombstoned(&gateway).await {
+            tracing::warn!(%error, "the tombstone sweep failed");
+        }
+        if let Err(error) = delete_stale_sessions(&gateway).await {
+            tracing::warn!(%error, "cannot delete expired sessions");
+        }
+        tokio::time::sleep(gateway.options.sweep_interval).await;
+    }
+}
+
+async fn revoke_tombstoned(gateway: &Gateway) -> Result<()> {
+    // A separate resolver keeps idle accounts out of the shared cache.
+    let options = ResolverOptions { cache_capacity: NonZeroUsize::MIN, ..gateway.options.resolver.clone() };
+    let resolver = Resolver::new(gateway.resolver.http().clone(), options);
+    let mut dids = gateway.control_plane.account_dids().await?;
+    dids.retain(|did| did.as_str().starts_with("did:plc:"));
+    // A random order lets interrupted sweeps reach every account eventually.
+    dids.sort_by_cached_key(|_: &Did| atproto::random_bytes::<4>());
+    let (mut unresolved, mut last_error) = (0, None);
+    for did in dids {
+        if gateway.control_plane.denial(&did).await? == Some(Denial::Tombstone) {
+            continue;
+        }
+        match resolver.refresh_did(&did).await {
+            Ok(_) => {}
+            Err(ResolveError::Tombstoned(_)) => gateway.revoke_account(&did, Denial::Tombstone).await?,
+            // This includes "not found", which a misconfigured directory returns for every DID.
+            Err(error) => (unresolved, last_error) = (unresolved + 1, Some(error)),
+        }
+        tokio::time::sleep(LOOKUP_INTERVAL).await;
+    }
+    if let Some(error) = last_error {
+        tracing::warn!(unresolved, %error, "the tombstone sweep could not resolve some accounts; they stay active");
+    }
+    Ok(())
+}
+
+/// Deletes the sessions that have expired or whose account was deleted.
+async fn delete_stale_sessions(gateway: &Gateway) -> Result<()> {
+    for path in gateway.sessions.all_paths().await? {
+        let Some(session) = gateway.sessions.get(&path).await? else { continue };
+        let account = gateway.control_plane.account(&session.did).await?;
+        if !account.is_some_and(|account| session.is_valid_for(&account)) {
+            let _lock = gateway.lock_account(&session.did).await;
+            gateway.sessions.delete(&session).await?;
+            gateway.finish_sign_out(&session.did).await?;
+        }
+    }
+    Ok(())
+}

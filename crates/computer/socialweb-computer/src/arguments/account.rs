@@ -1,0 +1,69 @@
+//! Arguments of the `account` commands.
+
+use super::units;
+use atproto::AtIdentifier;
+use clap::{Args, Subcommand, ValueEnum};
+
+#[derive(Subcommand)]
+pub(crate) enum AccountCommand {
+    /// List accounts
+    #[command(visible_alias = "ls")]
+    List,
+    /// Show an account with its limits, usage and clusters
+    Get(AccountArgument),
+    /// Override the server's limits for one account
+    SetLimits {
+        #[command(flatten)]
+        target: AccountArgument,
+        #[command(flatten)]
+        limits: LimitOverrides,
+    },
+    /// Block an account, revoke its sessions and kubeconfigs, and release its nodes. Its data is kept
+    Suspend(AccountArgument),
+    /// Let a suspended account sign in again. Revoked credentials stay revoked
+    Resume(AccountArgument),
+    /// Delete an account with all its clusters and volumes. It can sign in again unless it is suspended
+    #[command(visible_alias = "rm")]
+    Delete {
+        #[command(flatten)]
+        target: AccountArgument,
+        /// Do not wait for the deletion to finish
+        #[arg(long)]
+        no_wait: bool,
+    },
+}
+
+#[derive(Args)]
+pub(crate) struct AccountArgument {
+    /// The account's DID, or its handle at the last sign-in
+    #[arg(value_parser = AtIdentifier::from_input)]
+    pub(crate) account: AtIdentifier,
+}
+
+#[derive(Args)]
+pub(crate) struct LimitOverrides {
+    /// Maximum number of clusters
+    #[arg(long, value_name = "N")]
+    pub(crate) clusters: Option<u32>,
+    /// Maximum number of nodes in all clusters
+    #[arg(long, value_name = "N")]
+    pub(crate) nodes: Option<u32>,
+    /// Maximum total capacity of persistent volumes
+    #[arg(long, value_name = "SIZE", value_parser = units::mebibytes)]
+    pub(crate) volume_size: Option<u32>,
+    /// Maximum total size of stored API objects
+    #[arg(long, value_name = "SIZE", value_parser = units::mebibytes)]
+    pub(crate) stored_size: Option<u32>,
+    /// Return these limits to the server's defaults
+    #[arg(long, value_name = "LIMIT", value_delimiter = ',')]
+    pub(crate) reset: Vec<Limit>,
+}
+
+/// A flag of [`LimitOverrides`].
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Limit {
+    Clusters,
+    Nodes,
+    VolumeSize,
+    StoredSize,
+}

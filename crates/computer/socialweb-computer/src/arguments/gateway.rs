@@ -1,0 +1,76 @@
+//! The gateway's flags of `serve`.
+
+use super::{existing_file, units};
+use atproto::{AtIdentifier, Network, Url};
+use clap::Args;
+use std::net::{IpAddr, SocketAddr};
+use std::num::NonZeroU32;
+use std::path::PathBuf;
+
+#[derive(Args, Clone)]
+#[command(next_help_heading = "Gateway")]
+#[group(requires = "gateway_listen")]
+pub(crate) struct GatewayFlags {
+    /// Serve the web console and the XRPC API on this address. Port 0 is the port of the last run, else a free one
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    pub(crate) gateway_listen: Option<SocketAddr>,
+    /// The URL at which users reach the gateway, such as `https://k8s.example.com`. Required except on loopback
+    #[arg(long, value_name = "URL", value_parser = origin)]
+    pub(crate) public_url: Option<Url>,
+    /// The URL at which users reach --listen, for kubeconfigs [default: the host of --public-url, the port of --listen]
+    #[arg(long, value_name = "URL", value_parser = https_origin)]
+    pub(crate) public_api_url: Option<Url>,
+    /// The gateway's certificate chain (PEM). It is reloaded every minute
+    #[arg(long, value_name = "FILE", value_parser = existing_file, requires_all = ["gateway_tls_key", "public_url"])]
+    pub(crate) gateway_tls_cert: Option<PathBuf>,
+    /// The certificate's private key (PEM)
+    #[arg(long, value_name = "FILE", value_parser = existing_file, requires = "gateway_tls_cert")]
+    pub(crate) gateway_tls_key: Option<PathBuf>,
+    /// A reverse proxy whose X-Forwarded-For header names the client
+    #[arg(long = "gateway-trusted-proxy", value_name = "IP")]
+    pub(crate) trusted_proxies: Vec<IpAddr>,
+    /// An `aud` of service tokens to accept besides the gateway's own did:web
+    #[arg(long = "gateway-audience", value_name = "DID")]
+    pub(crate) audiences: Vec<String>,
+    /// Requests per second of one client address, and of one account
+    #[arg(long, value_name = "N", default_value = "50")]
+    pub(crate) gateway_rate_limit: NonZeroU32,
+    /// Let this handle or DID sign in. Without an --allow flag, no account can
+    #[arg(long = "allow-account", value_name = "ACCOUNT", value_delimiter = ',', value_parser = AtIdentifier::from_input)]
+    pub(crate) allowed_accounts: Vec<AtIdentifier>,
+    /// Let this handle or DID sign in, and every account that it vouches for
+    #[arg(long = "allow-vouched-by", value_name = "ACCOUNT", value_delimiter = ',', value_parser = AtIdentifier::from_input)]
+    pub(crate) vouchers: Vec<AtIdentifier>,
+    /// Let every atproto account sign in
+    #[arg(long, conflicts_with_all = ["allowed_accounts", "vouchers"])]
+    pub(crate) allow_anyone: bool,
+    /// Maximum number of accounts
+    #[arg(long, value_name = "N", default_value_t = 100_000)]
+    pub(crate) max_accounts: usize,
+    /// The PLC directory that resolves did:plc
+    #[arg(long, value_name = "URL", default_value = "https://plc.directory", value_parser = origin)]
+    pub(crate) plc_url: Url,
+    /// A PDS that resolves handles [default: DNS and HTTPS]
+    #[arg(long, value_name = "URL", value_parser = origin)]
+    pub(crate) handle_resolver: Option<Url>,
+    /// A private network that atproto servers may be in. Any visitor can then make the gateway send requests into it
+    #[arg(long = "atproto-allow-network", value_name = "CIDR")]
+    pub(crate) atproto_networks: Vec<Network>,
+    /// The pause between checks of all accounts for deleted DIDs; at least 1s
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = sweep_interval)]
+    pub(crate) tombstone_sweep_interval: u32,
+}
+
+fn origin(text: &str) -> Result<Url, String> {
+    let is_origin = |url: &Url| url.as_str().strip_suffix('/') == Some(&atproto::http::origin(url));
+    let url = text.parse().ok().filter(|url: &Url| matches!(url.scheme(), "http" | "https") && is_origin(url));
+    url.ok_or_else(|| "expected a URL without a path, such as https://k8s.example.com".to_owned())
+}
+
+fn https_origin(text: &str) -> Result<Url, String> {
+    Some(origin(text)?).filter(|url| url.scheme() == "https").ok_or_else(|| "the URL must use https".to_owned())
+}
+
+fn sweep_interval(text: &str) -> Result<u32, String> {
+    Some(units::seconds(text)?).filter(|seconds| *seconds > 0).ok_or_else(|| "the minimum is 1s".to_owned())
+}

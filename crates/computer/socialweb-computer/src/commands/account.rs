@@ -1,0 +1,180 @@
+//! `account list | get | set-limits | suspend | resume | delete`: the operator's view of the gateway's accounts.
+
+use crate::arguments::account::{AccountCommand, Limit, LimitOverrides};
+use crate::output::{Format, Progress, table};
+use crate::paths::Paths;
+use anyhow::{Context, Result, ensure};
+use api::account::{self, AccountUsage, DENIED_ANNOTATION, Denial, workspace_name, workspace_path};
+use api::{Cluster, Workspace};
+use atproto::AtIdentifier;
+use controller_runtime::{ApiKind, Client, DeleteOptions, ListOptions, Patch};
+use serde_json::{Map, Value, json};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+/// The Workspace annotation with the time of the last suspension. Changing it invalidates the account's sessions.
+pub(crate) const SUSPENDED_AT_ANNOTATION: &str = "socialweb.computer/suspended-at";
+
+/// Includes the time to release the account's VMs.
+const DELETE_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Runs one of the commands.
+pub(crate) async fn run(paths: &Paths, output: Format, command: AccountCommand) -> Result<ExitCode> {
+    let client = super::cluster::connect(paths).await?;
+    match command {
+        AccountCommand::List => list(&client, output).await?,
+        AccountCommand::Get(target) => describe(&client, output, &find(&client, &target.account).await?).await?,
+        AccountCommand::SetLimits { target, limits } => {
+            annotate(&client, output, &target.account, limit_annotations(&limits)?).await?;
+        }
+        AccountCommand::Suspend(target) => {
+            let annotations =
+                json!({DENIED_ANNOTATION: Denial::Operator.as_str(), SUSPENDED_AT_ANNOTATION: jiff::Timestamp::now()});
+            annotate(&client, output, &target.account, annotations).await?;
+        }
+        AccountCommand::Resume(target) => {
+            annotate(&client, output, &target.account, json!({DENIED_ANNOTATION: null})).await?
+        }
+        AccountCommand::Delete { target, no_wait } => {
+            let workspace = find(&client, &target.account).await?;
+            client.delete::<Workspace>("", name_of(&workspace), &DeleteOptions::default()).await?;
+            let did = workspace.did().unwrap_or_default();
+            if no_wait {
+                output.print(&json!({"deleting": did}), || format!("account {did} is being deleted"))?;
+            } else {
+                wait_for_deletion(&client, &workspace).await?;
+                output.print(&json!({"deleted": did}), || format!("account {did} is deleted"))?;
+            }
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn find(client: &Client, account: &AtIdentifier) -> Result<Workspace> {
+    let found = match account {
+        AtIdentifier::Did(did) => client.get("", &workspace_name(did.as_str())).await?,
+        AtIdentifier::Handle(handle) => {
+            let mut matches: Vec<Workspace> = client.list("", &ListOptions::default()).await?;
+            matches.retain(|workspace| workspace.handle() == Some(handle.as_str()));
+            ensure!(matches.len() <= 1, "several accounts have signed in as {handle}; use a DID from `account list`");
+            matches.pop()
+        }
+    };
+    found
+        .with_context(|| format!("there is no account {account}; `socialweb-computer account list` shows all accounts"))
+}
+
+/// Patches the annotations and prints the account. A missing account is created if it is named by its DID.
+async fn annotate(client: &Client, output: Format, account: &AtIdentifier, annotations: Value) -> Result<()> {
+    if let AtIdentifier::Did(did) = account {
+        match client.create(&Workspace::for_account(did.as_str())).await {
+            Ok(_) => eprintln!("warning: {did} had no account, so one was created"),
+            Err(error) if error.is_already_exists() => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
+    let workspace = client.patch("", name_of(&find(client, account).await?), &patch).await?;
+    describe(client, output, &workspace).await
+}
+
+fn limit_annotations(flags: &LimitOverrides) -> Result<Value> {
+    let mut annotations = Map::new();
+    for (limit, annotation, value, unit) in [
+        (Limit::Clusters, account::MAX_CLUSTERS_ANNOTATION, flags.clusters, ""),
+        (Limit::Nodes, account::MAX_NODES_ANNOTATION, flags.nodes, ""),
+        (Limit::VolumeSize, account::MAX_VOLUME_BYTES_ANNOTATION, flags.volume_size, "Mi"),
+        (Limit::StoredSize, account::MAX_STORED_BYTES_ANNOTATION, flags.stored_size, "Mi"),
+    ] {
+        let reset = flags.reset.contains(&limit);
+        ensure!(!reset || value.is_none(), "cannot both set and reset the same limit");
+        if reset || value.is_some() {
+            annotations.insert(annotation.to_owned(), value.map(|value| format!("{value}{unit}")).into());
+        }
+    }
+    ensure!(!annotations.is_empty(), "nothing to update; give a limit such as `--nodes 20`, or `--reset nodes`");
+    Ok(annotations.into())
+}
+
+async fn wait_for_deletion(client: &Client, workspace: &Workspace) -> Result<()> {
+    let (started, mut progress) = (Instant::now(), Progress::new());
+    let is_same = |current: Workspace| current.metadata.uid == workspace.metadata.uid;
+    while client.get("", name_of(workspace)).await?.is_some_and(is_same) {
+        ensure!(
+            started.elapsed() < DELETE_TIMEOUT,
+            "the account still exists after {DELETE_TIMEOUT:?}; see the server's log"
+        );
+        progress.update("deleting the account's clusters");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+fn name_of(workspace: &Workspace) -> &str {
+    workspace.metadata.name.as_deref().unwrap_or_default()
+}
+
+fn state(workspace: &Workspace) -> &'static str {
+    match workspace.denial() {
+        _ if workspace.metadata.deletion_timestamp.is_some() => "Deleting",
+        None => "Active",
+        Some(Denial::User) => "Revoked",
+        Some(Denial::Operator) => "Suspended",
+        Some(Denial::Tombstone) => "Tombstoned",
+    }
+}
+
+fn summary(workspace: &Workspace) -> Value {
+    json!({
+        "did": workspace.did(),
+        "handle": workspace.handle(),
+        "state": state(workspace),
+        "workspace": workspace_path(name_of(workspace)),
+        "createdAt": workspace.metadata.creation_timestamp,
+    })
+}
+
+async fn list(client: &Client, output: Format) -> Result<()> {
+    let mut workspaces: Vec<Workspace> = client.list("", &ListOptions::default()).await?;
+    workspaces.sort_by(|a, b| a.handle().cmp(&b.handle()));
+    let accounts: Vec<Value> = workspaces.iter().map(summary).collect();
+    let row = |account: &Value| {
+        ["handle", "did", "state", "createdAt"].map(|field| account[field].as_str().unwrap_or("-").to_owned()).to_vec()
+    };
+    output.print(&accounts, || match accounts.as_slice() {
+        [] => "no accounts".to_owned(),
+        accounts => table(&["HANDLE", "DID", "STATE", "CREATED"], &accounts.iter().map(row).collect::<Vec<_>>()),
+    })
+}
+
+async fn describe(client: &Client, output: Format, workspace: &Workspace) -> Result<()> {
+    let name = name_of(workspace);
+    let AccountUsage { limits, usage } =
+        client.get_json(&format!("{}/{name}/usage", ApiKind::of::<Workspace>().path(""))).await?;
+    let clusters: Vec<Cluster> = client.cluster(workspace_path(name)).list("", &ListOptions::default()).await?;
+    let phases =
+        clusters.iter().map(|cluster| (cluster.metadata.name.as_deref().unwrap_or_default(), cluster.display_phase()));
+    let mut details = summary(workspace);
+    details["limits"] = json!(limits);
+    details["usage"] = json!(usage);
+    details["clusters"] = phases.clone().map(|(name, phase)| json!({"name": name, "phase": phase})).collect();
+    output.print(&details, || {
+        let size = |bytes: u64| match bytes.div_ceil(1 << 20) {
+            mib if mib > 0 && mib % 1024 == 0 => format!("{}Gi", mib / 1024),
+            mib => format!("{mib}Mi"),
+        };
+        let mut lines = vec![
+            format!("handle:        {}", workspace.handle().unwrap_or("-")),
+            format!("did:           {}", workspace.did().unwrap_or("-")),
+            format!("state:         {}", state(workspace)),
+            format!("workspace:     {}", workspace_path(name)),
+            format!("nodes:         {} of {}", usage.nodes, limits.nodes),
+            format!("volume size:   {} of {}", size(usage.volume_bytes), size(limits.volume_bytes)),
+            format!("stored size:   {} of {}", size(usage.stored_bytes), size(limits.stored_bytes)),
+            format!("clusters:      {} of {}", usage.clusters, limits.clusters),
+        ];
+        lines.extend(phases.map(|(name, phase)| format!("  {name} ({phase})")));
+        lines.join("\n")
+    })
+}

@@ -1,0 +1,142 @@
+//! Validates the gateway's flags, binds its socket and starts it.
+
+mod control_plane;
+
+use super::accounts::UsageReader;
+use crate::arguments::ServeOptions;
+use crate::arguments::gateway::GatewayFlags;
+use crate::paths::{Paths, is_disk_full, write_private};
+use anyhow::{Context, Result, ensure};
+use atproto::http::origin;
+use atproto::{HandleResolution, ResolverOptions, Url};
+use control_plane::LocalControlPlane;
+use controller_runtime::LogicalClusters;
+use gateway::{SignInPolicy, TlsFiles};
+use runtime::TaskSet;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+
+/// A gateway whose socket is bound.
+pub(super) struct BoundGateway {
+    listener: TcpListener,
+    options: gateway::Options,
+    /// The origin of the Kubernetes API in kubeconfigs.
+    api_url: Url,
+    url_file: PathBuf,
+    state_dir: PathBuf,
+}
+
+impl BoundGateway {
+    /// Returns `None` if the gateway is disabled.
+    pub(super) async fn bind(paths: &Paths, serve: &ServeOptions, api_address: SocketAddr) -> Result<Option<Self>> {
+        let (flags, url_file) = (&serve.gateway, paths.gateway_url()?);
+        let Some(address) = flags.gateway_listen else { return Ok(None) };
+        // Reject an insecure configuration before opening the port.
+        public_url(flags, address)?;
+        let last_port = std::fs::read_to_string(&url_file).ok().and_then(|url| Url::parse(url.trim()).ok()?.port());
+        let listener = listen(address, last_port.filter(|_| flags.public_url.is_none())).await?;
+        let options = options(serve, public_url(flags, listener.local_addr()?)?);
+        let api_url = api_url(flags, api_address)?;
+        Ok(Some(Self { listener, options, api_url, url_file, state_dir: paths.state()? }))
+    }
+
+    /// The name or IP address that the API server's certificate must include.
+    pub(super) fn api_host(&self) -> String {
+        self.api_url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned()
+    }
+
+    pub(super) async fn start(
+        self,
+        server: &apiserver::Server,
+        store: Arc<dyn store::Store>,
+        tasks: &mut TaskSet,
+    ) -> Result<()> {
+        let control_plane = Arc::new(LocalControlPlane {
+            accounts: server.accounts(),
+            usage: UsageReader { registry: server.registry(), state_dir: self.state_dir },
+            api_origin: origin(&self.api_url),
+            ca_pem: server.administration().certificate_authority(),
+        });
+        let url = origin(&self.options.public_url);
+        gateway::start(self.listener, control_plane, Arc::new(vault::Embedded::new(store)), self.options, tasks)
+            .await
+            .context("cannot start the gateway")?;
+        match write_private(&self.url_file, &format!("{url}\n")) {
+            // Keep serving, because the operator may need the API to free space.
+            Err(error) if is_disk_full(&error) => tracing::error!(error = format!("{error:#}"), "the disk is full"),
+            written => written?,
+        }
+        Ok(())
+    }
+}
+
+/// For port 0, prefers `last_port`, because cookies and saved logins are tied to the URL.
+async fn listen(address: SocketAddr, last_port: Option<u16>) -> Result<TcpListener> {
+    if let Some(port) = last_port.filter(|_| address.port() == 0)
+        && let Ok(listener) = TcpListener::bind((address.ip(), port)).await
+    {
+        return Ok(listener);
+    }
+    TcpListener::bind(address)
+        .await
+        .with_context(|| format!("cannot listen on {address}; free the port, or change --gateway-listen"))
+}
+
+fn public_url(flags: &GatewayFlags, address: SocketAddr) -> Result<Url> {
+    let url = flags.public_url.clone().map_or_else(|| format!("http://{address}").parse(), Ok)?;
+    if url.scheme() == "https" {
+        ensure!(url.domain().is_some(), "--public-url needs a host name, because OAuth does not accept an IP address");
+        return Ok(url);
+    }
+    ensure!(flags.gateway_tls_cert.is_none(), "--gateway-tls-cert needs a --public-url that uses https");
+    ensure!(
+        address.ip().is_loopback() && matches!(url.host_str(), Some("127.0.0.1" | "[::1]")),
+        "the gateway serves plain HTTP only on 127.0.0.1 and [::1]. Pass --public-url https://HOST, and either \
+         --gateway-tls-cert and --gateway-tls-key or run a TLS proxy in front of it"
+    );
+    Ok(url)
+}
+
+fn api_url(flags: &GatewayFlags, address: SocketAddr) -> Result<Url> {
+    if let Some(url) = &flags.public_api_url {
+        return Ok(url.clone());
+    }
+    let Some(host) = flags.public_url.as_ref().and_then(Url::domain) else {
+        return Ok(super::wiring::urls(address).0.parse()?);
+    };
+    ensure!(
+        !address.ip().is_loopback(),
+        "the gateway is public, but the Kubernetes API listens only on loopback, so kubeconfigs would not work. \
+         Pass --listen 0.0.0.0:6443, or the address of a TCP proxy as --public-api-url"
+    );
+    Ok(format!("https://{host}:{}", address.port()).parse()?)
+}
+
+fn options(serve: &ServeOptions, public_url: Url) -> gateway::Options {
+    let flags = serve.gateway.clone();
+    if !flags.allow_anyone && flags.allowed_accounts.is_empty() && flags.vouchers.is_empty() {
+        tracing::warn!("no account can sign in; pass --allow-account, --allow-vouched-by or --allow-anyone");
+    }
+    if public_url.scheme() == "https" && flags.gateway_tls_cert.is_none() && flags.trusted_proxies.is_empty() {
+        tracing::warn!("all clients share the proxy's rate limit; pass its address as --gateway-trusted-proxy");
+    }
+    let handles = flags.handle_resolver.map_or(HandleResolution::DnsAndHttps, HandleResolution::Service);
+    let mut options = gateway::Options::new(public_url, ResolverOptions::new(flags.plc_url, handles));
+    options.tls =
+        flags.gateway_tls_cert.zip(flags.gateway_tls_key).map(|(certificate, key)| TlsFiles { certificate, key });
+    options.trusted_proxies = flags.trusted_proxies;
+    options.audiences = flags.audiences;
+    options.policy =
+        SignInPolicy { anyone: flags.allow_anyone, accounts: flags.allowed_accounts, vouchers: flags.vouchers };
+    options.http.allowed_networks = flags.atproto_networks;
+    options.sweep_interval = Duration::from_secs(flags.tombstone_sweep_interval.into());
+    options.limits.accounts = flags.max_accounts;
+    options.limits.connections = options.limits.connections.min(super::file_limit::open_files() / 8);
+    options.limits.requests_per_second = flags.gateway_rate_limit;
+    options.limits.node_cpus = serve.node_limits.max_node_cpus;
+    options.limits.node_memory_mib = serve.node_limits.max_node_memory;
+    options
+}

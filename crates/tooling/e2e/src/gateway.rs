@@ -1,0 +1,238 @@
+//! A server with a gateway, a local atproto network for it, and a blocking client.
+
+use crate::{Artifacts, Kubectl, TestEnv, WAIT_TIMEOUT, server};
+use anyhow::{Context, Result, ensure};
+use atproto::http::{Request, Response, origin};
+use atproto::service_auth::Claims;
+use atproto::xrpc::Call;
+use atproto::{Did, HttpClient, HttpOptions, SigningKey, Url};
+use atproto_server::{LocalNetwork, submit_sign_in_form};
+use http::header;
+use serde_json::{Value, json};
+use std::sync::LazyLock;
+use std::time::Duration;
+use tokio::runtime::{Builder, Runtime};
+
+/// The password of every account on the local network.
+pub const PASSWORD: &str = "a password for tests";
+const TOKEN_LIFETIME: Duration = Duration::from_secs(240);
+
+/// Runs a future on the runtime that also serves the local networks.
+pub fn block_on<T>(future: impl Future<Output = T>) -> T {
+    static RUNTIME: LazyLock<Runtime> =
+        LazyLock::new(|| Builder::new_multi_thread().enable_all().build().expect("a runtime can be created"));
+    RUNTIME.block_on(future)
+}
+
+/// Starts an atproto network in this process.
+pub fn local_network() -> Result<LocalNetwork> {
+    Ok(block_on(LocalNetwork::in_memory(atproto_server::Options::for_tests()))?)
+}
+
+/// An account on a local network.
+#[derive(Clone, Debug)]
+pub struct User {
+    /// The DID.
+    pub did: Did,
+    /// The key that signs service tokens.
+    pub key: SigningKey,
+}
+
+impl User {
+    /// Creates an account with [`PASSWORD`].
+    pub fn create(network: &LocalNetwork, handle: &str) -> Result<Self> {
+        let did = block_on(network.ensure_account(handle, PASSWORD))?.did;
+        Ok(Self { key: block_on(network.signing_key(&did))?, did })
+    }
+
+    /// Returns a credential that signs a service token for each call.
+    pub fn tokens(&self) -> Credential {
+        Credential::ServiceTokens(Box::new(self.clone()))
+    }
+}
+
+/// The way in which a request authenticates.
+#[derive(Clone, Debug)]
+pub enum Credential {
+    /// No authentication.
+    Anonymous,
+    /// A new service token for each call.
+    ServiceTokens(Box<User>),
+    /// A fixed bearer token.
+    Bearer(String),
+    /// A `name=value` cookie, sent with the gateway's Origin.
+    Cookie(String),
+}
+
+/// A running `serve` with a gateway.
+#[derive(Debug)]
+pub struct GatewayEnv {
+    /// The server.
+    pub env: TestEnv,
+    /// The gateway's public URL.
+    pub url: Url,
+    /// The gateway's DID, which is the audience of service tokens.
+    pub did: String,
+    /// The client configuration for requests to the gateway.
+    pub http: HttpOptions,
+}
+
+impl GatewayEnv {
+    /// Starts a gateway on a local network. `flags` must include a sign-in policy such as `--allow-anyone`.
+    pub fn new(network: &LocalNetwork, flags: &[&str]) -> Result<Self> {
+        Self::with_resolvers(network.plc_url(), network.pds_url(), flags)
+    }
+
+    /// Starts a gateway that uses a PLC directory and a PDS on loopback.
+    pub fn with_resolvers(plc_url: &Url, pds_url: &Url, flags: &[&str]) -> Result<Self> {
+        let common = [
+            "--gateway-listen=127.0.0.1:0",
+            "--atproto-allow-network=127.0.0.0/8",
+            "--atproto-allow-network=::1/128",
+            &format!("--plc-url={plc_url}"),
+            &format!("--handle-resolver={pds_url}"),
+        ];
+        let env = TestEnv::new(Artifacts::from_environment()?, &[&common, flags].concat())?;
+        let url: Url = std::fs::read_to_string(server::state(env.directory()).join("gateway-url"))?.trim().parse()?;
+        let document = output(&send(Request::get(url.join("/.well-known/did.json")?))?)?;
+        Ok(Self { env, url, did: string(&document["id"])?, http: http_options() })
+    }
+
+    fn send(&self, request: Request) -> Result<Response> {
+        Ok(block_on(HttpClient::new(self.http.clone()).send(request))?)
+    }
+
+    /// Adds a credential to a request for the method `nsid`.
+    pub fn authenticate(&self, request: Request, credential: &Credential, nsid: &str) -> Request {
+        match credential {
+            Credential::Anonymous => request,
+            Credential::ServiceTokens(user) => {
+                let token = Claims::new(user.did.clone(), &self.did, nsid, TOKEN_LIFETIME).sign(&user.key);
+                request.header(header::AUTHORIZATION, format!("Bearer {}", token.expose()))
+            }
+            Credential::Bearer(token) => request.header(header::AUTHORIZATION, format!("Bearer {token}")),
+            Credential::Cookie(cookie) => {
+                request.header(header::COOKIE, cookie).header(header::ORIGIN, origin(&self.url))
+            }
+        }
+    }
+
+    /// Calls a method by its short name, such as `createCluster`. For a query, `input` holds the parameters.
+    pub fn try_call(&self, credential: &Credential, method: &str, input: &Value) -> Result<Response> {
+        let (nsid, lexicon) = lexicon(method)?;
+        let call = if lexicon["defs"]["main"]["type"] == "procedure" {
+            Call::procedure(&nsid).json(input)
+        } else {
+            input.as_object().into_iter().flatten().fold(Call::query(&nsid), |call, (name, value)| {
+                call.param(name, value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+            })
+        };
+        self.send(self.authenticate(call.to_request(&self.url), credential, &nsid))
+    }
+
+    /// Like [`Self::try_call`], but requires success and returns the output.
+    pub fn call(&self, credential: &Credential, method: &str, input: &Value) -> Result<Value> {
+        output(&self.try_call(credential, method, input)?).with_context(|| format!("{method} failed"))
+    }
+
+    /// Like [`Self::try_call`], but returns only the [`outcome`].
+    pub fn outcome(&self, credential: &Credential, method: &str, input: &Value) -> Result<String> {
+        Ok(outcome(&self.try_call(credential, method, input)?))
+    }
+
+    /// Sends a GET request for a path or a URL.
+    pub fn get(&self, credential: &Credential, path: &str) -> Result<Response> {
+        self.send(self.authenticate(Request::get(self.url.join(path)?), credential, ""))
+    }
+
+    /// Posts `/oauth/login`.
+    pub fn request_sign_in(&self, input: &Value) -> Result<Response> {
+        self.send(Request::post(self.url.join("/oauth/login")?, "application/json", input.to_string()))
+    }
+
+    /// Starts a sign-in and approves it at the local PDS. Returns the sign-in cookie and the unvisited callback URL.
+    pub fn authorize(&self, handle: &str) -> Result<(Credential, Url)> {
+        let response = self.request_sign_in(&json!({"handle": handle}))?;
+        let page = string(&output(&response)?["url"])?.parse()?;
+        Ok((cookie(&response)?, block_on(submit_sign_in_form(&http_client(), &page, handle, PASSWORD))?))
+    }
+
+    /// Signs in with OAuth at the local PDS, and returns the session cookie.
+    pub fn sign_in(&self, handle: &str) -> Result<Credential> {
+        let (browser, callback) = self.authorize(handle)?;
+        cookie(&self.get(&browser, callback.as_str())?)
+    }
+
+    /// Runs a device login that `approver` approves, and returns the session token.
+    pub fn device_login(&self, approver: &Credential, handle: &str) -> Result<Credential> {
+        let login = self.call(&Credential::Anonymous, "startDeviceLogin", &json!({"handle": handle}))?;
+        self.call(approver, "approveDeviceLogin", &login)?;
+        string(&self.call(&Credential::Anonymous, "pollDeviceLogin", &login)?["token"]).map(Credential::Bearer)
+    }
+
+    /// Creates a cluster if it is missing. Returns a kubectl with a new kubeconfig, and its serial number.
+    pub fn cluster(&self, credential: &Credential, name: &str) -> Result<(Kubectl, String)> {
+        let input = json!({"name": name});
+        crate::until("a Ready cluster", WAIT_TIMEOUT, || {
+            Ok(self.call(credential, "createCluster", &input)?["phase"] == "Ready")
+        })?;
+        let issued = self.call(credential, "getKubeconfig", &input)?;
+        Ok((self.kubectl(&string(&issued["kubeconfig"])?)?, string(&issued["serial"])?))
+    }
+
+    /// Returns a kubectl for the text of a kubeconfig.
+    pub fn kubectl(&self, kubeconfig: &str) -> Result<Kubectl> {
+        let file = self.env.directory().join(format!("{}.kubeconfig", atproto::random_token()));
+        std::fs::write(&file, kubeconfig)?;
+        Ok(self.env.root_kubectl().with_kubeconfig(file))
+    }
+}
+
+/// Finds the NSID and the lexicon of a method by its short name.
+pub fn lexicon(method: &str) -> Result<(String, Value)> {
+    let groups = ["com/publicdomainrelay/temp/cluster", "computer/socialweb/k8s", "computer/socialweb/gateway"];
+    let read = |group| std::fs::read(format!("{}/../../../lexicons/{group}/{method}.json", env!("CARGO_MANIFEST_DIR")));
+    let text =
+        groups.into_iter().find_map(|group| read(group).ok()).with_context(|| format!("{method} has no lexicon"))?;
+    let lexicon: Value = serde_json::from_slice(&text)?;
+    Ok((string(&lexicon["id"])?, lexicon))
+}
+
+/// Creates a client that may connect to loopback.
+pub fn http_client() -> HttpClient {
+    HttpClient::new(http_options())
+}
+
+fn http_options() -> HttpOptions {
+    HttpOptions { timeout: WAIT_TIMEOUT, ..HttpOptions::loopback() }
+}
+
+/// Sends a request on a new connection, without following redirects.
+pub fn send(request: Request) -> Result<Response> {
+    Ok(block_on(http_client().send(request))?)
+}
+
+/// Returns the status and the error name, such as `200` or `404 ClusterNotFound`.
+pub fn outcome(response: &Response) -> String {
+    let body: Value = response.json().unwrap_or_default();
+    format!("{} {}", response.status.as_u16(), body["error"].as_str().unwrap_or_default()).trim_end().to_owned()
+}
+
+/// Requires success, and parses the JSON body.
+pub fn output(response: &Response) -> Result<Value> {
+    ensure!(response.status.is_success(), "{}: {}", response.status, String::from_utf8_lossy(&response.body));
+    Ok(serde_json::from_slice(&response.body)?)
+}
+
+/// Returns the cookie that a response sets.
+pub fn cookie(response: &Response) -> Result<Credential> {
+    let cookie = response.header("set-cookie").and_then(|cookie| cookie.split(';').next());
+    let cookie =
+        cookie.with_context(|| format!("no cookie is set; the location is {:?}", response.header("location")))?;
+    Ok(Credential::Cookie(cookie.to_owned()))
+}
+
+/// Requires a JSON string.
+pub fn string(value: &Value) -> Result<String> {
+    value.as_str().map(str::to_owned).with_context(|| format!("expected a string, not {value}"))
+}
