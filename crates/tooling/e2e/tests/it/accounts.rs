@@ -2,9 +2,11 @@
 
 use crate::volumes::{claim, pod, shell, start};
 use anyhow::{Context, Result, ensure};
-use e2e::{Artifacts, Kubectl, TestEnv, WAIT_TIMEOUT, until};
+use e2e::gateway::{GatewayEnv, User, local_network};
+use e2e::{Artifacts, IMAGE, Kubectl, TestEnv, WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 use std::fs;
+use std::time::Duration;
 
 /// Creates a Workspace, and returns the operator's kubectl for it.
 fn create_account(env: &TestEnv, name: &str) -> Result<Kubectl> {
@@ -27,8 +29,7 @@ fn cluster(name: &str, running: bool) -> String {
 
 fn create_cluster(account: &Kubectl, name: &str) -> Result<Kubectl> {
     account.apply(&cluster(name, true))?;
-    let server = account.output(&["config", "view", "-o=jsonpath={.clusters[0].cluster.server}"])?;
-    let url = format!("{server}/apis/socialweb.computer/v1alpha1/clusters/{name}/kubeconfig");
+    let url = format!("/apis/socialweb.computer/v1alpha1/clusters/{name}/kubeconfig");
     let issued: Value = serde_json::from_str(&account.run_with(&["create", "--raw", &url, "-f", "-"], "{}")?.ok()?)?;
     let path = account.kubeconfig().with_extension(name);
     fs::write(&path, issued["status"]["kubeconfig"].as_str().context("the response has no kubeconfig")?)?;
@@ -90,4 +91,48 @@ fn clusters_share_their_accounts_limits_and_keep_data_while_stopped() -> Result<
     wait_for_output(&unrelated, &["get", "pvc"], "Bound")?;
     ensure!(fs::read_dir(env.directory().join("state/clusters"))?.count() == 1, "the deleted account left files");
     env.teardown()
+}
+
+#[test]
+fn revoking_a_kubeconfig_ends_all_of_its_streams() -> Result<()> {
+    // Prints a line every second, both to the log and as an endless HTTP response.
+    const SERVER: &str = r"ticks() { while echo tick; do sleep 1; done; }
+        mkfifo /request
+        { read line; printf 'HTTP/1.0 200 OK\r\n\r\n'; ticks; } < /request | nc -l -p 8080 > /request & ticks";
+    let network = local_network()?;
+    let gateway = GatewayEnv::new(&network, &["--allow-anyone"])?;
+    let owner = User::create(&network, "owner.test")?.tokens();
+    let ((revoked, serial), (other, _)) = (gateway.cluster(&owner, "ci")?, gateway.cluster(&owner, "ci")?);
+    revoked.run_ok(&["run", "web", "--image", IMAGE, "--command", "--", "sh", "-c", SERVER])?;
+    revoked.wait(&["pod/web"], "--for=condition=Ready")?;
+
+    let shell_command = ["exec", "-i", "web", "--", "sh", "-c", "echo started; cat"];
+    let mut unaffected = other.stream(&shell_command)?;
+    unaffected.wait_for_output("started", WAIT_TIMEOUT)?;
+    let mut streams = Vec::new();
+    for (arguments, output) in [
+        (&shell_command[..], "started"),
+        (&["get", "--raw", "/api/v1/pods?watch=true"], "ADDED"),
+        (&["logs", "-f", "web"], "tick"),
+        (&["attach", "web"], "tick"),
+        (&["port-forward", "web", ":8080"], "Forwarding from"),
+        (&["get", "--raw", "/api/v1/namespaces/default/pods/web:8080/proxy/"], "tick"),
+    ] {
+        let stream = revoked.stream(arguments)?;
+        stream.wait_for_output(output, WAIT_TIMEOUT)?;
+        streams.push(stream);
+    }
+
+    gateway.call(&owner, "revokeKubeconfig", &json!({"name": "ci", "serial": serial}))?;
+    for stream in streams {
+        stream.wait(Duration::from_secs(10))?;
+    }
+    revoked.run(&["get", "pods"])?.expect_error("You must be logged in")?;
+    unaffected.write_stdin("still open\n")?;
+    unaffected.wait_for_output("still open", WAIT_TIMEOUT)?;
+
+    gateway.call(&owner, "revokeIdentity", &json!({}))?;
+    unaffected.wait(WAIT_TIMEOUT)?;
+    gateway.env.wait_for_no_machines()?;
+    gateway.env.teardown()
 }
