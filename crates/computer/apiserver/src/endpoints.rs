@@ -210,8 +210,10 @@ impl Endpoints {
                 return Err(ApiError::method_not_supported(&resource.group, &resource.resource, &attributes.verb));
             }
             let name = resource.name.as_deref().unwrap_or_default();
-            let kind = resource.group_resource();
-            let object = self.registry.get(cluster, &kind, resource.namespace.as_deref(), name).await?;
+            let kind =
+                self.registry.definitions().find_in_workspace(&resource.group, &resource.version, &resource.resource);
+            let kind = kind.ok_or_else(ApiError::no_such_path)?.internal_resource();
+            let object = self.registry.get(cluster, kind, resource.namespace.as_deref(), name).await?;
             let object = object.ok_or_else(|| ApiError::not_found(&resource.group, &resource.resource, name))?;
             self.registry.admission().admit_connect(&context, record, resource, "").await?;
             let limit = self.max_body_bytes;
