@@ -31,6 +31,7 @@ pub(crate) struct Caller {
     pub(crate) account: Account,
     /// `None` for a service token.
     pub(crate) session: Option<Session>,
+    access: Access,
 }
 
 impl Caller {
@@ -53,12 +54,12 @@ impl Caller {
                 gateway.ensure_account(&did, identity.handle.as_ref()).await?
             }
         };
-        Ok(Self { gateway: gateway.clone(), account, session })
+        Ok(Self { gateway: gateway.clone(), account, session, access })
     }
 
-    /// Checks that the caller still has full access.
+    /// Checks that the caller is still authorized.
     pub(crate) async fn revalidate(&self) -> Result<()> {
-        authorize(&self.gateway, &self.account.did, self.session.as_ref(), Access::Full)
+        authorize(&self.gateway, &self.account.did, self.session.as_ref(), self.access)
             .await?
             .ok_or_else(session_ended)?;
         if let Some(session) = &self.session {

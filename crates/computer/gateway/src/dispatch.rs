@@ -1,11 +1,12 @@
 //! Applies the checks that all requests share, and calls the route's handler.
 
-use crate::auth::Caller;
-use crate::limits::address_key;
+use crate::auth::{Access, Caller};
+use crate::limits::{Leases, address_key};
 use crate::methods::{AnonymousCall, Call, Input};
 use crate::routes::{self, Handler, MAX_BODY_BYTES};
 use crate::service::Gateway;
 use crate::{Error, ErrorKind, Result, console, proxy, sign_in, subscription};
+use atproto::Did;
 use axum::Json;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Redirect, Response};
@@ -46,8 +47,16 @@ async fn route(gateway: Arc<Gateway>, address: IpAddr, request: Request) -> Resu
     match route.handler {
         Handler::Method { access, max_body_bytes, run } => {
             let caller = Caller::authenticate(&gateway, &parts, route.nsid(), access).await?;
-            let permit = gateway.calls.try_acquire(&caller.account.did, limits.calls_per_account, "calls")?;
+            let acquire =
+                |calls: &Leases<Did>| calls.try_acquire(&caller.account.did, limits.calls_per_account, "calls");
+            // Revocations are counted separately and after the body arrives, so that stalled calls cannot block them.
+            let permit = (access != Access::Revoke).then(|| acquire(&gateway.calls)).transpose()?;
             let input = Input::read(&parts, body, max_body_bytes, limits.read_timeout).await?;
+            let permit = permit.map_or_else(|| acquire(&gateway.revocations), Ok)?;
+            // The credential may have been revoked while the body arrived.
+            if parts.method == Method::POST {
+                caller.revalidate().await?;
+            }
             // A separate task finishes the call's writes even if the client disconnects.
             let task = runtime::spawn(async move {
                 let _permit = permit;

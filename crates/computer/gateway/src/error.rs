@@ -121,6 +121,8 @@ impl Error {
             409 => ErrorKind::Conflict,
             429 => ErrorKind::RateLimitExceeded,
             400..500 => ErrorKind::InvalidRequest,
+            // Kubernetes reports an applied object that violates its schema as a server error.
+            500 if message.starts_with("failed to create typed patch object") => ErrorKind::InvalidRequest,
             _ => ErrorKind::ClusterUnavailable,
         };
         kind.with(message)

@@ -38,6 +38,7 @@ pub(crate) struct Gateway {
     pub(crate) address_rates: RateLimiter<IpAddr>,
     pub(crate) account_rates: RateLimiter<Did>,
     pub(crate) calls: Leases<Did>,
+    pub(crate) revocations: Leases<Did>,
     pub(crate) subscriptions: Leases<Did>,
     pub(crate) proxy_reads: Leases<Did>,
     /// Tells an account's open streams to check their credentials again.
@@ -79,6 +80,7 @@ pub async fn start(
         address_rates: RateLimiter::new(options.limits.requests_per_second),
         account_rates: RateLimiter::new(options.limits.requests_per_second),
         calls: Leases::new(),
+        revocations: Leases::new(),
         subscriptions: Leases::new(),
         proxy_reads: Leases::new(),
         sign_outs: Leases::new(),

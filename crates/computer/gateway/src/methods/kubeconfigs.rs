@@ -2,7 +2,7 @@
 
 use super::{Call, datetime, omit_nulls};
 use crate::auth::Caller;
-use crate::cluster::ClusterName;
+use crate::cluster::{ClusterName, check_ready};
 use crate::sessions::Session;
 use crate::{Error, ErrorKind, Result};
 use api::Cluster;
@@ -46,10 +46,12 @@ pub(crate) async fn issue(Call { caller, input }: Call) -> Result<Value> {
     let request: KubeconfigRequest = input.parse()?;
     let (gateway, name, lifetime) = (&caller.gateway, &*request.name, request.lifetime()?);
     caller.ensure_cluster(name, false).await?;
+    caller.ready_cluster(name).await?;
     let _lock = gateway.lock_account(&caller.account.did).await;
-    let cluster = caller.ready_cluster(name).await?;
-    // A sign-out may have finished while this call waited for the lock.
+    // A sign-out or a deletion may have finished while this call waited.
     caller.revalidate().await?;
+    let cluster = caller.cluster(name).await?;
+    check_ready(&cluster)?;
     let issued_by = caller.session.as_ref().map_or("", Session::id);
     let (kubeconfig, CertificateRecord { serial, not_after, .. }) =
         gateway.control_plane.issue_kubeconfig(&caller.account, &cluster, lifetime, issued_by).await?;
