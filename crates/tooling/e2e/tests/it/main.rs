@@ -14,6 +14,7 @@ mod debugging;
 mod draining;
 mod encryption;
 mod finished_pods;
+mod gateway;
 mod getting_started;
 mod idunn;
 mod images;

@@ -1,0 +1,161 @@
+//! The sign-in policy, the `account` commands and the tombstone sweep.
+
+use super::*;
+use atproto::Url;
+use atproto::http::Request;
+use e2e::gateway::{PASSWORD, outcome, string};
+use e2e::until;
+use http::{StatusCode, Uri};
+use serde_json::json;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
+
+/// Returns the outcomes of a service token, an OAuth sign-in and a device login.
+fn admission(gateway: &GatewayEnv, user: &User) -> Result<[String; 3]> {
+    let login = json!({"handle": user.did});
+    Ok([
+        gateway.outcome(&user.tokens(), "listClusters", &json!({}))?,
+        outcome(&gateway.request_sign_in(&login)?),
+        gateway.outcome(&Credential::Anonymous, "startDeviceLogin", &login)?,
+    ])
+}
+
+fn account(gateway: &GatewayEnv, arguments: &[&str]) -> Result<Value> {
+    Ok(serde_json::from_str(&gateway.env.run(&[&["account", "-o=json"], arguments].concat())?)?)
+}
+
+fn put_vouch(network: &LocalNetwork, author: &User, subject: &User, kind: &str) -> Result<()> {
+    const COLLECTION: &str = "sh.tangled.graph.vouch";
+    let pds = xrpc::Client::new(http_client(), network.pds_url().clone());
+    let login = xrpc::Call::procedure("com.atproto.server.createSession")
+        .json(&json!({"identifier": author.did, "password": PASSWORD}));
+    let token = Secret::new(string(&block_on(pds.call::<Value>(&login))?["accessJwt"])?);
+    let put = xrpc::Call::procedure("com.atproto.repo.putRecord").json(&json!({
+        "repo": author.did, "collection": COLLECTION, "rkey": subject.did, "record": {"$type": COLLECTION, "kind": kind},
+    }));
+    block_on(pds.with_bearer(token).call::<Value>(&put))?;
+    Ok(())
+}
+
+#[test]
+fn the_gateway_is_closed_by_default() -> Result<()> {
+    let network = local_network()?;
+    let (gateway, user) = (GatewayEnv::new(&network, &[])?, User::create(&network, HANDLE)?);
+    assert_eq!(admission(&gateway, &user)?, ["403 Forbidden"; 3]);
+    assert_eq!(gateway.outcome(&user.tokens(), "revokeIdentity", &json!({}))?, "403 Forbidden");
+    assert_eq!(account(&gateway, &["list"])?, json!([]));
+    gateway.env.teardown()
+}
+
+#[test]
+fn listed_and_vouched_accounts_are_admitted() -> Result<()> {
+    let network = local_network()?;
+    let user = |name| User::create(&network, &format!("{name}.test"));
+    let (by_handle, by_did, voucher) = (user("listed")?, user("by-did")?, user("voucher")?);
+    let (vouched, indirect) = (user("vouched")?, user("indirect")?);
+    put_vouch(&network, &voucher, &vouched, "vouch")?;
+    put_vouch(&network, &vouched, &indirect, "vouch")?;
+    put_vouch(&network, &by_handle, &indirect, "vouch")?;
+    let list = format!("--allow-account=@Listed.Test,{}", by_did.did);
+    let gateway = GatewayEnv::new(&network, &[&list, "--allow-vouched-by=voucher.test"])?;
+    for user in [&by_handle, &by_did, &voucher, &vouched] {
+        assert_eq!(admission(&gateway, user)?, ["200"; 3]);
+    }
+    assert_eq!(admission(&gateway, &indirect)?, ["403 Forbidden"; 3]);
+
+    let session = gateway.sign_in("vouched.test")?;
+    put_vouch(&network, &voucher, &vouched, "denounce")?;
+    until("the withdrawn vouch to apply", WAIT_TIMEOUT, || {
+        Ok(gateway.outcome(&session, "listClusters", &json!({}))? == "403 Forbidden")
+    })?;
+    gateway.call(&session, "deleteSession", &json!({}))?;
+    gateway.env.teardown()
+}
+
+#[test]
+fn the_operator_limits_suspends_resumes_and_deletes_an_account() -> Result<()> {
+    let (network, gateway, user) = open_gateway(&["--max-accounts=1"])?;
+    let session = gateway.sign_in(HANDLE)?;
+    let (kubectl, _) = gateway.cluster(&session, "ci")?;
+    let above_limit = User::create(&network, "second.test")?;
+    assert_eq!(gateway.outcome(&above_limit.tokens(), "listClusters", &json!({}))?, "403 Forbidden");
+    assert!(gateway.env.run(&["account", "list"])?.contains(&format!("{HANDLE}   {}   Active", user.did)));
+
+    account(&gateway, &["set-limits", "@First.Test", "--clusters=1", "--volume-size=2Gi"])?;
+    assert!(gateway.env.run(&["account", "get", HANDLE])?.contains("1 of 1\n  ci (Ready)"));
+    assert_eq!(gateway.outcome(&session, "createCluster", &json!({"name": "second"}))?, "403 Forbidden");
+    account(&gateway, &["set-limits", HANDLE, "--reset=clusters"])?;
+    gateway.call(&session, "createCluster", &json!({"name": "second"}))?;
+    assert_eq!(gateway.call(&session, "getSession", &json!({}))?["limits"]["volumeBytes"], 2_u64 << 30);
+
+    let (browser, callback) = gateway.authorize(HANDLE)?;
+    assert_eq!(account(&gateway, &["suspend", user.did.as_str()])?["state"], "Suspended");
+    expect_revoked(&kubectl)?;
+    // Neither a self-revocation nor a sign-in that was already in progress lifts the suspension.
+    gateway.call(&user.tokens(), "revokeIdentity", &json!({}))?;
+    assert_eq!(gateway.get(&browser, callback.as_str())?.header("location"), Some("/?error=IdentityRevoked"));
+    assert_eq!(admission(&gateway, &user)?, ["403 IdentityRevoked"; 3]);
+    assert_eq!(account(&gateway, &["resume", HANDLE])?["state"], "Active");
+    expect_revoked(&kubectl)?;
+
+    for commands in [&["suspend", "resume"][..], &["delete"]] {
+        let session = gateway.sign_in(HANDLE)?;
+        expect_accepted(&gateway.cluster(&session, "ci")?.0)?;
+        for command in commands {
+            account(&gateway, &[command, HANDLE])?;
+        }
+        assert_eq!(gateway.outcome(&session, "listClusters", &json!({}))?, "401 Unauthorized");
+    }
+    assert!(account(&gateway, &["get", HANDLE]).unwrap_err().to_string().contains("there is no account first.test"));
+    gateway.env.teardown()
+}
+
+/// Starts a proxy for a PLC directory. While `failure` is not zero, the proxy responds with that status.
+async fn unreliable_directory(directory: Url, failure: Arc<AtomicU16>) -> Result<Url> {
+    let respond = move |uri: Uri| async move {
+        if let Ok(status) = StatusCode::from_u16(failure.load(Ordering::SeqCst)) {
+            return (status, Default::default());
+        }
+        let request = Request::get(atproto::http::append_path(&directory, uri.path()));
+        let response = http_client().send(request).await.expect("the directory is running");
+        (response.status, response.body)
+    };
+    let listener = atproto_server::Listener::loopback(0).await?;
+    tokio::spawn(axum::serve(listener.socket, axum::Router::new().fallback(respond)).into_future());
+    Ok(listener.url)
+}
+
+#[test]
+fn the_sweep_revokes_a_tombstoned_did_but_nothing_during_an_outage() -> Result<()> {
+    let (network, failure) = (local_network()?, Arc::new(AtomicU16::new(0)));
+    let directory = block_on(unreliable_directory(network.plc_url().clone(), failure.clone()))?;
+    let gateway = GatewayEnv::with_resolvers(
+        &directory,
+        network.pds_url(),
+        &["--allow-anyone", "--tombstone-sweep-interval=1s"],
+    )?;
+    let (kept, deleted) = (User::create(&network, HANDLE)?, User::create(&network, "deleted.test")?);
+    let session = gateway.sign_in("deleted.test")?;
+    let (kept_kubectl, _) = gateway.cluster(&kept.tokens(), "ci")?;
+    let (deleted_kubectl, _) = gateway.cluster(&session, "ci")?;
+
+    for (status, reason) in [(503, "returned 503"), (404, "was not found")] {
+        failure.store(status, Ordering::SeqCst);
+        until("a sweep during the outage", WAIT_TIMEOUT, || {
+            Ok(server_log(&gateway.env)?.lines().any(|line| line.contains("unresolved=2") && line.contains(reason)))
+        })?;
+        expect_accepted(&deleted_kubectl)?;
+        gateway.call(&session, "getSession", &json!({}))?;
+    }
+
+    failure.store(0, Ordering::SeqCst);
+    block_on(network.tombstone(&deleted.did))?;
+    until("the revocation", WAIT_TIMEOUT, || {
+        Ok(gateway.outcome(&session, "getSession", &json!({}))? == "401 Unauthorized")
+    })?;
+    assert_eq!(account(&gateway, &["get", "deleted.test"])?["state"], "Tombstoned");
+    assert_eq!(gateway.outcome(&deleted.tokens(), "listClusters", &json!({}))?, "403 IdentityRevoked");
+    expect_revoked(&deleted_kubectl)?;
+    expect_accepted(&kept_kubectl)?;
+    gateway.env.teardown()
+}

@@ -1,0 +1,121 @@
+//! Every route requires a credential and serves only its own account, or is public by design.
+
+use super::*;
+use ::gateway::ROUTES;
+use e2e::gateway::{lexicon, outcome, output, string};
+use serde_json::json;
+
+const PUBLIC_PATHS: [&str; 8] = [
+    "/xrpc/computer.socialweb.gateway.startDeviceLogin",
+    "/xrpc/computer.socialweb.gateway.pollDeviceLogin",
+    "/oauth/login",
+    "/oauth/callback",
+    "/oauth/client-metadata.json",
+    "/.well-known/did.json",
+    "/healthz",
+    "/",
+];
+
+/// The methods that end the caller's access to its cluster, in the order in which they can be called.
+const CALLED_LAST: [&str; 4] = ["controlPlaneDown", "deleteCluster", "deleteSession", "revokeIdentity"];
+
+#[test]
+fn two_accounts_with_a_cluster_named_ci_are_isolated_on_every_route() -> Result<()> {
+    let (network, gateway, user) = open_gateway(&[])?;
+    let other = User::create(&network, "other.test")?;
+    let (tokens, session, other_session) = (user.tokens(), gateway.sign_in(HANDLE)?, gateway.sign_in("other.test")?);
+    let (other_kubectl, other_serial) = gateway.cluster(&other_session, "ci")?;
+    gateway.cluster(&other_session, "private")?;
+    other_kubectl.apply(
+        &json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "ci"}, "spec": {
+            "suspend": true,
+            "template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "a", "image": e2e::IMAGE}]}},
+        }})
+        .to_string(),
+    )?;
+    let other_login = gateway.call(&Credential::Anonymous, "startDeviceLogin", &json!({"handle": "other.test"}))?;
+    let other_clusters = gateway.call(&other_session, "listClusters", &json!({}))?;
+    let mut private_values = vec![other.did.to_string(), other_serial.clone()];
+    for index in 0..2 {
+        private_values.push(string(&other_clusters["clusters"][index]["instance"])?);
+        private_values.push(string(&other_clusters["clusters"][index]["server"])?);
+    }
+    let assert_no_leak = |text: &str| assert!(!private_values.iter().any(|value| text.contains(value)), "{text}");
+
+    let (kubectl, _) = gateway.cluster(&tokens, "ci")?;
+    kubectl
+        .run(&["--server", &server_url(&other_kubectl)?, "get", "--raw", "/api/v1/namespaces"])?
+        .expect_error("You must be logged in")?;
+    let mut subscription = subscribe(&gateway, &tokens)?;
+    let mut other_subscription = subscribe(&gateway, &other.tokens())?;
+    read_until(&mut other_subscription, "SnapshotComplete")?;
+
+    // One input fits all methods, because they ignore unknown fields.
+    let input = |cluster: &str| {
+        json!({
+            "name": cluster, "cluster": cluster, "namespace": "default", "apiVersion": "batch/v1", "kind": "Job",
+            "serial": other_serial, "userCode": other_login["userCode"], "spec": {"nodes": {"max": 1}},
+            "manifest": {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": cluster}},
+        })
+    };
+    let mut routes: Vec<_> = ROUTES.iter().collect();
+    routes.sort_by_key(|route| CALLED_LAST.iter().position(|method| route.path.ends_with(method)));
+    for route in routes {
+        assert_eq!(route.is_authenticated(), !PUBLIC_PATHS.contains(&route.path), "{}", route.path);
+        match route.path.rsplit('.').next().unwrap_or_default() {
+            _ if !route.is_authenticated() => {}
+            "subscribeClusters" => {
+                assert!(read_until(&mut subscribe(&gateway, &Credential::Anonymous)?, "Unauthorized")?.is_empty())
+            }
+            "/k8s/" => {
+                let jobs = "/k8s/ci/apis/batch/v1/jobs";
+                assert_eq!(output(&gateway.get(&other_session, jobs)?)?["items"][0]["metadata"]["name"], "ci");
+                assert_eq!(output(&gateway.get(&session, jobs)?)?["items"], json!([]));
+                assert_eq!(outcome(&gateway.get(&Credential::Anonymous, jobs)?), "401 Unauthorized");
+                assert_eq!(outcome(&gateway.get(&session, "/k8s/private/api/v1/pods")?), "404 ClusterNotFound");
+                assert_eq!(outcome(&gateway.get(&session, "/k8s/ci/api/v1/secrets")?), "403 Forbidden");
+            }
+            method => {
+                assert_eq!(
+                    gateway.outcome(&Credential::Anonymous, method, &input("ci"))?,
+                    "401 Unauthorized",
+                    "{method}"
+                );
+                let expected = match method {
+                    "revokeKubeconfig" => "404 KubeconfigNotFound",
+                    "getJob" | "deleteObject" => "404 NotFound",
+                    "getDeviceLogin" | "approveDeviceLogin" => "404 LoginNotFound",
+                    _ => "200",
+                };
+                let response = match method {
+                    "revokeIdentity" => {
+                        assert_eq!(gateway.outcome(&tokens, method, &json!({"did": other.did}))?, "403 Forbidden");
+                        gateway.try_call(&tokens, method, &json!({}))?
+                    }
+                    _ => gateway.try_call(&session, method, &input("ci"))?,
+                };
+                assert_eq!(outcome(&response), expected, "{method}");
+                if response.status.is_success() {
+                    assert_no_leak(&String::from_utf8_lossy(&response.body));
+                }
+                // getKubeconfig would create the caller's own cluster of that name.
+                if lexicon(method)?.1.to_string().contains("ClusterNotFound") && method != "getKubeconfig" {
+                    assert_eq!(gateway.outcome(&tokens, method, &input("private"))?, "404 ClusterNotFound", "{method}");
+                }
+            }
+        }
+    }
+    assert_no_leak(&json!(read_until(&mut subscription, "IdentityRevoked")?).to_string());
+
+    assert_eq!(gateway.call(&other_session, "listClusters", &json!({}))?, other_clusters);
+    assert_eq!(
+        gateway.call(&other_session, "getCluster", &input("ci"))?["cluster"]["spec"]["nodes"]["max"],
+        Value::Null
+    );
+    other_kubectl.run_ok(&["get", "job", "ci"])?;
+    other_kubectl.run(&["get", "configmap", "ci"])?.expect_error("NotFound")?;
+    gateway.call(&other_session, "createCluster", &input("last"))?;
+    let changes = read_until(&mut other_subscription, "last")?;
+    assert!(changes.iter().all(|change| change["name"] != "ci" || change["phase"] == "Ready"), "{changes:?}");
+    gateway.env.teardown()
+}

@@ -1,0 +1,192 @@
+// Calls every gateway method with @atproto/api and service tokens from a PDS.
+//
+// The client validates inputs, outputs and subscription messages against lexicons/. Prints the called NSIDs as JSON.
+
+import assert from "node:assert/strict";
+import { X509Certificate } from "node:crypto";
+import { readFileSync, readdirSync } from "node:fs";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Agent, AtpAgent } from "@atproto/api";
+import { parseLexiconDoc } from "@atproto/lexicon";
+import { Subscription } from "@atproto/xrpc-server";
+import { readInput } from "./input.ts";
+
+type Fields = Record<string, unknown>;
+type Input = Record<"gatewayUrl" | "gatewayDid" | "pdsUrl" | "handle" | "password" | "image", string>;
+
+const WAIT_TIMEOUT_MS = 300_000;
+const LEXICON_DIRECTORY = join(import.meta.dirname, "../../lexicons");
+
+const { gatewayUrl, gatewayDid, pdsUrl, handle, password, image } = readInput<Input>();
+const lexicons = readdirSync(LEXICON_DIRECTORY, { recursive: true, encoding: "utf8" })
+  .filter((file) => file.endsWith(".json"))
+  .map((file) => parseLexiconDoc(JSON.parse(readFileSync(join(LEXICON_DIRECTORY, file), "utf8"))));
+const pds = new AtpAgent({ service: pdsUrl });
+await pds.login({ identifier: handle, password });
+const gateway = new Agent(gatewayUrl);
+lexicons.forEach((lexicon) => gateway.lex.add(lexicon));
+const called = new Set<string>();
+
+/** Finds a method by its short name, and gets a service token for it. */
+async function prepare(method: string) {
+  const lexicon = lexicons.find(({ id }) => id.endsWith(`.${method}`));
+  assert(lexicon, `${method} has no lexicon`);
+  called.add(lexicon.id);
+  const { token } = (await pds.com.atproto.server.getServiceAuth({ aud: gatewayDid, lxm: lexicon.id })).data;
+  return { nsid: lexicon.id, type: lexicon.defs.main.type, headers: { authorization: `Bearer ${token}` } };
+}
+
+async function call<T = Fields>(method: string, input?: Fields): Promise<T> {
+  const { nsid, type, headers } = await prepare(method);
+  const [params, body] = type === "query" ? [input, undefined] : [undefined, input];
+  gateway.lex.assertValidXrpcParams(nsid, params);
+  if (body) gateway.lex.assertValidXrpcInput(nsid, body);
+  const response = await gateway.call(nsid, params, body, { headers });
+  assert.equal(response.headers["cache-control"], "no-store");
+  return response.data as T;
+}
+
+async function until(description: string, predicate: () => boolean | Promise<boolean>): Promise<void> {
+  const deadline = Date.now() + WAIT_TIMEOUT_MS;
+  while (!(await predicate())) {
+    assert(Date.now() < deadline, `timed out waiting for ${description}`);
+    await sleep(500);
+  }
+}
+
+const name = "ci";
+const events: Fields[] = [];
+
+/** Appends the cluster's events to `events` until the stream fails. */
+async function subscribe(): Promise<void> {
+  const { nsid, headers } = await prepare("subscribeClusters");
+  const subscription = new Subscription<Fields>({
+    service: new URL(gatewayUrl).origin.replace("http", "ws"),
+    method: nsid,
+    getParams: () => ({ name }),
+    validate: (message: unknown) => gateway.lex.assertValidXrpcMessage<Fields>(nsid, message),
+    headers,
+  });
+  for await (const event of subscription) events.push(event);
+}
+
+function waitForEvent(type: string, fields: Fields): Promise<void> {
+  const matches = (event: Fields) =>
+    String(event.$type).endsWith(type) && Object.entries(fields).every(([field, value]) => event[field] === value);
+  return until(`${type} ${JSON.stringify(fields)}`, () => events.some(matches));
+}
+
+async function checkLifecycle(): Promise<void> {
+  await call("createCluster", { name });
+  await waitForEvent("#member", { cluster: name, phase: "Ready", snapshot: false });
+  assert.deepEqual(await call("createCluster", { name }), { phase: "Ready" });
+  await call("createCluster", { name: "filtered" });
+  await call("updateCluster", { name, spec: { nodes: { max: 1 } } });
+  assert.deepEqual(await call("controlPlaneDown", { name }), { phase: "Unavailable" });
+  assert.deepEqual(await call("controlPlaneUp", { name }), { phase: "Ready" });
+  const { cluster } = await call<{ cluster: Fields }>("getCluster", { name });
+  assert.deepEqual(cluster.spec, { running: true, nodes: { max: 1 } });
+  const { clusters } = await call<{ clusters: Fields[] }>("listClusters");
+  assert.match(String(clusters[0].server), /^https:\/\/[^/]+\/clusters\/root:[^:]+:ci:clusters$/);
+  assert.equal((await call<{ clusters: Fields[] }>("listClusterDetails")).clusters.length, 2);
+  assert.equal((await call<{ usage: Fields }>("getSession")).usage.clusters, 2);
+}
+
+async function checkKubeconfigs(): Promise<void> {
+  const lifetimes: [Fields, number | null][] = [
+    [{}, 28_800],
+    [{ ttlSeconds: 86_400 }, 86_400],
+    [{ ttlSeconds: 0 }, null],
+    [{ noExpiry: true }, null],
+  ];
+  for (const [options, seconds] of lifetimes) {
+    const { kubeconfig, serial } = await call<Record<string, string>>("getKubeconfig", { name, ...options });
+    const encoded = /client-certificate-data: (\S+)/.exec(kubeconfig)?.[1] ?? "";
+    const certificate = new X509Certificate(Buffer.from(encoded, "base64"));
+    assert.deepEqual(certificate.subject.split("\n").sort(), [`CN=${pds.did}`, "O=socialweb.computer:cluster-owners"]);
+    const remaining = (Date.parse(certificate.validTo) - Date.now()) / 1000;
+    assert(seconds ? Math.abs(remaining - seconds) < 60 : remaining > 365 * 86_400, certificate.validTo);
+    for (const spelling of [serial, certificate.serialNumber]) {
+      assert.deepEqual(await call("revokeKubeconfig", { name, serial: spelling }), { serial, revoked: true });
+    }
+    const { kubeconfigs } = await call<{ kubeconfigs: Fields[] }>("listKubeconfigs", { name });
+    const record = kubeconfigs.find((listed) => listed.serial === serial);
+    assert.deepEqual([record?.revoked, record?.noExpiry], [true, !seconds]);
+  }
+}
+
+async function checkApply(): Promise<void> {
+  const manifests = `
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: widgets.example.com}
+spec:
+  group: example.com
+  scope: Namespaced
+  names: {kind: Widget, plural: widgets}
+  versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]
+---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: Invalid}}
+---
+{apiVersion: example.com/v1, kind: Widget, metadata: {name: a}}
+`;
+  for (const outcome of ["created", "configured"]) {
+    const { results } = await call<{ results: Fields[] }>("applyManifests", { cluster: name, manifests });
+    const outcomes = results.map((result) => result.outcome);
+    assert.deepEqual(outcomes, [outcome, "failed", outcome], JSON.stringify(results));
+  }
+  const apply = (fieldManager: string, options?: Fields) => {
+    const manifest = JSON.stringify({ apiVersion: "v1", kind: "ConfigMap", data: { owner: fieldManager } });
+    return call("kubectlApplyServerSide", { cluster: name, name: "a", manifest, fieldManager, ...options });
+  };
+  const remove = () => call("deleteObject", { cluster: name, apiVersion: "v1", kind: "ConfigMap", name: "a" });
+  assert.equal((await apply("first", { dryRun: true })).dryRun, true);
+  await assert.rejects(remove(), { error: "NotFound" });
+  assert.equal((await apply("first")).namespace, "default");
+  await assert.rejects(apply("second&force=true"), { error: "Conflict" });
+  await apply("second", { force: true });
+  await remove();
+  await assert.rejects(remove(), { error: "NotFound" });
+}
+
+async function checkJob(): Promise<void> {
+  const containers = [{ name: "main", image, command: ["sh", "-c", "seq 1000000000000000 1000000000004000; echo end"] }];
+  const spec = { template: { spec: { restartPolicy: "Never", containers } } };
+  const job = { cluster: name, namespace: "default", name: "count" };
+  const manifest = JSON.stringify({ apiVersion: "batch/v1", kind: "Job", spec });
+  await call("kubectlApplyServerSide", { ...job, manifest });
+  await until("the Job", async () => (await call("getJob", job)).phase === "Succeeded");
+  const container = async (tailLines: number) =>
+    (await call<{ pods: { containers: Fields[] }[] }>("getJob", { ...job, tailLines })).pods[0].containers[0];
+  const expected = { name: "main", state: "terminated", reason: "Completed", exitCode: 0, log: "end\n" };
+  assert.deepEqual(await container(1), expected);
+  const log = String((await container(5000)).log);
+  assert.deepEqual([log.length, log.slice(-4)], [64 * 1024, "end\n"]);
+  await waitForEvent("#nodeClaim", { cluster: name, phase: "Joined" });
+  assert.equal((await call<{ samples: Fields[] }>("getNodeHistory", { name })).samples.at(-1)?.nodes, 1);
+}
+
+async function checkDeviceLogin(): Promise<void> {
+  const { deviceCode, userCode } = await call("startDeviceLogin", { handle });
+  assert.equal((await call("getDeviceLogin", { userCode })).handle, handle);
+  await call("approveDeviceLogin", { userCode });
+  assert.equal((await call("pollDeviceLogin", { deviceCode })).did, pds.did);
+  assert.deepEqual(await call("deleteSession"), { revokedKubeconfigs: 0 });
+}
+
+await assert.rejects(call("getKubeconfig", { name }), { error: "ClusterNotRunning" });
+const subscriptionEnded = assert.rejects(subscribe(), { error: "IdentityRevoked" });
+await waitForEvent("#cluster", { name, phase: "Unavailable", running: false, snapshot: true });
+await waitForEvent("#info", { name: "SnapshotComplete" });
+await checkLifecycle();
+await checkKubeconfigs();
+await checkApply();
+await checkJob();
+await checkDeviceLogin();
+assert.deepEqual(await call("deleteCluster", { name }), { phase: "Draining" });
+await waitForEvent("#cluster", { name, deleted: true });
+assert(events.every((event) => event.name !== "filtered"));
+assert.deepEqual(await call("revokeIdentity", {}), { revoked: [{ name: "filtered", state: "Revoked" }] });
+await subscriptionEnded;
+console.log(JSON.stringify([...called].sort()));
