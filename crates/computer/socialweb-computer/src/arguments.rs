@@ -3,15 +3,17 @@
 pub(crate) mod account;
 mod accounts;
 mod cluster;
+pub(crate) mod dev;
 mod egress;
 pub(crate) mod encryption;
 pub(crate) mod gateway;
 pub(crate) mod images;
 #[cfg(test)]
 mod reference;
+pub(crate) mod remote;
 mod units;
 
-pub(crate) use cluster::{ClusterCommand, NodeFlags, Setting};
+pub(crate) use cluster::{ClusterCommand, ClusterOptions, CredentialOptions, KubeconfigOptions, NodeFlags, Setting};
 
 use crate::commands::refresh_kernel::KernelFlags;
 use crate::output::Format;
@@ -41,9 +43,17 @@ pub(crate) struct Arguments {
 pub(crate) enum Command {
     /// Run the control plane: API server, controllers and this host's microVMs
     Serve(Box<ServeOptions>),
-    /// Create, list, show, update and delete clusters
+    /// Manage clusters and their kubeconfigs, on this host or on a gateway
+    Cluster(Box<ClusterOptions>),
+    /// Log in to a gateway with an atproto account
+    Login(remote::LoginOptions),
+    /// End the session on a gateway, and revoke the kubeconfigs that it issued
+    Logout(remote::LogoutOptions),
+    /// Show the account that is logged in, with its usage and limits
+    Whoami(remote::RemoteFlags),
+    /// Run a development environment: a local atproto network, a gateway and sample accounts
     #[command(subcommand)]
-    Cluster(ClusterCommand),
+    Dev(dev::DevCommand),
     /// List, limit, suspend and delete the accounts of the gateway
     #[command(subcommand)]
     Account(account::AccountCommand),

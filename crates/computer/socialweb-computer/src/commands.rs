@@ -3,8 +3,10 @@
 pub(crate) mod account;
 pub(crate) mod check_host;
 pub(crate) mod cluster;
+pub(crate) mod dev;
 pub(crate) mod image;
 pub(crate) mod key;
+pub(crate) mod login;
 pub(crate) mod prepare_host;
 pub(crate) mod refresh_kernel;
 pub(crate) mod status;

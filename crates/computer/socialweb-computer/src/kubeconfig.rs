@@ -12,19 +12,48 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::Arc;
 
+/// The parts of a kubeconfig that a client needs to connect.
+pub(crate) struct Access {
+    pub(crate) url: String,
+    pub(crate) ca_pem: String,
+    pub(crate) credential: ClientCredential,
+}
+
+impl Access {
+    /// Parses a kubeconfig of the form that [`render`] writes. All other fields are dropped.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let config: Value = serde_yaml_ng::from_str(text).ok()?;
+        let decode = |value: &Value| String::from_utf8(STANDARD.decode(value.as_str()?).ok()?).ok();
+        let (cluster, user) = (&config["clusters"][0]["cluster"], &config["users"][0]["user"]);
+        Some(Self {
+            url: cluster["server"].as_str()?.to_owned(),
+            ca_pem: decode(&cluster["certificate-authority-data"])?,
+            credential: ClientCredential {
+                certificate: decode(&user["client-certificate-data"])?,
+                key: decode(&user["client-key-data"])?,
+            },
+        })
+    }
+}
+
 /// Renders a kubeconfig with one user. Its cluster and context are called `name`.
 pub(crate) fn render(name: &str, url: &str, ca_pem: &str, user: &str, credential: &ClientCredential) -> String {
-    let encode = |bytes: &[u8]| STANDARD.encode(bytes);
+    let user_settings = json!({
+        "client-certificate-data": STANDARD.encode(&credential.certificate),
+        "client-key-data": STANDARD.encode(&credential.key),
+    });
+    render_with_user(name, url, ca_pem, user, user_settings)
+}
+
+/// Like [`render`], for a user with any authentication method.
+pub(crate) fn render_with_user(name: &str, url: &str, ca_pem: &str, user: &str, user_settings: Value) -> String {
     let value = json!({
         "apiVersion": "v1",
         "kind": "Config",
         "clusters": [{"name": name, "cluster": {
-            "server": url, "certificate-authority-data": encode(ca_pem.as_bytes()),
+            "server": url, "certificate-authority-data": STANDARD.encode(ca_pem),
         }}],
-        "users": [{"name": format!("{user}@{name}"), "user": {
-            "client-certificate-data": encode(credential.certificate.as_bytes()),
-            "client-key-data": encode(credential.key.as_bytes()),
-        }}],
+        "users": [{"name": format!("{user}@{name}"), "user": user_settings}],
         "contexts": [{"name": name, "context": {"cluster": name, "user": format!("{user}@{name}")}}],
         "current-context": name,
     });
@@ -80,14 +109,10 @@ pub(crate) fn matches_server(path: &Path, url: &str, ca_pem: &str) -> bool {
 pub(crate) fn client(path: &Path) -> Result<Client> {
     let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     let parse = || -> Option<Client> {
-        let config: Value = serde_yaml_ng::from_str(&text).ok()?;
-        let decode = |value: &Value| String::from_utf8(STANDARD.decode(value.as_str()?).ok()?).ok();
-        let cluster = &config["clusters"][0]["cluster"];
-        let user = &config["users"][0]["user"];
-        let (server, workspace) = cluster["server"].as_str()?.split_once("/clusters/")?;
-        let mut options = HttpOptions::new(server, decode(&cluster["certificate-authority-data"])?);
-        options.client_certificate =
-            Some((decode(&user["client-certificate-data"])?, decode(&user["client-key-data"])?));
+        let Access { url, ca_pem, credential } = Access::parse(&text)?;
+        let (server, workspace) = url.split_once("/clusters/")?;
+        let mut options = HttpOptions::new(server, ca_pem);
+        options.client_certificate = Some((credential.certificate, credential.key));
         Some(Client::new(Arc::new(HttpTransport::new(options).ok()?), workspace))
     };
     parse().with_context(|| format!("{} is not a kubeconfig of this server", path.display()))

@@ -5,6 +5,7 @@ mod commands;
 mod kubeconfig;
 mod output;
 mod paths;
+mod remote;
 mod serve;
 
 use arguments::{Arguments, Command};
@@ -44,7 +45,11 @@ fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
             let _ = os_linux::sched::set_batch_policy();
             block_on(serve::run(&arguments.paths, *options))
         }
-        Command::Cluster(command) => block_on(commands::cluster::run(&arguments.paths, output, command)),
+        Command::Cluster(options) => block_on(commands::cluster::run(&arguments.paths, output, *options)),
+        Command::Login(options) => block_on(commands::login::login(&arguments.paths, output, options)),
+        Command::Logout(options) => block_on(commands::login::logout(output, options)),
+        Command::Whoami(flags) => block_on(commands::login::whoami(output, flags)),
+        Command::Dev(command) => block_on(commands::dev::run(&arguments.paths, output, command)),
         Command::Account(command) => block_on(commands::account::run(&arguments.paths, output, command)),
         Command::Image(command) => commands::image::run(&arguments.paths, output, command),
         Command::Key(command) => commands::key::run(&arguments.paths, output, command),

@@ -23,6 +23,16 @@ impl Paths {
         resolve(self.state.as_deref(), "XDG_STATE_HOME", ".local/state", "--state")
     }
 
+    /// The value of `--state` or `SOCIALWEB_STATE`.
+    pub(crate) fn explicit_state(&self) -> Option<&Path> {
+        self.state.as_deref()
+    }
+
+    /// These paths with another state directory.
+    pub(crate) fn with_state(&self, state: PathBuf) -> Self {
+        Self { state: Some(state), ..self.clone() }
+    }
+
     /// The cache directory.
     pub(crate) fn cache(&self) -> Result<PathBuf> {
         resolve(self.cache.as_deref(), "XDG_CACHE_HOME", ".cache", "--cache")
@@ -44,7 +54,8 @@ impl Paths {
     }
 }
 
-fn resolve(explicit: Option<&Path>, variable: &str, below_home: &str, flag: &str) -> Result<PathBuf> {
+/// Returns `explicit`, or else this program's directory in the XDG base directory that `variable` names.
+pub(crate) fn resolve(explicit: Option<&Path>, variable: &str, below_home: &str, flag: &str) -> Result<PathBuf> {
     if let Some(explicit) = explicit {
         return std::path::absolute(explicit).with_context(|| format!("{}", explicit.display()));
     }

@@ -5,6 +5,7 @@
 //! after a failure. All waits poll observable state and have a timeout.
 
 mod artifacts;
+mod cli;
 mod clients;
 mod debian_images;
 mod deprecated;
@@ -23,6 +24,7 @@ mod test_env;
 mod wait;
 
 pub use artifacts::{Artifacts, IMAGE};
+pub use cli::Cli;
 pub use clients::{Session, Shell, Tools};
 pub use debian_images::{DebianImage, debian_sources};
 pub use kubectl::Kubectl;

@@ -1,8 +1,20 @@
 //! Arguments of the `cluster` commands.
 
+use super::remote::RemoteFlags;
 use super::units;
 use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
+
+#[derive(Args)]
+pub(crate) struct ClusterOptions {
+    /// Use the server on this host, even if `SOCIALWEB_GATEWAY` is set
+    #[arg(long, global = true, conflicts_with = "gateway")]
+    pub(crate) local: bool,
+    #[command(flatten)]
+    pub(crate) remote: RemoteFlags,
+    #[command(subcommand)]
+    pub(crate) command: ClusterCommand,
+}
 
 #[derive(Subcommand)]
 pub(crate) enum ClusterCommand {
@@ -31,17 +43,36 @@ pub(crate) enum ClusterCommand {
         /// The cluster's name
         name: String,
     },
-    /// Print a kubeconfig with a short-lived client certificate
-    Kubeconfig {
+    /// Release a cluster's nodes and stop serving its API. Its objects and volumes are kept
+    Stop {
         /// The cluster's name
         name: String,
-        /// Merge it into this file (mode 0600) as the current context, instead of printing it
-        #[arg(long, value_name = "FILE")]
-        file: Option<PathBuf>,
-        /// How long the certificate is valid, from 10m to 7d
-        #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = units::seconds)]
-        lifetime: u32,
+        /// Do not wait until the nodes are released
+        #[arg(long)]
+        no_wait: bool,
     },
+    /// Start a stopped cluster and wait until it is Ready
+    Start {
+        /// The cluster's name
+        name: String,
+    },
+    /// Print a kubeconfig with a short-lived client certificate
+    Kubeconfig(KubeconfigOptions),
+    /// List the kubeconfigs that the gateway has issued for a cluster
+    ListKubeconfigs {
+        /// The cluster's name
+        name: String,
+    },
+    /// Revoke a kubeconfig that the gateway has issued, and end its open requests
+    RevokeKubeconfig {
+        /// The cluster's name
+        name: String,
+        /// The serial number that `list-kubeconfigs` shows
+        serial: String,
+    },
+    /// The credential plugin of `kubeconfig --exec`
+    #[command(hide = true)]
+    Credential(CredentialOptions),
     /// Delete a cluster with everything in it, and wait until it is gone
     #[command(visible_alias = "rm")]
     Delete {
@@ -51,6 +82,37 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         no_wait: bool,
     },
+}
+
+#[derive(Args)]
+pub(crate) struct KubeconfigOptions {
+    /// The cluster's name
+    pub(crate) name: String,
+    /// Merge it into this file (mode 0600) as the current context, instead of printing it
+    #[arg(long, value_name = "FILE")]
+    pub(crate) file: Option<PathBuf>,
+    /// How long the certificate is valid: from 10m to 7d, or from 1m to 24h on a gateway
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = units::seconds)]
+    pub(crate) lifetime: u32,
+    /// Make kubectl run this program for certificates, so that the kubeconfig has no key and does not expire
+    #[arg(long)]
+    pub(crate) exec: bool,
+    /// Request a certificate that is valid until it is revoked. Needs a gateway
+    #[arg(long, conflicts_with_all = ["exec", "lifetime"])]
+    pub(crate) no_expiry: bool,
+}
+
+/// Users' kubeconfigs contain these arguments, so they must stay compatible.
+#[derive(Args)]
+pub(crate) struct CredentialOptions {
+    /// The cluster's name
+    pub(crate) name: String,
+    /// The lifetime of a new certificate
+    #[arg(long, value_name = "SECONDS")]
+    pub(crate) lifetime: u32,
+    /// The account that must be logged in
+    #[arg(long)]
+    pub(crate) did: Option<atproto::Did>,
 }
 
 /// The settings of a cluster.

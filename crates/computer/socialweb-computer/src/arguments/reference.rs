@@ -1,7 +1,7 @@
 //! Generates `docs/cli.md` from the clap definitions, and tests that the committed file is up to date.
 
 use super::Arguments;
-use clap::{Arg, Command, CommandFactory};
+use clap::{Arg, Command, CommandFactory, Id};
 use std::fs;
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/cli.md");
@@ -16,30 +16,30 @@ fn cli_reference_is_up_to_date() {
          Every command accepts `--help`, `--state`, `--cache` and `--output`. [Configuration](configuration.md) describes \
          units and exit codes.\n"
     );
-    render_command(&mut command, &mut page);
+    render_command(&mut command, &[], &mut page);
     if std::env::var_os("UPDATE_DOCS").is_some() {
         fs::write(FILE, &page).unwrap();
     }
     assert!(fs::read_to_string(FILE).unwrap_or_default() == page, "docs/cli.md is stale; run `{UPDATE_COMMAND}`");
 }
 
-/// Appends a section for `command` and for each of its subcommands.
-fn render_command(command: &mut Command, page: &mut String) {
+/// Appends a section for `command` and for each of its subcommands. Omits the `inherited` global arguments.
+fn render_command(command: &mut Command, inherited: &[Id], page: &mut String) {
     let usage = command.render_usage().to_string();
     let name = command.get_bin_name().unwrap_or(command.get_name());
-    let is_root = name == command.get_name();
     let about = command.get_long_about().or(command.get_about()).expect("every command has a description");
     page.push_str(&format!("\n## {name}\n\n{}\n\n```text\n{usage}\n```\n", sentence(&about.to_string())));
     for alias in command.get_all_aliases() {
         page.push_str(&format!("\nAlias: `{alias}`.\n"));
     }
-    let is_listed = |argument: &&Arg| !argument.is_hide_set() && (is_root || !argument.is_global_set());
+    let is_listed = |argument: &&Arg| !argument.is_hide_set() && !inherited.contains(argument.get_id());
     let rows: String = command.get_arguments().filter(is_listed).map(render_argument).collect();
     if !rows.is_empty() {
         page.push_str(&format!("\n| Argument | Description |\n| --- | --- |\n{rows}"));
     }
+    let globals: Vec<_> = command.get_arguments().filter(|a| a.is_global_set()).map(|a| a.get_id().clone()).collect();
     for subcommand in command.get_subcommands_mut().filter(|subcommand| !subcommand.is_hide_set()) {
-        render_command(subcommand, page);
+        render_command(subcommand, &globals, page);
     }
 }
 

@@ -1,110 +1,147 @@
-//! `cluster create | update | list | get | kubeconfig | delete`.
+//! The `cluster` commands, for the local server and for gateways.
 
-use crate::arguments::{ClusterCommand, NodeFlags, Setting};
-use crate::kubeconfig;
+mod backend;
+mod exec_plugin;
+mod kubeconfigs;
+mod target;
+
+pub(super) use backend::connect;
+pub(super) use target::has_local_server;
+
+use crate::arguments::{ClusterCommand, ClusterOptions, NodeFlags, Setting};
 use crate::output::{Format, Progress, table};
 use crate::paths::Paths;
-use anyhow::{Context, Result, bail, ensure};
-use api::{API_VERSION, Cluster, ClusterPhase, ClusterSpec, ClusterStorage, NodeScaling};
-use controller_runtime::{ApiKind, Client, DeleteOptions, ListOptions, Patch};
+use crate::remote::{Session, printable};
+use anyhow::{Result, bail, ensure};
+use api::{Cluster, ClusterSpec, ClusterStorage, NodeScaling};
+use backend::Backend;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde_json::json;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
+use target::Target;
 
-/// How long to wait for a server that is still starting.
-const START_TIMEOUT: Duration = Duration::from_secs(5);
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Includes the time to release the cluster's VMs.
-const DELETE_TIMEOUT: Duration = Duration::from_secs(120);
-const READY_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// The time limit of a stop or a deletion, including the release of the cluster's VMs.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(120);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs one of the commands.
-pub(crate) async fn run(paths: &Paths, output: Format, command: ClusterCommand) -> Result<ExitCode> {
-    let client = connect(paths).await?;
-    match command {
-        ClusterCommand::Create { name, nodes } => create(&client, output, &name, &nodes).await?,
-        ClusterCommand::Update { name, nodes, reset } => update(&client, output, &name, &nodes, &reset).await?,
+pub(crate) async fn run(paths: &Paths, output: Format, options: ClusterOptions) -> Result<ExitCode> {
+    let backend = &select_backend(paths, &options).await?;
+    let config = &options.remote.config;
+    // Suggested commands must select the same target as this one.
+    let target_flag = match &options.remote.gateway {
+        Some(gateway) => format!(" --gateway {gateway}"),
+        None if options.local => " --local".to_owned(),
+        None => String::new(),
+    };
+    match options.command {
+        ClusterCommand::Create { name, nodes } => create(backend, output, &name, &nodes, &target_flag).await?,
+        ClusterCommand::Update { name, nodes, reset } => update(backend, output, &name, &nodes, &reset).await?,
         ClusterCommand::List => {
-            let clusters: Vec<Cluster> = client.list("", &ListOptions::default()).await?;
+            let clusters = backend.list().await?;
             output.print(&clusters, || match clusters.as_slice() {
                 [] => "no clusters".to_owned(),
-                some => rows(some),
+                some => printable(&rows(some)),
             })?;
         }
         ClusterCommand::Get { name } => {
-            let cluster = get(&client, &name).await?;
-            output.print(&cluster, || describe(&cluster))?;
+            let cluster = backend.get(&name).await?;
+            output.print(&cluster, || printable(&describe(&cluster)))?;
         }
-        ClusterCommand::Kubeconfig { name, file, lifetime } => {
-            let text = request_kubeconfig(&client, &name, lifetime).await?;
-            match file {
-                Some(file) => {
-                    let context = kubeconfig::merge_into_file(&file, &text)?;
-                    output.print(&json!({"file": file, "context": context}), || {
-                        let (file, minutes) = (file.display(), lifetime.div_ceil(60));
-                        format!("wrote {file}, valid for {minutes} minutes; its current context is {context}")
-                    })?;
-                }
-                None => output.print(&json!({"kubeconfig": text}), || text.clone())?,
-            }
+        ClusterCommand::Stop { name, no_wait } => stop(backend, output, &name, no_wait).await?,
+        ClusterCommand::Start { name } => start(backend, output, &name).await?,
+        ClusterCommand::Kubeconfig(options) => kubeconfigs::issue(backend, paths, config, output, options).await?,
+        ClusterCommand::ListKubeconfigs { name } => kubeconfigs::list(backend, output, &name).await?,
+        ClusterCommand::RevokeKubeconfig { name, serial } => {
+            kubeconfigs::revoke(backend, output, &name, &serial).await?
         }
-        ClusterCommand::Delete { name, no_wait } => delete(&client, output, &name, no_wait).await?,
+        ClusterCommand::Credential(options) => exec_plugin::run(backend, config, options).await?,
+        ClusterCommand::Delete { name, no_wait } => delete(backend, output, &name, no_wait).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Waits until the server responds, and returns a client for the root workspace.
-pub(super) async fn connect(paths: &Paths) -> Result<Client> {
-    let (path, started, mut progress) = (paths.admin_kubeconfig()?, Instant::now(), Progress::new());
-    loop {
-        kubeconfig::check_permission(&path)?;
-        let response = match kubeconfig::client(&path) {
-            Ok(client) => client.get_text("/livez").await.map(|_| client).map_err(anyhow::Error::from),
-            Err(error) => Err(error),
-        };
-        match response {
-            Err(_) if started.elapsed() < START_TIMEOUT => {}
-            response => {
-                return response
-                    .context("the control plane is not responding. Start it with `socialweb-computer serve`");
-            }
+async fn select_backend(paths: &Paths, options: &ClusterOptions) -> Result<Backend> {
+    // Clap misses a conflict between global flags on either side of the subcommand.
+    ensure!(!options.local || options.remote.gateway.is_none(), "--local cannot be used with --gateway");
+    let target = if options.local { Target::Local } else { target::select(paths, &options.remote).await? };
+    match (target, &options.command) {
+        (Target::Gateway(login), _) => return Ok(Backend::Gateway(Box::new(Session::new(*login)?))),
+        (Target::LocalByDefault, ClusterCommand::Delete { name, .. } | ClusterCommand::Stop { name, .. }) => {
+            target::ensure_unambiguous(&options.remote, name).await?;
         }
-        progress.update("waiting for the control plane");
-        tokio::time::sleep(POLL_INTERVAL).await;
+        (Target::LocalByDefault, _) => target::print_default_notice(&options.remote),
+        (Target::Local, _) => {}
     }
+    connect(paths).await.map(Backend::Local)
 }
 
-async fn create(client: &Client, output: Format, name: &str, nodes: &NodeFlags) -> Result<()> {
+async fn create(backend: &Backend, output: Format, name: &str, nodes: &NodeFlags, target_flag: &str) -> Result<()> {
     let started = Instant::now();
-    let new_cluster = Cluster {
-        api_version: API_VERSION.to_owned(),
-        kind: "Cluster".to_owned(),
-        metadata: k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta {
-            name: Some(name.to_owned()),
-            ..Default::default()
-        },
-        spec: spec(nodes),
-        ..Cluster::default()
-    };
-    let mut cluster = client.create(&new_cluster).await?;
-    while cluster.status.phase != ClusterPhase::Ready {
-        if started.elapsed() > READY_TIMEOUT {
-            bail!("cluster {name:?} was created but is not Ready after {READY_TIMEOUT:?}; see the server's log");
-        }
-        tokio::time::sleep(READY_POLL_INTERVAL).await;
-        cluster = get(client, name).await?;
-    }
+    let cluster = wait_until_ready(backend, name, backend.create(name, spec(nodes)).await?).await?;
     let elapsed = started.elapsed();
-    if let Some(limited) = cluster.status.conditions.iter().find(|condition| condition.type_ == "DiskLimited") {
-        eprintln!("warning: {}", limited.message);
+    if let Some(limited) = condition(&cluster, "DiskLimited") {
+        eprintln!("warning: {}", printable(&limited.message));
     }
     output.print(&cluster, || {
         format!(
-            "cluster {name} is Ready with no nodes, after {:.1} ms\nnext: socialweb-computer cluster kubeconfig {name}",
+            "cluster {name} is Ready with no nodes, after {:.1} ms\n\
+             next: socialweb-computer cluster kubeconfig {name}{target_flag}",
             elapsed.as_secs_f64() * 1000.0
         )
     })
+}
+
+async fn start(backend: &Backend, output: Format, name: &str) -> Result<()> {
+    ensure!(backend.get(name).await?.metadata.deletion_timestamp.is_none(), "cluster {name:?} is being deleted");
+    backend.set_running(name, true).await?;
+    let cluster = wait_until_ready(backend, name, backend.get(name).await?).await?;
+    output.print(&cluster, || format!("cluster {name} is Ready"))
+}
+
+async fn wait_until_ready(backend: &Backend, name: &str, mut cluster: Cluster) -> Result<Cluster> {
+    let started = Instant::now();
+    while condition(&cluster, "Ready").is_none_or(|ready| ready.status != "True") {
+        ensure!(
+            started.elapsed() < READY_TIMEOUT,
+            "cluster {name:?} is not Ready after {READY_TIMEOUT:?}; see `cluster get` and the server's log"
+        );
+        tokio::time::sleep((started.elapsed() / 4).clamp(MIN_POLL_INTERVAL, POLL_INTERVAL)).await;
+        cluster = backend.get(name).await?;
+    }
+    Ok(cluster)
+}
+
+async fn stop(backend: &Backend, output: Format, name: &str, no_wait: bool) -> Result<()> {
+    ensure!(backend.get(name).await?.metadata.deletion_timestamp.is_none(), "cluster {name:?} is being deleted");
+    backend.set_running(name, false).await?;
+    let mut cluster = backend.get(name).await?;
+    if no_wait {
+        return output.print(&cluster, || format!("cluster {name} is being stopped"));
+    }
+    let (started, mut progress) = (Instant::now(), Progress::new());
+    loop {
+        match condition(&cluster, "Ready") {
+            Some(ready) if ready.reason == api::STOPPED && cluster.status.nodes == Some(0) => break,
+            Some(ready) if ready.reason == "TeardownRefused" => {
+                bail!("cannot release the nodes of cluster {name:?}: {}", printable(&ready.message))
+            }
+            _ => progress.update(&format!("stopping {name}")),
+        }
+        ensure!(!cluster.is_running(), "another client started cluster {name:?} again");
+        ensure!(started.elapsed() < RELEASE_TIMEOUT, "cluster {name:?} still has nodes after {RELEASE_TIMEOUT:?}");
+        tokio::time::sleep(POLL_INTERVAL).await;
+        cluster = backend.get(name).await?;
+    }
+    drop(progress);
+    output.print(&cluster, || format!("cluster {name} is stopped; its objects and volumes are kept"))
+}
+
+fn condition<'a>(cluster: &'a Cluster, condition_type: &str) -> Option<&'a Condition> {
+    cluster.status.conditions.iter().find(|condition| condition.type_ == condition_type)
 }
 
 fn spec(flags: &NodeFlags) -> ClusterSpec {
@@ -124,7 +161,7 @@ fn spec(flags: &NodeFlags) -> ClusterSpec {
     }
 }
 
-async fn update(client: &Client, output: Format, name: &str, flags: &NodeFlags, reset: &[Setting]) -> Result<()> {
+async fn update(backend: &Backend, output: Format, name: &str, flags: &NodeFlags, reset: &[Setting]) -> Result<()> {
     let spec = spec(flags);
     ensure!(
         spec != ClusterSpec::default() || !reset.is_empty(),
@@ -136,8 +173,8 @@ async fn update(client: &Client, output: Format, name: &str, flags: &NodeFlags, 
         ensure!(patch[section][field].is_null(), "cannot both set and reset spec.{section}.{field}");
         patch[section][field] = serde_json::Value::Null;
     }
-    let before = get(client, name).await?;
-    let cluster = client.patch::<Cluster>("", name, &Patch::Merge(json!({"spec": patch}))).await?;
+    let before = backend.get(name).await?;
+    let cluster = backend.patch_spec(name, patch).await?;
     let size = |nodes: &NodeScaling| (nodes.cpus, nodes.memory_mi_b, nodes.disk_mi_b);
     output.print(&cluster, || {
         let mut text = format!("cluster {name} is updated: {}", settings(&cluster.spec));
@@ -164,21 +201,21 @@ fn settings(spec: &ClusterSpec) -> String {
     if set.is_empty() { "defaults".to_owned() } else { set.join(" ") }
 }
 
-async fn delete(client: &Client, output: Format, name: &str, no_wait: bool) -> Result<()> {
+async fn delete(backend: &Backend, output: Format, name: &str, no_wait: bool) -> Result<()> {
     let started = Instant::now();
-    let uid = get(client, name).await?.metadata.uid;
-    client.delete::<Cluster>("", name, &DeleteOptions::default()).await?;
+    let uid = backend.get(name).await?.metadata.uid;
+    backend.delete(name).await?;
     if no_wait {
         return output.print(&json!({"deleting": name}), || format!("cluster {name} is being deleted"));
     }
     let mut progress = Progress::new();
-    while let Some(cluster) = client.get::<Cluster>("", name).await?.filter(|cluster| cluster.metadata.uid == uid) {
+    while let Some(cluster) = backend.find(name).await?.filter(|cluster| cluster.metadata.uid == uid) {
         let refused = cluster.status.conditions.iter().find(|c| c.reason == "TeardownRefused");
         if let Some(condition) = refused {
-            bail!("cluster {name:?} cannot be deleted: {}", condition.message);
+            bail!("cluster {name:?} cannot be deleted: {}", printable(&condition.message));
         }
-        if started.elapsed() > DELETE_TIMEOUT {
-            bail!("cluster {name:?} still exists after {DELETE_TIMEOUT:?}; see the server's log");
+        if started.elapsed() > RELEASE_TIMEOUT {
+            bail!("cluster {name:?} still exists after {RELEASE_TIMEOUT:?}; see the server's log");
         }
         let has_nodes = cluster.status.nodes.is_some_and(|nodes| nodes > 0);
         progress.update(&format!("{} {name}", if has_nodes { "releasing the nodes of" } else { "removing" }));
@@ -188,31 +225,13 @@ async fn delete(client: &Client, output: Format, name: &str, no_wait: bool) -> R
     output.print(&json!({"deleted": name}), || format!("cluster {name} is deleted"))
 }
 
-async fn get(client: &Client, name: &str) -> Result<Cluster> {
-    client
-        .get::<Cluster>("", name)
-        .await?
-        .with_context(|| format!("there is no cluster {name:?}; `socialweb-computer cluster list` shows all clusters"))
-}
-
-/// Requests a kubeconfig with a new client certificate.
-async fn request_kubeconfig(client: &Client, name: &str, lifetime: u32) -> Result<String> {
-    let body = json!({
-        "apiVersion": API_VERSION, "kind": "Kubeconfig", "spec": {"expirationSeconds": lifetime},
-    });
-    let response =
-        client.dynamic(ApiKind::of::<Cluster>()).create_subresource("", name, api::KUBECONFIG, &body).await?;
-    let text = response["status"]["kubeconfig"].as_str().context("the response contains no kubeconfig")?;
-    Ok(text.to_owned())
-}
-
 fn rows(clusters: &[Cluster]) -> String {
     let now = jiff::Timestamp::now();
     let row = |cluster: &Cluster| {
         let created = cluster.metadata.creation_timestamp.as_ref();
         vec![
             cluster.metadata.name.clone().unwrap_or_default(),
-            format!("{:?}", cluster.status.phase),
+            cluster.display_phase().to_owned(),
             cluster.status.nodes.unwrap_or(0).to_string(),
             created.map_or_else(String::new, |time| {
                 apimachinery::table::human_duration(now.duration_since(time.0).unsigned_abs())
@@ -226,7 +245,7 @@ fn describe(cluster: &Cluster) -> String {
     let status = &cluster.status;
     let mut lines = vec![
         format!("name:             {}", cluster.metadata.name.as_deref().unwrap_or_default()),
-        format!("phase:            {:?}", status.phase),
+        format!("phase:            {}", cluster.display_phase()),
         format!("logical cluster:  {}", status.logical_cluster.as_deref().unwrap_or("-")),
         format!("url:              {}", status.url.as_deref().unwrap_or("-")),
         format!("nodes:            {}", status.nodes.unwrap_or(0)),

@@ -12,6 +12,8 @@ use std::path::Path;
 const MAX_FILE_BYTES: u64 = 16 << 20;
 /// Each list of a kubeconfig, and the key under which its entries have their settings.
 const LISTS: [(&str, &str); 3] = [("clusters", "cluster"), ("users", "user"), ("contexts", "context")];
+/// A merge removes the old ones, because kubectl prefers even an expired certificate to an exec plugin.
+const CREDENTIAL_FIELDS: [&str; 3] = ["client-certificate-data", "client-key-data", "exec"];
 
 /// Adds the cluster, user and context of `generated` to a file and makes the context current. Returns the context's
 /// name. The file is unchanged after an error.
@@ -47,7 +49,7 @@ pub(crate) fn merge_into_file(path: &Path, generated: &str) -> Result<String> {
 fn merge(existing: &[u8], generated: &str) -> Result<(String, String)> {
     let (mut config, mut new) = (parse(&decode(existing)?)?, parse(generated)?);
     if conflicts(&config, &new) {
-        use_logical_cluster_name(&mut new);
+        use_unique_name(&mut new);
     }
     for (list, key) in LISTS {
         let entry = &new[list][0];
@@ -56,7 +58,12 @@ fn merge(existing: &[u8], generated: &str) -> Result<(String, String)> {
             None => entries.push(entry.clone()),
             Some(old) => match (old[key].as_mapping_mut(), entry[key].as_mapping()) {
                 // Keeps settings that the user added, such as the context's namespace.
-                (Some(settings), Some(update)) => settings.extend(update.clone()),
+                (Some(settings), Some(update)) => {
+                    settings.retain(|field, _| {
+                        update.contains_key(field) || !CREDENTIAL_FIELDS.iter().any(|name| field == name)
+                    });
+                    settings.extend(update.clone());
+                }
                 _ => *old = entry.clone(),
             },
         }
@@ -125,11 +132,15 @@ fn conflicts(config: &Value, new: &Value) -> bool {
         || (existing("users").is_some() && existing("clusters").is_none())
 }
 
-/// Renames the entries after the logical cluster, whose name has a random suffix.
-fn use_logical_cluster_name(new: &mut Value) {
+/// Renames the entries after the logical cluster, whose name has a random suffix. An account's cluster has the
+/// same path on every gateway, so it is named after the server instead.
+fn use_unique_name(new: &mut Value) {
     let server = new["clusters"][0]["cluster"]["server"].as_str().unwrap_or_default();
-    let name = server.rsplit('/').next().unwrap_or_default();
-    let (name, user) = (Value::from(name), Value::from(format!("admin@{name}")));
+    let name = match server.trim_start_matches("https://").split_once("/clusters/root:") {
+        Some((host, _)) => format!("{}@{host}", new["contexts"][0]["name"].as_str().unwrap_or_default()),
+        None => server.rsplit('/').next().unwrap_or_default().to_owned(),
+    };
+    let (name, user) = (Value::from(name.as_str()), Value::from(format!("admin@{name}")));
     new["clusters"][0]["name"] = name.clone();
     new["users"][0]["name"] = user.clone();
     new["contexts"][0]["name"] = name.clone();

@@ -69,3 +69,21 @@ fn other_files_are_not_changed_and_links_are_followed() {
     merge_into_file(&link, &generated("dev", 1)).unwrap();
     assert!(link.is_symlink() && fs::read_to_string(&file).unwrap().contains("admin@dev"));
 }
+
+#[test]
+fn a_certificate_and_an_exec_plugin_replace_each_other() {
+    let plugin = serde_json::json!({"exec": {"command": "plugin"}});
+    let exec = crate::kubeconfig::render_with_user("dev", "https://a.example", "CA", "admin", plugin);
+    for (old, new) in [(&generated("dev", 1), &exec), (&exec, &generated("dev", 1))] {
+        assert_eq!(parse(&merge(old.as_bytes(), new).unwrap().0).unwrap()["users"], parse(new).unwrap()["users"]);
+    }
+}
+
+#[test]
+fn the_same_cluster_name_on_a_second_gateway_gets_its_own_context() {
+    let [old, new] = ["a.example", "b.example"].map(|host| {
+        let url = format!("https://{host}/clusters/root:account:ci:clusters");
+        crate::kubeconfig::render_with_user("ci.first.test", &url, host, "owner", serde_json::json!({}))
+    });
+    assert_eq!(merge(old.as_bytes(), &new).unwrap().1, "ci.first.test@b.example");
+}

@@ -1,0 +1,40 @@
+//! Arguments of the `dev` commands.
+
+use super::existing_file;
+use super::remote::ConfigFlag;
+use atproto::Handle;
+use clap::Subcommand;
+use std::path::PathBuf;
+
+#[derive(Subcommand)]
+pub(crate) enum DevCommand {
+    /// Start the environment in the background, and wait until it is ready
+    Up {
+        /// An image archive to import, also into a running environment
+        #[arg(long = "image", value_name = "FILE", value_parser = existing_file)]
+        images: Vec<PathBuf>,
+        /// Flags for `serve`
+        #[arg(last = true)]
+        serve_flags: Vec<String>,
+    },
+    /// Stop the environment and its VMs. Its data is kept
+    Down,
+    /// Show whether the environment is running, and its addresses and accounts
+    Status,
+    /// Print shell commands that point the CLI at the environment
+    Env,
+    /// Log the CLI in as a sample account, without a browser
+    Login {
+        /// The sample account
+        #[arg(default_value = "first.test", value_parser = Handle::from_input)]
+        handle: Handle,
+        #[command(flatten)]
+        config: ConfigFlag,
+    },
+    /// The background process that `dev up` starts
+    #[command(hide = true)]
+    Daemon {
+        #[arg(last = true)]
+        serve_flags: Vec<String>,
+    },
+}

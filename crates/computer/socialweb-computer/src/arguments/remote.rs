@@ -1,0 +1,63 @@
+//! Arguments that select a gateway, and those of `login` and `logout`.
+
+use super::existing_file;
+use crate::remote::{GatewayUrl, LoginStore};
+use anyhow::{Context, Result};
+use atproto::AtIdentifier;
+use clap::Args;
+use std::path::PathBuf;
+
+#[derive(Args)]
+pub(crate) struct ConfigFlag {
+    /// Directory for logins [default: socialweb-computer in the user's configuration directory]
+    #[arg(long, global = true, value_name = "DIR", env = "SOCIALWEB_CONFIG")]
+    config: Option<PathBuf>,
+}
+
+impl ConfigFlag {
+    pub(crate) fn login_store(&self) -> Result<LoginStore> {
+        crate::paths::resolve(self.config.as_deref(), "XDG_CONFIG_HOME", ".config", "--config").map(LoginStore::new)
+    }
+}
+
+#[derive(Args)]
+pub(crate) struct RemoteFlags {
+    /// The gateway to use, such as `https://k8s.example.com`. Overrides `SOCIALWEB_GATEWAY`
+    #[arg(long, global = true, value_name = "URL")]
+    pub(crate) gateway: Option<GatewayUrl>,
+    #[command(flatten)]
+    pub(crate) config: ConfigFlag,
+}
+
+impl RemoteFlags {
+    /// The flag's value, or else the variable's. Clap does not read the variable, because other flags override it too.
+    pub(crate) fn selected_gateway(&self) -> Result<Option<GatewayUrl>> {
+        match std::env::var_os("SOCIALWEB_GATEWAY") {
+            Some(text) if self.gateway.is_none() && !text.is_empty() => {
+                text.to_string_lossy().parse().map(Some).context("SOCIALWEB_GATEWAY is invalid")
+            }
+            _ => Ok(self.gateway.clone()),
+        }
+    }
+}
+
+#[derive(Args)]
+pub(crate) struct LoginOptions {
+    /// Your atproto handle or DID
+    #[arg(value_name = "HANDLE", value_parser = AtIdentifier::from_input)]
+    pub(crate) account: AtIdentifier,
+    #[command(flatten)]
+    pub(crate) remote: RemoteFlags,
+    /// Additional CA certificates (PEM) to trust for this gateway. They are saved with the login
+    #[arg(long, value_name = "FILE", value_parser = existing_file)]
+    pub(crate) certificate_authority: Option<PathBuf>,
+}
+
+#[derive(Args)]
+pub(crate) struct LogoutOptions {
+    #[command(flatten)]
+    pub(crate) remote: RemoteFlags,
+    /// Remove the saved login even if the gateway cannot end the session
+    #[arg(long)]
+    pub(crate) force: bool,
+}

@@ -1,0 +1,204 @@
+//! Operations on clusters, through the local server's API or a gateway.
+
+use crate::kubeconfig::{self, Access};
+use crate::output::Progress;
+use crate::paths::Paths;
+use crate::remote::{Session, cluster_nsid, error_name, gateway_nsid};
+use anyhow::{Context, Result, bail, ensure};
+use api::{API_VERSION, Cluster, ClusterSpec};
+use atproto::xrpc::Call;
+use controller_runtime::{ApiKind, Client, DeleteOptions, ListOptions, Patch};
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::ops::RangeInclusive;
+use std::time::{Duration, Instant};
+
+/// How long to wait for a server that is still starting.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+const GATEWAY_LIFETIME_SECS: RangeInclusive<u32> = 60..=86_400;
+
+pub(super) enum Backend {
+    /// The operator's client for the root workspace.
+    Local(Client),
+    Gateway(Box<Session>),
+}
+
+/// A newly issued client certificate.
+pub(super) struct Issued {
+    pub(super) access: Access,
+    /// Only a gateway records serial numbers.
+    pub(super) serial: Option<String>,
+}
+
+/// An entry of `listKubeconfigs`.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct KubeconfigRecord {
+    pub(super) serial: String,
+    pub(super) created_at: Option<Timestamp>,
+    pub(super) not_after: Timestamp,
+    #[serde(default)]
+    pub(super) no_expiry: bool,
+    #[serde(default)]
+    pub(super) revoked: bool,
+}
+
+impl Backend {
+    pub(super) async fn list(&self) -> Result<Vec<Cluster>> {
+        match self {
+            Self::Local(client) => Ok(client.list("", &ListOptions::default()).await?),
+            Self::Gateway(session) => {
+                field(&session.call(&Call::query(&gateway_nsid("listClusterDetails"))).await?, "clusters")
+            }
+        }
+    }
+
+    pub(super) async fn find(&self, name: &str) -> Result<Option<Cluster>> {
+        match self {
+            Self::Local(client) => Ok(client.get("", name).await?),
+            Self::Gateway(session) => {
+                match session.call(&Call::query(&gateway_nsid("getCluster")).param("name", name)).await {
+                    Err(error) if error_name(&error) == Some("ClusterNotFound") => Ok(None),
+                    response => field(&response?, "cluster").map(Some),
+                }
+            }
+        }
+    }
+
+    /// Like [`Self::find`], but a missing cluster is an error.
+    pub(super) async fn get(&self, name: &str) -> Result<Cluster> {
+        let missing = || format!("there is no cluster {name:?}; `socialweb-computer cluster list` shows all clusters");
+        self.find(name).await?.with_context(missing)
+    }
+
+    /// Creates a cluster. Fails if it exists.
+    pub(super) async fn create(&self, name: &str, spec: ClusterSpec) -> Result<Cluster> {
+        match self {
+            Self::Local(client) => {
+                let cluster = Cluster {
+                    api_version: API_VERSION.to_owned(),
+                    kind: "Cluster".to_owned(),
+                    metadata: ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() },
+                    spec,
+                    ..Cluster::default()
+                };
+                Ok(client.create(&cluster).await?)
+            }
+            Self::Gateway(session) => {
+                // `createCluster` accepts an existing cluster, and takes no settings.
+                ensure!(self.find(name).await?.is_none(), "clusters.{} {name:?} already exists", api::GROUP);
+                procedure(session, "createCluster", json!({"name": name})).await?;
+                if spec == ClusterSpec::default() {
+                    return self.get(name).await;
+                }
+                self.patch_spec(name, json!(spec)).await.with_context(|| {
+                    format!("cluster {name:?} was created with default settings; change them with `cluster update`")
+                })
+            }
+        }
+    }
+
+    /// Applies a JSON merge patch to a cluster's `spec`.
+    pub(super) async fn patch_spec(&self, name: &str, patch: Value) -> Result<Cluster> {
+        match self {
+            Self::Local(client) => Ok(client.patch("", name, &Patch::Merge(json!({"spec": patch}))).await?),
+            Self::Gateway(session) => {
+                let call = Call::procedure(&gateway_nsid("updateCluster")).json(&json!({"name": name, "spec": patch}));
+                field(&session.call(&call).await?, "cluster")
+            }
+        }
+    }
+
+    pub(super) async fn set_running(&self, name: &str, running: bool) -> Result<()> {
+        match self {
+            Self::Local(_) => self.patch_spec(name, json!({"running": running})).await.map(drop),
+            Self::Gateway(session) => {
+                let method = if running { "controlPlaneUp" } else { "controlPlaneDown" };
+                procedure(session, method, json!({"name": name})).await.map(drop)
+            }
+        }
+    }
+
+    pub(super) async fn delete(&self, name: &str) -> Result<()> {
+        match self {
+            Self::Local(client) => Ok(client.delete::<Cluster>("", name, &DeleteOptions::default()).await?),
+            Self::Gateway(session) => procedure(session, "deleteCluster", json!({"name": name})).await.map(drop),
+        }
+    }
+
+    /// Issues a client certificate. Without a lifetime, it does not expire.
+    pub(super) async fn issue(&self, name: &str, lifetime_secs: Option<u32>) -> Result<Issued> {
+        let output = match self {
+            Self::Local(client) => {
+                let seconds = lifetime_secs.context("--no-expiry needs a gateway; use --exec instead")?;
+                let body =
+                    json!({"apiVersion": API_VERSION, "kind": "Kubeconfig", "spec": {"expirationSeconds": seconds}});
+                let clusters = client.dynamic(ApiKind::of::<Cluster>());
+                field(&clusters.create_subresource("", name, api::KUBECONFIG, &body).await?, "status")?
+            }
+            Self::Gateway(session) => {
+                ensure!(
+                    lifetime_secs.is_none_or(|seconds| GATEWAY_LIFETIME_SECS.contains(&seconds)),
+                    "on a gateway, --lifetime must be from 1m to 24h; for longer access, use --exec or --no-expiry"
+                );
+                // This check also keeps `getKubeconfig` from creating a missing cluster.
+                ensure!(
+                    self.get(name).await?.is_running(),
+                    "cluster {name:?} is stopped; start it with `cluster start`"
+                );
+                procedure(session, "getKubeconfig", json!({"name": name, "ttlSeconds": lifetime_secs.unwrap_or(0)}))
+                    .await?
+            }
+        };
+        let access = output["kubeconfig"].as_str().and_then(Access::parse);
+        Ok(Issued {
+            access: access.context("the response contains no valid kubeconfig")?,
+            serial: field(&output, "serial")?,
+        })
+    }
+
+    pub(super) async fn list_kubeconfigs(&self, name: &str) -> Result<Vec<KubeconfigRecord>> {
+        let call = Call::query(&cluster_nsid("listKubeconfigs")).param("name", name);
+        field(&self.require_gateway()?.call(&call).await?, "kubeconfigs")
+    }
+
+    pub(super) async fn revoke_kubeconfig(&self, name: &str, serial: &str) -> Result<()> {
+        procedure(self.require_gateway()?, "revokeKubeconfig", json!({"name": name, "serial": serial})).await.map(drop)
+    }
+
+    fn require_gateway(&self) -> Result<&Session> {
+        match self {
+            Self::Local(_) => {
+                bail!("only the kubeconfigs that a gateway issues can be listed and revoked; pass --gateway")
+            }
+            Self::Gateway(session) => Ok(session),
+        }
+    }
+}
+
+/// Waits until the local server responds, and returns a client for the root workspace.
+pub(crate) async fn connect(paths: &Paths) -> Result<Client> {
+    let (path, started, mut progress) = (paths.admin_kubeconfig()?, Instant::now(), Progress::new());
+    loop {
+        kubeconfig::check_permission(&path)?;
+        let response = match kubeconfig::client(&path) {
+            Ok(client) => client.get_text("/livez").await.map(|_| client).map_err(anyhow::Error::from),
+            Err(error) => Err(error),
+        };
+        if response.is_ok() || started.elapsed() >= START_TIMEOUT {
+            return response.context("the control plane is not responding. Start it with `socialweb-computer serve`");
+        }
+        progress.update("waiting for the control plane");
+        tokio::time::sleep(super::POLL_INTERVAL).await;
+    }
+}
+
+async fn procedure(session: &Session, method: &str, input: Value) -> Result<Value> {
+    session.call(&Call::procedure(&cluster_nsid(method)).json(&input)).await
+}
+
+fn field<T: serde::de::DeserializeOwned>(response: &Value, name: &str) -> Result<T> {
+    T::deserialize(&response[name]).with_context(|| format!("the response has an invalid `{name}` field"))
+}

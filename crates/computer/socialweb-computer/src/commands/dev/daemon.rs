@@ -1,0 +1,88 @@
+//! The background process: the local atproto network, and a server whose gateway uses it.
+
+use super::environment::{Environment, Record};
+use super::process;
+use crate::arguments::ServeOptions;
+use crate::paths::private_directory;
+use crate::serve;
+use anyhow::{Context, Result};
+use atproto::Url;
+use atproto_server::{Listener, Listeners, LocalNetwork};
+use clap::Parser;
+use std::io::ErrorKind;
+use std::process::ExitCode;
+
+pub(super) const SAMPLE_HANDLES: [&str; 2] = ["first.test", "second.test"];
+
+#[derive(Parser)]
+#[command(args_override_self = true)]
+struct ServeArguments {
+    #[command(flatten)]
+    options: ServeOptions,
+}
+
+/// Parses flags of `serve`, with the gateway enabled. A later flag overrides an earlier one.
+pub(super) fn parse_serve_flags(flags: &[String]) -> Result<ServeOptions, clap::Error> {
+    let prefix =
+        ["socialweb-computer dev up --", "--gateway-listen=127.0.0.1:0", "--atproto-allow-network=127.0.0.1/32"];
+    Ok(ServeArguments::try_parse_from(prefix.into_iter().chain(flags.iter().map(String::as_str)))?.options)
+}
+
+/// Serves until SIGINT or SIGTERM.
+pub(super) async fn run(environment: &Environment, serve_flags: Vec<String>) -> Result<ExitCode> {
+    let _lock = process::register(environment)?;
+    let previous =
+        environment.read_record()?.unwrap_or_else(|| Record { password: new_password(), ..Record::default() });
+    let mut record = Record { serve_flags, ..previous };
+    // Persist the password before any account uses it.
+    environment.write_record(&record)?;
+    let network = start_network(environment, &mut record).await.context("cannot start the atproto network")?;
+    environment.write_record(&record)?;
+
+    let mut flags =
+        vec![format!("--plc-url={}", record.network.plc), format!("--handle-resolver={}", record.network.pds)];
+    flags.extend(record.serve_flags);
+    let mut options = parse_serve_flags(&flags)?;
+    let gateway = &mut options.gateway;
+    if !gateway.allow_anyone && gateway.allowed_accounts.is_empty() && gateway.vouchers.is_empty() {
+        gateway.allowed_accounts = record.accounts.into_iter().map(|account| account.did.into()).collect();
+    }
+    let result = Box::pin(serve::run(&environment.server_paths, options)).await;
+    network.shutdown().await;
+    result
+}
+
+/// The password is random, because all users of the host can reach the loopback ports.
+fn new_password() -> String {
+    format!("{:016x}", u64::from_ne_bytes(atproto::random_bytes()))
+}
+
+/// Starts the network, and updates the addresses and accounts in `record`.
+async fn start_network(environment: &Environment, record: &mut Record) -> Result<LocalNetwork> {
+    let directory = environment.directory.join("atproto");
+    private_directory(&directory)?;
+    let store = serve::encryption::open_store(&directory, None).await?;
+    let urls = &mut record.network;
+    let listeners = Listeners {
+        plc: bind(&mut urls.plc).await?,
+        pds: bind(&mut urls.pds).await?,
+        relay: bind(&mut urls.relay).await?,
+    };
+    let network = LocalNetwork::start(store, listeners, atproto_server::Options::default()).await?;
+    for handle in SAMPLE_HANDLES {
+        network.ensure_account(handle, &record.password).await?;
+    }
+    record.accounts = network.accounts().await?;
+    Ok(network)
+}
+
+/// Binds the port of `url` if possible, or else a free port, and updates `url`.
+async fn bind(url: &mut String) -> Result<Listener> {
+    let port = Url::parse(url).ok().and_then(|url| url.port()).unwrap_or(0);
+    let listener = match Listener::loopback(port).await {
+        Err(error) if error.kind() == ErrorKind::AddrInUse => Listener::loopback(0).await?,
+        listener => listener?,
+    };
+    *url = atproto::http::origin(&listener.url);
+    Ok(listener)
+}

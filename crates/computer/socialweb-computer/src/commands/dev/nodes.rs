@@ -1,0 +1,75 @@
+//! Releases the environment's VMs at `dev down`, and resumes their clusters at `dev up`.
+
+use super::POLL_INTERVAL;
+use super::environment::Environment;
+use anyhow::{Context, Result, anyhow};
+use api::{Cluster, NodeClaim, Workspace};
+use compute_api::NodeProvider;
+use controller_runtime::{Client, ListOptions, Patch};
+use microvm::{HostOptions, HostProvider};
+use serde_json::json;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Distinguishes the Clusters that `dev down` stopped from those that their owners stopped.
+const RESUME_LABEL: &str = "socialweb.computer/resume-on-dev-up";
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Stops every cluster that has nodes, and waits until the server has flushed their volumes and released them.
+pub(super) async fn stop_clusters(environment: &Environment) -> Result<()> {
+    let release_all = async {
+        for workspace in workspaces(&environment.connect().await?).await? {
+            release_nodes(&workspace).await?;
+        }
+        Ok(())
+    };
+    tokio::time::timeout(RELEASE_TIMEOUT, release_all).await.context("the nodes were not released in time")?
+}
+
+async fn release_nodes(workspace: &Client) -> Result<()> {
+    let stop = Patch::Merge(json!({"metadata": {"labels": {RESUME_LABEL: "true"}}, "spec": {"running": false}}));
+    loop {
+        let claims: Vec<NodeClaim> = workspace.list("", &ListOptions::default()).await?;
+        if claims.is_empty() {
+            return Ok(());
+        }
+        for claim in claims {
+            let name = &claim.spec.cluster_name;
+            let cluster = workspace.get::<Cluster>("", name).await?;
+            if cluster.is_some_and(|cluster| cluster.is_running() && cluster.metadata.deletion_timestamp.is_none()) {
+                workspace.patch::<Cluster>("", name, &stop).await?;
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Starts the clusters that [`stop_clusters`] stopped.
+pub(super) async fn resume_clusters(root: &Client) -> Result<()> {
+    let resume = Patch::Merge(json!({"metadata": {"labels": {RESUME_LABEL: null}}, "spec": {"running": null}}));
+    for workspace in workspaces(root).await? {
+        for cluster in workspace.list::<Cluster>("", &ListOptions::labels(RESUME_LABEL)).await? {
+            workspace.patch::<Cluster>("", &cluster.metadata.name.unwrap_or_default(), &resume).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns a client for each account's workspace and for `root`.
+async fn workspaces(root: &Client) -> Result<Vec<Client>> {
+    let accounts: Vec<Workspace> = root.list("", &ListOptions::default()).await?;
+    let names = accounts.into_iter().filter_map(|account| account.metadata.name);
+    Ok(names.map(|name| root.cluster(api::account::workspace_path(&name))).chain([root.clone()]).collect())
+}
+
+/// Destroys the VMs that are left after the daemon has exited, for example after a crash.
+pub(super) async fn destroy_machines(environment: &Environment) -> Result<()> {
+    // This provider starts no VM, so it never reads the agent.
+    let agent = PathBuf::from("/dev/null");
+    let options = HostOptions::new(&environment.directory, environment.server_paths.cache()?, agent);
+    let provider = HostProvider::open(options).await.context("cannot check for remaining VMs")?;
+    for id in provider.list().await.map_err(|error| anyhow!("cannot list the VMs: {error}"))? {
+        provider.release(&id).await.map_err(|error| anyhow!("cannot destroy VM {id}: {error}"))?;
+    }
+    Ok(())
+}

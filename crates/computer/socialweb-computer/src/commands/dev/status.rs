@@ -1,0 +1,92 @@
+//! `dev status` and `dev env`.
+
+use super::environment::{Environment, Record};
+use super::process;
+use crate::output::Format;
+use crate::remote::GatewayUrl;
+use anyhow::{Context, Result};
+use serde::Serialize;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+/// The same exit code as that of `status`.
+const NOT_RUNNING_EXIT_CODE: u8 = 3;
+const NOT_RUNNING: &str = "the development environment is not running; start it with `socialweb-computer dev up`";
+
+/// The status of a running environment.
+#[derive(Serialize)]
+pub(super) struct Status {
+    running: bool,
+    pid: u32,
+    state: PathBuf,
+    log: PathBuf,
+    pub(super) gateway: GatewayUrl,
+    #[serde(flatten)]
+    pub(super) record: Record,
+}
+
+impl Status {
+    /// Fails unless the environment is running and ready.
+    pub(super) async fn read(environment: &Environment) -> Result<Self> {
+        let pid = process::find(environment)?.context(NOT_RUNNING)?.id().pid;
+        let log = environment.log_file();
+        environment.connect().await.with_context(|| format!("process {pid} is not ready; see {}", log.display()))?;
+        Ok(Self {
+            running: true,
+            pid,
+            state: environment.directory.clone(),
+            log,
+            gateway: environment.gateway_url()?,
+            record: environment.read_record()?.context("dev.json is missing")?,
+        })
+    }
+
+    fn describe(&self) -> String {
+        let Record { password, accounts, network, .. } = &self.record;
+        let handles: Vec<_> = accounts.iter().map(|account| account.handle.as_str()).collect();
+        [
+            format!("the development environment is running as process {}\n", self.pid),
+            format!("console:   {}", self.gateway),
+            format!("accounts:  {}", handles.join(", ")),
+            format!("password:  {password}\n"),
+            format!("PLC:       {}", network.plc),
+            format!("PDS:       {}", network.pds),
+            format!("relay:     {}", network.relay),
+            format!("state:     {}", self.state.display()),
+            format!("log:       {}\n", self.log.display()),
+            "next: open the console and sign in with one of the accounts, or run `socialweb-computer dev login`".into(),
+        ]
+        .join("\n")
+    }
+}
+
+/// Runs `dev status`.
+pub(super) async fn print(environment: &Environment, output: Format) -> Result<ExitCode> {
+    if process::find(environment)?.is_none() {
+        let state = environment.directory.to_string_lossy();
+        output.print(&json!({"running": false, "state": state}), || NOT_RUNNING.to_owned())?;
+        return Ok(ExitCode::from(NOT_RUNNING_EXIT_CODE));
+    }
+    let status = Status::read(environment).await?;
+    output.print(&status, || status.describe())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs `dev env`.
+pub(super) async fn print_variables(environment: &Environment, output: Format) -> Result<ExitCode> {
+    let Status { state, gateway, record, .. } = Status::read(environment).await?;
+    let variables = BTreeMap::from([
+        ("SOCIALWEB_GATEWAY", gateway.to_string()),
+        ("SOCIALWEB_DEV_STATE", state.to_str().context("the state directory's path is not UTF-8")?.to_owned()),
+        ("SOCIALWEB_DEV_PASSWORD", record.password),
+        ("SOCIALWEB_DEV_PLC", record.network.plc),
+        ("SOCIALWEB_DEV_PDS", record.network.pds),
+        ("SOCIALWEB_DEV_RELAY", record.network.relay),
+    ]);
+    output.print(&variables, || {
+        variables.iter().map(|(name, value)| format!("export {name}='{}'\n", value.replace('\'', r"'\''"))).collect()
+    })?;
+    Ok(ExitCode::SUCCESS)
+}

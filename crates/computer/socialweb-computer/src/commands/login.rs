@@ -1,0 +1,167 @@
+//! `login`, `logout` and `whoami`.
+
+use super::cluster::has_local_server;
+use crate::arguments::remote::{LoginOptions, LogoutOptions, RemoteFlags};
+use crate::output::Format;
+use crate::paths::Paths;
+use crate::remote::{Connection, GatewayUrl, Login, LoginStore, Session, error_name, gateway_nsid, printable};
+use anyhow::{Context, Result, ensure};
+use atproto::xrpc::Call;
+use atproto::{AtIdentifier, Did, Handle, Secret, Url};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+const MAX_POLL_INTERVAL_SECS: u64 = 30;
+const MAX_APPROVAL_TIME_SECS: u64 = 1800;
+
+/// A login that the user has yet to approve: the output of `startDeviceLogin`.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct PendingLogin {
+    pub(super) user_code: String,
+    device_code: Secret,
+    verification_url: Url,
+    expires_in: u64,
+    interval: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(tag = "status", rename_all = "camelCase")]
+enum PollOutput {
+    Pending,
+    Approved { token: Secret, did: Did, handle: Option<Handle> },
+}
+
+/// Runs `login`.
+pub(crate) async fn login(paths: &Paths, output: Format, options: LoginOptions) -> Result<ExitCode> {
+    let store = options.remote.config.login_store()?;
+    let gateway = options.remote.selected_gateway()?.context("no gateway is selected; pass --gateway URL")?;
+    let ca_pem = match &options.certificate_authority {
+        Some(file) => {
+            Some(std::fs::read_to_string(file).with_context(|| format!("cannot read {} as PEM", file.display()))?)
+        }
+        None => store.get(&gateway)?.and_then(|login| login.certificate_authority),
+    };
+    let prompt = async |pending: &PendingLogin| {
+        let (url, code) = (&pending.verification_url, printable(&pending.user_code));
+        eprintln!("Open this page in a browser, and approve the code {code}\n\n    {url}\n\nWaiting for approval...");
+        Ok(())
+    };
+    let login = ensure_login(&store, gateway, ca_pem, &options.account, prompt).await?;
+    print_login(paths, output, &store, &login)
+}
+
+/// Returns the saved login if it is still valid. Otherwise runs the device flow and saves the new login.
+pub(super) async fn ensure_login(
+    store: &LoginStore,
+    gateway: GatewayUrl,
+    ca_pem: Option<String>,
+    account: &AtIdentifier,
+    request_approval: impl AsyncFnOnce(&PendingLogin) -> Result<()>,
+) -> Result<Login> {
+    if let Some(saved) = store.get(&gateway)? {
+        let session = Session::new(Login { certificate_authority: ca_pem.clone(), ..saved })?;
+        match get_session(&session).await {
+            // Replacing a live session would leave kubeconfigs that `logout` cannot revoke.
+            Ok(_) => {
+                let login = session.login;
+                ensure!(
+                    [login.account(), login.did.as_str()].contains(&account.to_string().as_str()),
+                    "already logged in to {gateway} as {}; log out first, or use another --config directory",
+                    login.account()
+                );
+                store.save(&login)?;
+                return Ok(login);
+            }
+            Err(error) if error_name(&error) == Some("Unauthorized") => {}
+            Err(error) => return Err(error),
+        }
+    }
+
+    let connection = Connection::new(&gateway, ca_pem.as_deref())?;
+    let start = Call::procedure(&gateway_nsid("startDeviceLogin")).json(&json!({"handle": account}));
+    let pending: PendingLogin = connection.call(&start).await?;
+    request_approval(&pending).await?;
+    let poll = Call::procedure(&gateway_nsid("pollDeviceLogin")).json(&json!({"deviceCode": pending.device_code}));
+    let deadline = Instant::now() + Duration::from_secs(pending.expires_in.min(MAX_APPROVAL_TIME_SECS));
+    loop {
+        match connection.call(&poll).await {
+            Ok(PollOutput::Approved { token, did, handle }) => {
+                let login = Login { gateway, certificate_authority: ca_pem, did, handle, token };
+                store.save(&login)?;
+                return Ok(login);
+            }
+            Ok(PollOutput::Pending) => {}
+            Err(error) if error_name(&error).is_none() => eprintln!("warning: {error:#}; retrying"),
+            Err(error) => return Err(error),
+        }
+        ensure!(Instant::now() < deadline, "the code expired before it was approved; run `login` again");
+        tokio::time::sleep(Duration::from_secs(pending.interval.clamp(1, MAX_POLL_INTERVAL_SECS))).await;
+    }
+}
+
+/// Prints the result of a login, and how to select its gateway if that is not the default.
+pub(super) fn print_login(paths: &Paths, output: Format, store: &LoginStore, login: &Login) -> Result<ExitCode> {
+    let gateway = &login.gateway;
+    let is_default = paths.explicit_state().is_none() && !has_local_server(paths) && store.list()?.len() == 1;
+    output.print(&json!({"gateway": gateway, "did": login.did, "handle": login.handle}), || {
+        let flag = if is_default { String::new() } else { format!(" --gateway {gateway}") };
+        format!("logged in to {gateway} as {}\nnext: socialweb-computer cluster create NAME{flag}", login.account())
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs `logout`.
+pub(crate) async fn logout(output: Format, options: LogoutOptions) -> Result<ExitCode> {
+    let store = options.remote.config.login_store()?;
+    let session = Session::new(store.select(options.remote.selected_gateway()?.as_ref())?)?;
+    let revoked = match session.call::<Value>(&Call::procedure(&gateway_nsid("deleteSession"))).await {
+        Ok(response) => response["revokedKubeconfigs"].as_u64().unwrap_or(0),
+        Err(error) if error_name(&error) == Some("Unauthorized") => 0,
+        Err(error) if options.force => {
+            eprintln!("warning: the session and its kubeconfigs stay valid until they expire: {error:#}");
+            0
+        }
+        Err(error) => {
+            return Err(error.context("still logged in; --force removes the login without ending the session"));
+        }
+    };
+    let gateway = &session.login.gateway;
+    store.remove(gateway)?;
+    output.print(&json!({"gateway": gateway, "revokedKubeconfigs": revoked}), || {
+        format!("logged out of {gateway}; kubeconfigs revoked: {revoked}")
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs `whoami`.
+pub(crate) async fn whoami(output: Format, flags: RemoteFlags) -> Result<ExitCode> {
+    let session = Session::new(flags.config.login_store()?.select(flags.selected_gateway()?.as_ref())?)?;
+    let mut account = get_session(&session).await?;
+    account["gateway"] = json!(session.login.gateway);
+    let text = |field: &str| printable(account[field].as_str().unwrap_or("-"));
+    let usage = |field: &str, unit: u64| {
+        let [used, limit] = ["usage", "limits"].map(|part| account[part][field].as_u64().unwrap_or(0).div_ceil(unit));
+        format!("{used} of {limit}")
+    };
+    output.print(&account, || {
+        [
+            format!("handle:       {}", text("handle")),
+            format!("did:          {}", text("did")),
+            format!("gateway:      {}", text("gateway")),
+            format!("expires:      {}", text("expiresAt")),
+            format!("clusters:     {}", usage("clusters", 1)),
+            format!("nodes:        {}", usage("nodes", 1)),
+            format!("volumes:      {} MiB", usage("volumeBytes", 1 << 20)),
+            format!("API objects:  {} MiB", usage("apiBytes", 1 << 20)),
+        ]
+        .join("\n")
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn get_session(session: &Session) -> Result<Value> {
+    session.call(&Call::query(&gateway_nsid("getSession"))).await.map(Value::Object)
+}

@@ -1,0 +1,14 @@
+//! The CLI's access to gateways: their URLs, the saved logins and the XRPC client.
+
+mod client;
+mod logins;
+mod url;
+
+pub(crate) use client::{Connection, Session, cluster_nsid, error_name, gateway_nsid};
+pub(crate) use logins::{Login, LoginStore};
+pub(crate) use url::GatewayUrl;
+
+/// Removes control characters other than newlines, so that a gateway's text cannot control the terminal.
+pub(crate) fn printable(text: &str) -> String {
+    text.chars().filter(|c| *c == '\n' || !c.is_control()).collect()
+}

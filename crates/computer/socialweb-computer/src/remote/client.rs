@@ -1,0 +1,101 @@
+//! The XRPC client for a gateway. It follows no redirects and uses no proxy, so a token reaches only that gateway.
+
+use super::{GatewayUrl, Login};
+use anyhow::{Context, Result};
+use atproto::xrpc::{self, Call};
+use atproto::{HttpClient, HttpOptions, Secret};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use serde::de::DeserializeOwned;
+use std::time::Duration;
+
+const RATE_LIMIT_RETRIES: usize = 5;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The full name of a cluster method.
+pub(crate) fn cluster_nsid(method: &str) -> String {
+    format!("com.publicdomainrelay.temp.cluster.{method}")
+}
+
+/// The full name of one of the gateway's own methods.
+pub(crate) fn gateway_nsid(method: &str) -> String {
+    format!("computer.socialweb.gateway.{method}")
+}
+
+/// The XRPC error name, if the gateway returned the error.
+pub(crate) fn error_name(error: &anyhow::Error) -> Option<&str> {
+    error.downcast_ref::<xrpc::Error>()?.name()
+}
+
+/// A client for one gateway.
+pub(crate) struct Connection(xrpc::Client);
+
+impl Connection {
+    /// Creates an unauthenticated client that also trusts the CAs in `ca_pem`.
+    pub(crate) fn new(gateway: &GatewayUrl, ca_pem: Option<&str>) -> Result<Self> {
+        let mut options = HttpOptions::loopback();
+        if gateway.as_url().scheme() == "https" {
+            // The user chose the gateway, so it may have a private address. This range includes IPv4.
+            options.allowed_networks.push("::/0".parse()?);
+        }
+        if let Some(pem) = ca_pem {
+            let roots: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+            let roots = roots.ok().filter(|roots| !roots.is_empty());
+            options.extra_roots = roots.context("--certificate-authority must contain PEM certificates")?;
+        }
+        Ok(Self(xrpc::Client::new(HttpClient::new(options), gateway.as_url().clone())))
+    }
+
+    pub(crate) fn with_token(&self, token: Secret) -> Self {
+        Self(self.0.with_bearer(token))
+    }
+
+    /// Calls a method, and retries while the gateway responds with 429.
+    pub(crate) async fn call<T: DeserializeOwned>(&self, call: &Call) -> Result<T> {
+        let mut retries = 0;
+        loop {
+            let error = match self.0.call(call).await {
+                Ok(output) => return Ok(output),
+                Err(error) => error,
+            };
+            let explanation = match &error {
+                xrpc::Error::Status { status, .. } if *status == 429 && retries < RATE_LIMIT_RETRIES => {
+                    retries += 1;
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                    continue;
+                }
+                xrpc::Error::Status { error: name, .. } if name != "Unknown" => return Err(error.into()),
+                xrpc::Error::Http(cause) if cause.to_string().contains("UnknownIssuer") => {
+                    "the gateway's certificate is not trusted; pass its CA to `login --certificate-authority`"
+                }
+                xrpc::Error::Http(_) => "cannot reach the gateway; check its URL and that it is running",
+                _ => "the response is not from a gateway; check the URL",
+            };
+            return Err(error).context(explanation);
+        }
+    }
+}
+
+/// A client that authenticates with a saved login.
+pub(crate) struct Session {
+    pub(crate) login: Login,
+    connection: Connection,
+}
+
+impl Session {
+    pub(crate) fn new(login: Login) -> Result<Self> {
+        let connection = Connection::new(&login.gateway, login.certificate_authority.as_deref())?;
+        Ok(Self { connection: connection.with_token(login.token.clone()), login })
+    }
+
+    pub(crate) async fn call<T: DeserializeOwned>(&self, call: &Call) -> Result<T> {
+        self.connection.call(call).await.map_err(|error| match error_name(&error) {
+            Some("Unauthorized") => error.context(format!(
+                "the session has ended; run `socialweb-computer login {} --gateway {}`",
+                self.login.account(),
+                self.login.gateway
+            )),
+            _ => error,
+        })
+    }
+}

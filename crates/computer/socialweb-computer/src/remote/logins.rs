@@ -1,0 +1,142 @@
+//! Stores one login per gateway in the user's configuration directory.
+
+use super::GatewayUrl;
+use crate::paths::{private_directory, write_private};
+use anyhow::{Context, Result, bail, ensure};
+use atproto::{Did, Handle, Secret, sha256_base64url};
+use serde::{Deserialize, Serialize};
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+const LOGIN_FILE: &str = "login.json";
+
+/// A session token and the only gateway that it may be sent to.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Login {
+    pub(crate) gateway: GatewayUrl,
+    /// Additional trusted CAs, as PEM.
+    pub(crate) certificate_authority: Option<String>,
+    pub(crate) did: Did,
+    pub(crate) handle: Option<Handle>,
+    pub(crate) token: Secret,
+}
+
+impl Login {
+    /// The handle, or else the DID.
+    pub(crate) fn account(&self) -> &str {
+        self.handle.as_ref().map_or(self.did.as_str(), Handle::as_str)
+    }
+}
+
+/// The saved logins. Each has a directory, which also holds its cached certificates.
+pub(crate) struct LoginStore {
+    config_directory: PathBuf,
+}
+
+impl LoginStore {
+    pub(crate) fn new(config_directory: PathBuf) -> Self {
+        Self { config_directory }
+    }
+
+    pub(crate) fn config_directory(&self) -> &Path {
+        &self.config_directory
+    }
+
+    /// The directory of a gateway's login.
+    pub(crate) fn directory(&self, gateway: &GatewayUrl) -> PathBuf {
+        self.config_directory.join("logins").join(sha256_base64url(gateway.to_string()))
+    }
+
+    pub(crate) fn get(&self, gateway: &GatewayUrl) -> Result<Option<Login>> {
+        self.read(&self.directory(gateway))
+    }
+
+    pub(crate) fn list(&self) -> Result<Vec<Login>> {
+        let directory = self.config_directory.join("logins");
+        let entries = match fs::read_dir(&directory) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries.with_context(|| format!("cannot read {}", directory.display()))?,
+        };
+        entries.flatten().filter_map(|entry| self.read(&entry.path()).transpose()).collect()
+    }
+
+    /// Returns the login for `gateway`, or the only login if no gateway is given.
+    pub(crate) fn select(&self, gateway: Option<&GatewayUrl>) -> Result<Login> {
+        if let Some(gateway) = gateway {
+            return self.get(gateway)?.with_context(|| {
+                format!("not logged in to {gateway}; run `socialweb-computer login HANDLE --gateway {gateway}`")
+            });
+        }
+        let mut logins = self.list()?;
+        if logins.len() > 1 {
+            let gateways: Vec<_> = logins.iter().map(|login| login.gateway.to_string()).collect();
+            bail!("logged in to several gateways; pass --gateway with one of {}", gateways.join(", "));
+        }
+        logins.pop().context("not logged in; run `socialweb-computer login HANDLE --gateway URL`")
+    }
+
+    pub(crate) fn save(&self, login: &Login) -> Result<()> {
+        let directory = self.directory(&login.gateway);
+        private_directory(&directory)?;
+        write_private(&directory.join(LOGIN_FILE), &serde_json::to_string_pretty(login)?)
+    }
+
+    /// Deletes a login and its cached certificates.
+    pub(crate) fn remove(&self, gateway: &GatewayUrl) -> Result<()> {
+        let directory = self.directory(gateway);
+        fs::remove_dir_all(&directory).with_context(|| format!("cannot delete {}", directory.display()))
+    }
+
+    fn read(&self, directory: &Path) -> Result<Option<Login>> {
+        let path = directory.join(LOGIN_FILE);
+        let bytes = match fs::read(&path) {
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
+            bytes => bytes.with_context(|| format!("cannot read {}", path.display()))?,
+        };
+        let invalid = || format!("{} is not a valid login; delete it and log in again", path.display());
+        // The parser's error is discarded, because it can quote the token.
+        let login: Login = serde_json::from_slice(&bytes).ok().with_context(invalid)?;
+        ensure!(self.directory(&login.gateway) == directory, invalid());
+        Ok(Some(login))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    fn save(store: &LoginStore, host: &str) -> GatewayUrl {
+        let login = serde_json::json!({"gateway": host, "did": "did:web:first.test", "token": host});
+        store.save(&serde_json::from_value(login).unwrap()).unwrap();
+        host.parse().unwrap()
+    }
+
+    #[test]
+    fn each_origin_has_its_own_token() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = LoginStore::new(directory.path().into());
+        let first = save(&store, "a.example");
+        assert_eq!(store.select(None).unwrap().gateway, first);
+        let second = save(&store, "a.example:8443");
+        assert!(store.select(None).unwrap_err().to_string().contains("several gateways"));
+        assert_eq!(store.select(Some(&second)).unwrap().token.expose(), "a.example:8443");
+        store.remove(&second).unwrap();
+        assert!(store.select(Some(&second)).unwrap_err().to_string().starts_with("not logged in to"));
+    }
+
+    #[test]
+    fn the_file_is_private_and_validated() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = LoginStore::new(directory.path().into());
+        let gateway = save(&store, "a.example");
+        let file = store.directory(&gateway).join(LOGIN_FILE);
+        assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        for text in [fs::read_to_string(&file).unwrap().replace("//a.", "//b."), "{".to_owned()] {
+            fs::write(&file, text).unwrap();
+            assert!(store.get(&gateway).unwrap_err().to_string().contains("is not a valid login"));
+        }
+    }
+}

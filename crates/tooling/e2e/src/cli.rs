@@ -1,0 +1,92 @@
+//! Runs the CLI as a user with an empty home directory.
+
+use crate::{Artifacts, CommandOutput, Kubectl, Machine, Streaming, machines, program};
+use anyhow::Result;
+use serde_json::Value;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+use tempfile::TempDir;
+
+/// Exceeds the program's own timeouts.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// The CLI with its own state and logins. Command lines are split at whitespace. Dropping it runs `dev down`.
+#[derive(Debug)]
+pub struct Cli {
+    artifacts: Artifacts,
+    home: TempDir,
+}
+
+impl Cli {
+    /// Creates the home directory. Its name needs shell quoting.
+    pub fn new(artifacts: Artifacts) -> Result<Self> {
+        Ok(Self { artifacts, home: tempfile::Builder::new().prefix("a user's home-").tempdir()? })
+    }
+
+    /// The home directory, which is also the working directory of commands.
+    pub fn home(&self) -> &Path {
+        self.home.path()
+    }
+
+    /// The default state directory.
+    pub fn state(&self) -> PathBuf {
+        self.home().join("state/socialweb-computer")
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(&self.artifacts.program);
+        command.args(line.split_whitespace()).current_dir(self.home()).env("SOCIALWEB_AGENT", &self.artifacts.agent);
+        // The cache directory is shared with the other tests.
+        command.env("XDG_STATE_HOME", self.home().join("state")).env("XDG_CONFIG_HOME", self.home().join("config"));
+        command.env_remove("SOCIALWEB_STATE").env_remove("SOCIALWEB_CONFIG").env_remove("SOCIALWEB_GATEWAY");
+        command
+    }
+
+    /// Runs a command. A nonzero exit status is not an error.
+    pub fn run(&self, line: &str) -> Result<CommandOutput> {
+        self.run_with_env(line, &[])
+    }
+
+    /// Like [`Self::run`], with additional environment variables.
+    pub fn run_with_env(&self, line: &str, variables: &[(&str, &str)]) -> Result<CommandOutput> {
+        program::run(self.command(line).envs(variables.iter().copied()), b"", COMMAND_TIMEOUT)
+    }
+
+    /// Runs a command, requires success and returns its stdout.
+    pub fn output(&self, line: &str) -> Result<String> {
+        self.run(line)?.ok()
+    }
+
+    /// Like [`Self::output`], with `--output json`.
+    pub fn json(&self, line: &str) -> Result<Value> {
+        Ok(serde_json::from_str(&self.output(&format!("--output json {line}"))?)?)
+    }
+
+    /// Starts a command that waits for the user, such as `login`.
+    pub fn stream(&self, line: &str) -> Result<Streaming> {
+        Streaming::start(&mut self.command(line))
+    }
+
+    /// Runs `cluster kubeconfig` with `arguments`, and returns a kubectl for the result.
+    pub fn kubectl(&self, file: &str, arguments: &str) -> Result<Kubectl> {
+        self.output(&format!("cluster kubeconfig --file {file} {arguments}"))?;
+        Ok(Kubectl::new(&self.artifacts.kubectl, self.home(), self.home().join(file)))
+    }
+
+    /// Lists the VMs of the development environment.
+    pub fn dev_machines(&self) -> Result<Vec<Machine>> {
+        machines::list(&self.state().join("dev"))
+    }
+}
+
+impl Drop for Cli {
+    fn drop(&mut self) {
+        if let Ok(log) = std::fs::read_to_string(self.state().join("dev/dev.log")) {
+            eprintln!("--- dev.log:\n{log}");
+        }
+        if let Err(error) = self.output("dev down") {
+            eprintln!("cannot clean up {}: {error:#}", self.home().display());
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! `login`, `logout`, `whoami`, and the `cluster` commands on a gateway.
+
+use anyhow::{Context, Result, ensure};
+use atproto::http::origin;
+use atproto::xrpc::{self, Call};
+use atproto::{HttpClient, HttpOptions};
+use atproto_server::LocalNetwork;
+use e2e::gateway::{GatewayEnv, User, block_on, local_network, string};
+use e2e::{Artifacts, Cli, Kubectl, Streaming, TestEnv, WAIT_TIMEOUT};
+use serde_json::json;
+use std::fs;
+use std::net::TcpListener;
+
+/// A gateway, and a CLI that is logged in to it as `first.test`.
+struct Fixture {
+    cli: Cli,
+    gateway: GatewayEnv,
+    url: String,
+    network: LocalNetwork,
+}
+
+impl Fixture {
+    fn new() -> Result<Self> {
+        let network = local_network()?;
+        let gateway = GatewayEnv::new(&network, &["--allow-account=first.test,second.test", "--no-prepare"])?;
+        let fixture =
+            Self { cli: Cli::new(Artifacts::from_environment()?)?, url: origin(&gateway.url), gateway, network };
+        let output = fixture.login("first.test", true)?;
+        ensure!(output.contains("logged in to"), "{output}");
+        Ok(fixture)
+    }
+
+    /// Runs `login`, answers it from a browser session, and returns its output.
+    fn login(&self, handle: &str, approve: bool) -> Result<String> {
+        User::create(&self.network, handle)?;
+        let login = self.cli.stream(&format!("login @{} --gateway {}/", handle.to_uppercase(), self.url))?;
+        let input = json!({"userCode": user_code(&login)?, "approve": approve});
+        self.gateway.call(&self.gateway.sign_in(handle)?, "approveDeviceLogin", &input)?;
+        let (status, output) = login.wait(WAIT_TIMEOUT)?;
+        ensure!(status.success() == approve, "{output}");
+        Ok(output)
+    }
+}
+
+fn user_code(login: &Streaming) -> Result<String> {
+    let prompt = login.wait_for_output("Waiting for approval", WAIT_TIMEOUT)?;
+    Ok(prompt.lines().find_map(|line| line.split_once("the code ")).context("the prompt has no code")?.1.to_owned())
+}
+
+fn probe(kubectl: &Kubectl) -> Result<e2e::CommandOutput> {
+    kubectl.run(&["get", "namespaces"])
+}
+
+#[test]
+fn cluster_commands_print_the_same_locally_and_on_a_gateway() -> Result<()> {
+    let fixture = Fixture::new()?;
+    let Fixture { cli, gateway, .. } = &fixture;
+    let state = gateway.env.directory().join("state");
+    let local = [("SOCIALWEB_STATE", &*state.to_string_lossy())];
+    let variable_parts = regex::Regex::new(r"(?m)after .* ms|^(url|logical cluster|condition):.*\n|  \d+[sm]\w*$")?;
+    for (command, expected) in [
+        ("list", "no clusters"),
+        ("create ci --memory 1Gi --hold 5m", "is Ready"),
+        ("create ci", "already exists"),
+        ("update ci --cpus 2 --reset memory", "--hold 300s --cpus 2\n"),
+        ("stop ci", "is stopped"),
+        ("list", "Stopped"),
+        ("start ci", "is Ready"),
+        ("get ci", "Ready"),
+        ("delete ci", "is deleted"),
+        ("start ci", "there is no cluster"),
+    ] {
+        let run = |variables| -> Result<String> {
+            let result = cli.run_with_env(&format!("cluster {command}"), variables)?;
+            let text = if result.status.success() { result.output } else { result.errors };
+            Ok(format!("{}: {}", result.status, variable_parts.replace_all(&text, "")))
+        };
+        let (local, remote) = (run(&local[..])?, run(&[])?);
+        ensure!(local == remote && remote.contains(expected), "{command}:\n{local}\n{remote}");
+    }
+    fixture.gateway.env.teardown()
+}
+
+#[test]
+fn an_exec_kubeconfig_caches_and_renews_its_certificate_until_logout() -> Result<()> {
+    let fixture = Fixture::new()?;
+    let cli = &fixture.cli;
+    cli.output("cluster create ci")?;
+    let kubectl = cli.kubectl("exec", "ci --exec")?;
+    ensure!(!fs::read_to_string(kubectl.kubeconfig())?.contains("client-key"));
+    ensure!(kubectl.output(&["auth", "whoami"])?.contains(&string(&cli.json("whoami")?["did"])?));
+    probe(&kubectl)?.ok()?;
+    let records = cli.json("cluster list-kubeconfigs ci")?;
+    ensure!(records[1].is_null(), "the certificate was not cached: {records}");
+
+    cli.output(&format!("cluster revoke-kubeconfig ci {}", string(&records[0]["serial"])?.to_uppercase()))?;
+    probe(&kubectl)?.ok()?;
+    let table = cli.output("cluster list-kubeconfigs ci")?;
+    ensure!(table.contains("Revoked") && table.contains("Valid") && table.lines().count() == 3, "{table}");
+    cli.output("cluster delete ci")?;
+    probe(&kubectl)?.expect_error("there is no cluster")?;
+    cli.output("cluster create ci")?;
+    probe(&kubectl)?.ok()?;
+
+    let permanent = cli.kubectl("permanent", "ci --no-expiry")?;
+    probe(&permanent)?.ok()?;
+    ensure!(cli.json("logout")?["revokedKubeconfigs"] == 2);
+    ensure!(fs::read_dir(cli.home().join("config/socialweb-computer/logins"))?.count() == 0);
+    probe(&permanent)?.expect_error("You must be logged in")?;
+    probe(&kubectl)?.expect_error("not logged in to")?;
+    fixture.login("second.test", true)?;
+    probe(&kubectl)?.expect_error("logged in as second.test")?;
+    cli.output("logout")?;
+    fixture.login("first.test", true)?;
+    probe(&kubectl)?.ok()?;
+    fixture.gateway.env.teardown()
+}
+
+#[test]
+fn a_login_does_not_redirect_local_commands_and_an_ambiguous_delete_fails() -> Result<()> {
+    let fixture = Fixture::new()?;
+    let Fixture { cli, gateway, url, .. } = &fixture;
+    cli.output("cluster create ci")?;
+    // From here on, the user also has a local server.
+    fs::create_dir(cli.home().join("state"))?;
+    std::os::unix::fs::symlink(gateway.env.directory().join("state"), cli.state())?;
+    cli.output("cluster create ci")?;
+    cli.output("cluster create only-local")?;
+    probe(&cli.kubectl("exec", "only-local --exec")?)?.ok()?;
+    cli.run("cluster list-kubeconfigs ci")?.expect_error("pass --gateway")?;
+
+    let variables = [("SOCIALWEB_GATEWAY", url.as_str()), ("SOCIALWEB_STATE", "state/socialweb-computer")];
+    for (flag, is_local) in [("", false), ("--local", true), ("--state state/socialweb-computer", true)] {
+        let list = cli.run_with_env(&format!("cluster list {flag}"), &variables[..1])?.ok()?;
+        ensure!(list.contains("only-local") == is_local, "{flag}: {list}");
+    }
+    cli.run_with_env("cluster delete ci", &variables)?.expect_error("are both set")?;
+    cli.run(&format!("cluster --local delete ci --gateway {url}"))?.expect_error("cannot be used with")?;
+    cli.run(&format!("cluster delete ci --state . --gateway {url}"))?.expect_error("cannot be used with")?;
+    cli.run("cluster delete ci")?.expect_error("pass --local or --gateway")?;
+    cli.run("cluster stop ci")?.expect_error("pass --local or --gateway")?;
+    cli.output("cluster delete only-local")?;
+    cli.output("cluster delete ci --local")?;
+    ensure!(cli.json("cluster list")? == json!([]));
+    cli.output(&format!("cluster get ci --gateway {url}"))?;
+    fixture.gateway.env.teardown()
+}
+
+#[test]
+fn errors_name_the_cause_and_change_nothing() -> Result<()> {
+    let fixture = Fixture::new()?;
+    let Fixture { cli, gateway, url, network } = &fixture;
+    User::create(network, "unlisted.test")?;
+    fs::write(cli.home().join("notes"), "not a certificate")?;
+    for (command, expected) in [
+        ("login first.test", "pass --gateway"),
+        ("login first --gateway URL", "handle"),
+        ("login first.test --gateway URL/console", "without a path"),
+        ("login first.test --gateway URL --certificate-authority notes", "must contain PEM"),
+        ("login second.test --gateway URL", "already logged in"),
+        ("login unlisted.test --gateway URL --config other", "Forbidden"),
+        (&format!("cluster list --gateway {}", network.pds_url()), "not logged in to"),
+        ("cluster create a&name=b", "InvalidRequest"),
+        ("cluster kubeconfig typo", "there is no cluster"),
+        ("cluster kubeconfig typo --lifetime 0", "from 1m to 24h"),
+    ] {
+        cli.run(&command.replace("URL", url))?.expect_error(expected)?;
+    }
+    cli.output(&format!("login first.test --gateway {url}"))?;
+    ensure!(cli.json("cluster list")? == json!([]));
+
+    gateway.call(&gateway.sign_in("first.test")?, "revokeIdentity", &json!({}))?;
+    cli.run("whoami")?.expect_error("socialweb-computer login first.test")?;
+    ensure!(fixture.login("first.test", false)?.contains("declined"));
+    cli.output("logout")?;
+    fixture.gateway.env.teardown()
+}
+
+#[test]
+fn a_private_ca_is_required_and_saved_with_the_login() -> Result<()> {
+    let (network, cli) = (local_network()?, Cli::new(Artifacts::from_environment()?)?);
+    let user = User::create(&network, "first.test")?;
+    let tls = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
+    fs::write(cli.home().join("cert.pem"), tls.cert.pem())?;
+    fs::write(cli.home().join("key.pem"), tls.signing_key.serialize_pem())?;
+    // The public URL must contain the port before the server starts.
+    let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+    let (url, audience) = (format!("https://localhost:{port}"), "did:web:gateway.test");
+    let flags = [
+        "--no-prepare",
+        "--allow-anyone",
+        "--atproto-allow-network=127.0.0.1/32",
+        &format!("--gateway-listen=127.0.0.1:{port}"),
+        &format!("--gateway-audience={audience}"),
+        &format!("--public-url={url}"),
+        &format!("--public-api-url={url}"),
+        &format!("--gateway-tls-cert={}/cert.pem", cli.home().display()),
+        &format!("--gateway-tls-key={}/key.pem", cli.home().display()),
+        &format!("--plc-url={}", network.plc_url()),
+        &format!("--handle-resolver={}", network.pds_url()),
+    ];
+    let env = TestEnv::new(Artifacts::from_environment()?, &flags)?;
+
+    let command = format!("login first.test --gateway localhost:{port}");
+    cli.run(&command)?.expect_error("--certificate-authority")?;
+    let login = cli.stream(&format!("{command} --certificate-authority cert.pem"))?;
+    let method = "computer.socialweb.gateway.approveDeviceLogin";
+    let http = HttpClient::new(HttpOptions { extra_roots: vec![tls.cert.der().clone()], ..HttpOptions::loopback() });
+    let approver = xrpc::Client::new(http, url.parse()?)
+        .with_bearer(block_on(network.service_token(&user.did, audience, method))?);
+    block_on(approver.call_bytes(&Call::procedure(method).json(&json!({"userCode": user_code(&login)?}))))?;
+    ensure!(login.wait(WAIT_TIMEOUT)?.0.success());
+    fs::remove_file(cli.home().join("cert.pem"))?;
+    ensure!(cli.json("whoami")?["gateway"] == url);
+    env.teardown()
+}
