@@ -10,7 +10,7 @@ use std::process::Command;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The benchmark (`api`, `density`, `fairness`, `idunn` or `wake`), followed by its options
+    /// The benchmark (`api`, `density`, `fairness`, `gateway`, `idunn` or `wake`), followed by its options
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, default_values_t = ["density".to_owned()])]
     arguments: Vec<String>,
 }

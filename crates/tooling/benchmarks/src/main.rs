@@ -4,6 +4,7 @@ mod api;
 mod costs;
 mod density;
 mod fairness;
+mod gateway;
 mod server;
 mod stalls;
 
@@ -36,6 +37,8 @@ enum Benchmark {
     },
     /// Latency of one cluster while another floods the server
     Fairness(fairness::Options),
+    /// Through the gateway: time to a usable cluster, revocation latency, memory per idle account
+    Gateway(gateway::Options),
     #[command(hide = true)]
     Flood(fairness::FloodOptions),
 }
@@ -55,6 +58,7 @@ fn main() -> Result<()> {
             runtime.block_on(density::run(&arguments.program, &clusters, concurrency))
         }
         Benchmark::Fairness(options) => runtime.block_on(fairness::run(&arguments.program, &options)),
+        Benchmark::Gateway(options) => runtime.block_on(gateway::run(&arguments.program, &options)),
         Benchmark::Flood(options) => runtime.block_on(fairness::flood(&options)),
     }
 }

@@ -41,6 +41,11 @@ pub(crate) struct Server {
 impl Server {
     /// Starts the program on a state directory and waits until it is ready.
     pub(crate) async fn start(program: &Path, state: &Path) -> Result<Self> {
+        Self::start_with_flags(program, state, &[]).await
+    }
+
+    /// Like [`Self::start`], with additional flags for `serve`.
+    pub(crate) async fn start_with_flags(program: &Path, state: &Path, flags: &[&str]) -> Result<Self> {
         let kubeconfig = state.join("admin.kubeconfig");
         let address = state.join("address");
         let _ = std::fs::remove_file(&kubeconfig);
@@ -48,6 +53,7 @@ impl Server {
         let mut process = Command::new(program)
             .args(["serve", "--no-prepare", "--log", "warn", "--state"])
             .arg(state)
+            .args(flags)
             .stdout(Stdio::null())
             .spawn()
             .with_context(|| format!("{} cannot be started", program.display()))?;
