@@ -43,6 +43,7 @@ connection.onSessionEnded = () => {
 if (callbackError) showSignIn({ error: callbackError });
 window.addEventListener("hashchange", () => {
   closeDialog();
+  scrollTo(0, 0);
   redraw();
 });
 setInterval(redraw, CLOCK_INTERVAL_MS);

@@ -7,6 +7,7 @@ mod bad_input;
 mod clients;
 mod cluster_settings;
 mod confinement;
+mod console;
 mod crashes;
 mod custom_resources;
 mod database;

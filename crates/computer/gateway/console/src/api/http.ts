@@ -1,6 +1,8 @@
 // Sends requests to the gateway and tracks whether it is reachable.
 
 const REQUEST_TIMEOUT_MS = 90_000;
+/** The start of a Kubernetes error. It names the object, which the page already shows. */
+const FORBIDDEN_PREFIX = /^\S+ "[^"]*" is forbidden: /;
 
 export class NetworkError extends Error {
   constructor() {
@@ -34,7 +36,8 @@ export async function send(url: string, init: RequestInit): Promise<Response> {
   // An error page from a reverse proxy is not JSON.
   const body = (await response.json().catch(() => ({}))) as { error?: string; message?: string };
   if (response.status === 401 || body.error === "IdentityRevoked") connection.onSessionEnded?.();
-  throw new Error(body.message ?? `The server responded with status ${response.status}.`);
+  const message = body.message?.replace(FORBIDDEN_PREFIX, "");
+  throw new Error(message ?? `The server responded with status ${response.status}.`);
 }
 
 export async function getJson<T>(url: string, signal?: AbortSignal): Promise<T> {

@@ -1,16 +1,30 @@
 // Reads long-lived responses over WebSockets, which do not count against the browser's limit of six HTTP/1.1
 // connections per host.
 
+/** The gateway allows an account 32 open reads. The rest stay available for ordinary requests. */
+const MAX_STREAMS = 24;
+
 /** Longer than any watch event. Bounds the memory used by a log without line breaks. */
 const MAX_BUFFERED_CHARACTERS = 8 * 1024 * 1024;
 
 /**
  * Passes complete lines to `receive` until the stream ends, fails or is aborted.
  *
- * Never rejects. Callers begin each attempt with an ordinary request, which reports any lasting error. They therefore
- * fall back to polling when a proxy blocks WebSockets or the account has reached its stream limit.
+ * Ignores socket errors. Callers begin each attempt with an ordinary request, which reports any lasting error, so they
+ * fall back to polling when a proxy blocks WebSockets or other tabs use all stream slots.
  */
-export function streamLines(path: string, signal: AbortSignal, receive: (lines: string[]) => void): Promise<void> {
+export async function streamLines(path: string, signal: AbortSignal, receive: (lines: string[]) => void) {
+  // The slots are Web Locks, so all tabs share them and the browser releases those of a closed tab.
+  for (let slot = 0; slot < MAX_STREAMS; slot++) {
+    const acquired = await navigator.locks.request(`stream-${slot}`, { ifAvailable: true }, async (lock) => {
+      if (lock) await readSocket(path, signal, receive);
+      return lock !== null;
+    });
+    if (acquired) return;
+  }
+}
+
+function readSocket(path: string, signal: AbortSignal, receive: (lines: string[]) => void): Promise<void> {
   if (signal.aborted) return Promise.resolve();
   const socket = new WebSocket(location.origin.replace(/^http/, "ws") + path);
   const decoder = new TextDecoder();

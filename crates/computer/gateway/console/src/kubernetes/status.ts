@@ -34,8 +34,12 @@ export function newestFirst(events: KubeEvent[]): KubeEvent[] {
 }
 
 function containerFailure(pod: Pod): { reason: string; message: string } | undefined {
-  for (const { name, state } of containerStatuses(pod)) {
+  for (const { name, state, lastState } of containerStatuses(pod)) {
     const { waiting, terminated } = state ?? {};
+    if (waiting?.reason === "CrashLoopBackOff" && lastState?.terminated) {
+      const { exitCode } = lastState.terminated;
+      return { reason: waiting.reason, message: `Container ${name} exited with code ${exitCode} and will restart` };
+    }
     if (waiting?.reason && !STARTING_REASONS.includes(waiting.reason)) {
       return { reason: waiting.reason, message: `Container ${name}: ${waiting.message ?? waiting.reason}` };
     }

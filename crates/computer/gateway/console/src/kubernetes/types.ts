@@ -34,7 +34,7 @@ export interface ContainerStatus {
     running?: object;
     terminated?: { reason?: string; exitCode: number };
   };
-  lastState?: { terminated?: object };
+  lastState?: { terminated?: { exitCode: number } };
 }
 
 export interface Pod extends KubeObject {

@@ -25,7 +25,6 @@ export function createClusterPage(pageLifetime: AbortSignal, account: Account, i
   const { name, uid } = initial.metadata;
   const cluster = () => account.value?.clusters.find(({ metadata }) => metadata.uid === uid) ?? initial;
   const outlet = new Outlet(pageLifetime);
-  let centeredTab: Tab | undefined;
 
   function content(tab: Tab) {
     const state = clusterState(cluster());
@@ -46,13 +45,6 @@ export function createClusterPage(pageLifetime: AbortSignal, account: Account, i
         )}
       </div>
     );
-  }
-
-  /** Scrolls a newly selected tab into view, because the bar overflows on narrow screens. */
-  function centerTab(bar: HTMLElement, tab: Tab) {
-    const link = bar.querySelector<HTMLElement>('[aria-current="page"]');
-    if (link && tab !== centeredTab) bar.scrollLeft = link.offsetLeft - (bar.clientWidth - link.clientWidth) / 2;
-    centeredTab = tab;
   }
 
   return () => {
@@ -81,7 +73,7 @@ export function createClusterPage(pageLifetime: AbortSignal, account: Account, i
             )}
           </div>
         </header>
-        <nav class="tabs" aria-label="Cluster" afterRender={(bar) => centerTab(bar, tab)}>
+        <nav class="tabs" aria-label="Cluster">
           {TABS.map(({ id, title }) => (
             <a href={clusterLink(name, id)} aria-current={id === tab.id && "page"}>
               {title}

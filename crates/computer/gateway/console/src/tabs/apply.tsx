@@ -99,7 +99,7 @@ function create({ name, cluster }: TabContext): View {
         <textarea
           class="editor"
           aria-label="Manifest"
-          placeholder="Paste YAML or JSON. Separate objects with ---"
+          placeholder="Paste YAML documents or JSON"
           wrap="off"
           {...VERBATIM}
           value={form.manifests}

@@ -18,6 +18,9 @@ type Columns<T> = Record<string, (object: T) => Child>;
 
 const CONTROLLER_KINDS = ["Deployment", "StatefulSet", "DaemonSet", "Job", "CronJob"] as const;
 
+/** Every cluster has these Services. They are hidden so that they are not deleted by accident. */
+const BUILT_IN_SERVICES = ["default/kubernetes", "kube-system/kube-dns"];
+
 const SERVICE_COLUMNS: Columns<Service> = {
   Type: ({ spec }) => spec.type,
   Address: ({ spec }) => <code>{spec.externalName ?? spec.clusterIP}</code>,
@@ -62,7 +65,9 @@ function create({ lifetime, name }: TabContext): View {
 
   /** Renders the table of one kind. Except for Pods, a kind without matching objects is hidden. */
   function section<T extends KubeObject>(kind: Kind, source: Poller<T[]>, columns: Columns<T>) {
-    const rows = source.value?.filter((object) => matches(filter.text, objectKey(object))) ?? [];
+    const hidden = kind === "Service" ? BUILT_IN_SERVICES : [];
+    const isVisible = (key: string) => !hidden.includes(key) && matches(filter.text, key);
+    const rows = source.value?.filter((object) => isVisible(objectKey(object))) ?? [];
     const failedToLoad = source.error && !source.value;
     if (kind !== "Pod" && rows.length === 0 && !failedToLoad) return null;
     return (

@@ -1,0 +1,58 @@
+//! The web console in headless Chromium. The scenarios and their assertions are in `tests/interop/console`.
+
+use anyhow::Result;
+use e2e::gateway::{GatewayEnv, PASSWORD, User, local_network};
+use e2e::interop::{ReferenceNetwork, run_script};
+use serde_json::json;
+
+const HANDLE: &str = "account1.test";
+const FLAGS: &[&str] = &["--allow-anyone", "--account-max-clusters=1"];
+
+/// Runs a scenario, which saves its screenshots in `target/tmp/console`.
+fn run_scenario(scenario: &str, gateway: GatewayEnv, pds: &str, password: &str) -> Result<()> {
+    let input = json!({
+        "origin": atproto::http::origin(&gateway.url),
+        "pds": pds,
+        "handle": HANDLE,
+        "password": password,
+        "kubectl": gateway.env.root_kubectl().program(),
+        "directory": gateway.env.directory(),
+        "screenshots": format!("{}/console/{pds}-{scenario}", env!("CARGO_TARGET_TMPDIR")),
+    });
+    run_script(&format!("console/{scenario}.ts"), &input)?;
+    gateway.env.wait_for_no_machines()?;
+    gateway.env.teardown()
+}
+
+fn run_on_local_network(scenario: &str) -> Result<()> {
+    let network = local_network()?;
+    User::create(&network, HANDLE)?;
+    run_scenario(scenario, GatewayEnv::new(&network, FLAGS)?, "local", PASSWORD)
+}
+
+#[test]
+fn a_user_of_the_reference_pds_runs_a_pod_and_revokes_the_kubeconfig() -> Result<()> {
+    let network = ReferenceNetwork::start(&[HANDLE])?;
+    let gateway = GatewayEnv::with_resolvers(&network.plc_url, &network.pds_url, FLAGS)?;
+    run_scenario("run-pod", gateway, "reference", ReferenceNetwork::PASSWORD)
+}
+
+#[test]
+fn a_user_of_the_local_pds_runs_a_pod_and_revokes_the_kubeconfig() -> Result<()> {
+    run_on_local_network("run-pod")
+}
+
+#[test]
+fn a_user_applies_manifests_and_manages_a_cluster() -> Result<()> {
+    run_on_local_network("manage-cluster")
+}
+
+#[test]
+fn sessions_reject_cross_site_requests_and_end_at_sign_out() -> Result<()> {
+    run_on_local_network("sessions")
+}
+
+#[test]
+fn pages_work_with_the_keyboard_in_dark_mode_and_at_phone_width() -> Result<()> {
+    run_on_local_network("accessibility")
+}

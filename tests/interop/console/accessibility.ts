@@ -1,0 +1,124 @@
+// Uses the console with the keyboard, in dark mode and at phone width.
+
+import assert from "node:assert/strict";
+import type { Locator, Page } from "playwright-core";
+import { runScenario, screenshot, until } from "./harness.ts";
+import {
+  button,
+  createPendingPod,
+  downloadKubeconfig,
+  field,
+  heading,
+  link,
+  openTab,
+  row,
+  signIn,
+  waitForText,
+} from "./steps.ts";
+
+/** The longest valid name, with no place for a line break. */
+const LONG_NAME = "long".padEnd(63, "0123456789");
+const MAX_TAB_PRESSES = 40;
+
+const focused = (target: Locator) => target.and(target.page().locator(":focus"));
+
+async function tabTo(target: Locator) {
+  await target.waitFor();
+  for (let presses = 0; (await focused(target).count()) === 0; presses++) {
+    assert(presses < MAX_TAB_PRESSES, "the Tab key does not reach the element");
+    await target.page().keyboard.press("Tab");
+  }
+}
+
+async function createClusterWithKeyboard(page: Page) {
+  await tabTo(button(page, "New cluster"));
+  await page.keyboard.press("Enter");
+  await focused(field(page, "Name")).waitFor();
+  await page.keyboard.press("Escape");
+  await focused(button(page, "New cluster")).waitFor();
+  await page.keyboard.press("Space");
+  await focused(field(page, "Name")).waitFor();
+  await page.keyboard.type(`${LONG_NAME}\n`);
+  await heading(page, LONG_NAME).waitFor();
+  await focused(page.getByRole("main")).waitFor();
+}
+
+async function keepFocusDuringUpdates(page: Page) {
+  const kubectl = await downloadKubeconfig(page);
+  await createPendingPod(kubectl, "worker");
+  await tabTo(link(page, "Workloads"));
+  await page.keyboard.press("Enter");
+  await tabTo(button(page, "Delete Pod worker"));
+  // The new row sorts above the focused one.
+  await createPendingPod(kubectl, LONG_NAME);
+  await row(page, LONG_NAME).waitFor();
+  await page.keyboard.press("Enter");
+  await heading(page, "Delete Pod default/worker?").waitFor();
+  await tabTo(button(page, "Delete"));
+  await page.keyboard.press("Enter");
+  await row(page, "worker").waitFor({ state: "detached" });
+  await focused(page.getByRole("main")).waitFor();
+
+  await tabTo(page.getByRole("searchbox"));
+  await page.keyboard.type("wb");
+  await page.keyboard.press("ArrowLeft");
+  await waitForText(page, "No Pods match");
+  await createPendingPod(kubectl, "wb");
+  await row(page, "default/wb").waitFor();
+  await page.keyboard.type("e");
+  assert.equal(await page.getByRole("searchbox").inputValue(), "web");
+}
+
+async function switchThemes(page: Page) {
+  const isDark = async () => {
+    const colour = await page.evaluate(() => getComputedStyle(document.body).backgroundColor);
+    return Number(/\d+/.exec(colour)?.[0]) < 128;
+  };
+  await openTab(page, "Overview");
+  await waitForText(page, "No node can be added");
+  assert(!(await isDark()));
+  await page.emulateMedia({ colorScheme: "dark" });
+  await until("the dark theme", isDark);
+  await button(page, /^Account/).click();
+  await screenshot(page, "dark");
+  await button(page, "Light").click();
+  await page.reload();
+  await heading(page, LONG_NAME).waitFor();
+  assert(!(await isDark()));
+}
+
+async function assertFitsScreen(page: Page, name: string) {
+  await until(`${name} to load`, async () => (await field(page, "Loading").count()) === 0);
+  await screenshot(page, `phone-${name}`);
+  const overflowing = await page
+    .locator("html, .card, dialog")
+    .evaluateAll((elements) =>
+      elements.filter((element) => element.scrollWidth > element.clientWidth).map((element) => element.textContent),
+    );
+  assert.deepEqual(overflowing, [], `${name} scrolls horizontally`);
+}
+
+async function visitAllPagesOnPhone(page: Page) {
+  await page.setViewportSize({ width: 360, height: 740 });
+  const titles = await page.getByRole("navigation", { name: "Cluster" }).getByRole("link").allTextContents();
+  assert(titles.includes("Overview"));
+  for (const title of titles) {
+    await openTab(page, title);
+    await assertFitsScreen(page, title.toLowerCase());
+  }
+  await link(page, "Clusters").click();
+  await button(page, `Delete ${LONG_NAME}`).click();
+  await page.getByRole("dialog").waitFor();
+  await assertFitsScreen(page, "dialog");
+  await page.context().clearCookies();
+  await focused(field(page, "Handle")).waitFor();
+  await assertFitsScreen(page, "sign-in");
+}
+
+await runScenario(async (page) => {
+  await signIn(page);
+  await createClusterWithKeyboard(page);
+  await keepFocusDuringUpdates(page);
+  await switchThemes(page);
+  await visitAllPagesOnPhone(page);
+});

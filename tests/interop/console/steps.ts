@@ -1,0 +1,88 @@
+// Locators and user actions that several console scenarios share.
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { randomUUID } from "node:crypto";
+import { join } from "node:path";
+import { promisify } from "node:util";
+import type { Locator, Page } from "playwright-core";
+import { TIMEOUT_MS, input } from "./harness.ts";
+
+export const IMAGE = "localhost/busybox:1";
+/** Contains no slash, so it is also a valid name for a Role. */
+export const MARKUP = "<img src=x onerror=alert(1)><b>bold&amp;";
+
+export type Kubectl = (...args: string[]) => Promise<string>;
+
+export const button = (scope: Page | Locator, name: string | RegExp) =>
+  scope.getByRole("button", { name, exact: true });
+export const link = (page: Page, name: string) => page.getByRole("link", { name, exact: true });
+export const heading = (page: Page, name: string) => page.getByRole("heading", { name, exact: true });
+export const field = (page: Page, label: string) => page.getByLabel(label, { exact: true });
+
+/** Locates the table rows that contain all of `texts`. */
+export function row(page: Page, ...texts: (string | RegExp)[]): Locator {
+  return texts.reduce((rows, hasText) => rows.filter({ hasText }), page.locator("tbody tr"));
+}
+
+export async function waitForText(scope: Page | Locator, text: string | RegExp): Promise<void> {
+  await scope.getByText(text).first().waitFor();
+}
+
+export async function openTab(page: Page, title: string): Promise<void> {
+  await link(page, title).click();
+  await link(page, title).and(page.locator("[aria-current=page]")).waitFor();
+}
+
+export async function submitDialog(page: Page, label: string): Promise<void> {
+  await button(page.getByRole("dialog"), label).click();
+  await page.locator("dialog").waitFor({ state: "detached" });
+}
+
+export async function submitHandle(page: Page, handle: string): Promise<void> {
+  await field(page, "Handle").fill(handle);
+  await page.keyboard.press("Enter");
+}
+
+export async function signIn(page: Page, handle = input.handle): Promise<void> {
+  await submitHandle(page, handle);
+  await page.locator("input[type=password]").fill(input.password);
+  if (input.pds === "reference") {
+    await button(page, "Sign in").click();
+    await button(page, "Authorize").click();
+  } else {
+    await button(page, "Sign in and authorize").click();
+  }
+  await button(page, `Account: ${input.handle}`).waitFor();
+}
+
+export async function createCluster(page: Page, name: string): Promise<void> {
+  await button(page, "New cluster").click();
+  await field(page, "Name").fill(name);
+  await submitDialog(page, "Create cluster");
+  await heading(page, name).waitFor();
+}
+
+/** Downloads a kubeconfig for the open cluster, and returns a kubectl that uses it. */
+export async function downloadKubeconfig(page: Page): Promise<Kubectl> {
+  await button(page, "Download kubeconfig").click();
+  const [download] = await Promise.all([page.waitForEvent("download"), submitDialog(page, "Download")]);
+  assert.equal(download.suggestedFilename(), `${await page.locator("h1").innerText()}.kubeconfig`);
+  const env = { HOME: input.directory, KUBECONFIG: join(input.directory, `${randomUUID()}.kubeconfig`) };
+  await download.saveAs(env.KUBECONFIG);
+  return async (...args) => (await promisify(execFile)(input.kubectl, args, { env, timeout: TIMEOUT_MS })).stdout;
+}
+
+export async function assertRevoked(kubectl: Kubectl): Promise<void> {
+  await assert.rejects(kubectl("get", "--raw", "/api/v1/pods"), /You must be logged in/);
+}
+
+/** Creates a Pod that stays Pending because no node can match its selector. */
+export async function createPendingPod(kubectl: Kubectl, name: string): Promise<void> {
+  await kubectl("run", name, `--image=${IMAGE}`, '--overrides={"spec":{"nodeSelector":{"disk":"tape"}}}');
+}
+
+export async function assertMarkupIsText(scope: Locator): Promise<void> {
+  await waitForText(scope, MARKUP);
+  assert.equal(await scope.locator("img, b").count(), 0);
+}
