@@ -51,13 +51,17 @@ fn anchors(text: &str) -> Vec<String> {
     anchors
 }
 
-/// Lists Markdown files recursively, skipping hidden directories and build output.
+/// Lists Markdown files recursively, skipping hidden directories, npm packages and build output.
 fn markdown_files(directory: &Path) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory).with_context(|| format!("cannot list {}", directory.display()))? {
         let entry = entry?;
         let (name, path) = (entry.file_name(), entry.path());
-        if name.to_string_lossy().starts_with('.') || name == "target" || path.join("CACHEDIR.TAG").exists() {
+        if name.to_string_lossy().starts_with('.')
+            || name == "target"
+            || name == "node_modules"
+            || path.join("CACHEDIR.TAG").exists()
+        {
             continue;
         }
         if entry.file_type()?.is_dir() {
