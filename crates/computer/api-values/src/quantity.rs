@@ -12,15 +12,15 @@ use std::fmt;
 use std::ops::{Add, AddAssign, Neg, Sub, SubAssign};
 
 /// Nano units per whole unit.
-const NANO: i128 = 1_000_000_000;
+const NANOS_PER_UNIT: i128 = 1_000_000_000;
 /// The largest magnitude of a parsed quantity, in nano units.
-const MAX: i128 = i64::MAX as i128 * NANO;
-/// Enough digits for every value that is neither capped nor rounded away; bounds the work per parse.
+const MAX_NANOS: i128 = i64::MAX as i128 * NANOS_PER_UNIT;
+/// Maximum power of ten to multiply by. Any larger power overflows anyway, so this bounds the work per parse.
 const MAX_EXPONENT: i32 = 64;
 
-const BINARY: [&str; 7] = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
+const BINARY_SUFFIXES: [&str; 7] = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
 /// Suffix and power of ten.
-const DECIMAL: [(&str, i32); 10] =
+const DECIMAL_SUFFIXES: [(&str, i32); 10] =
     [("n", -9), ("u", -6), ("m", -3), ("", 0), ("k", 3), ("M", 6), ("G", 9), ("T", 12), ("P", 15), ("E", 18)];
 
 /// The notation in which a quantity is parsed and printed.
@@ -81,7 +81,7 @@ impl Quantity {
             return Err(ParseError::Numeric);
         }
         let (base, exponent, format) = parse_suffix(suffix)?;
-        let nanos = amount(whole, fraction, base, exponent);
+        let nanos = to_nanos(whole, fraction, base, exponent);
         Ok(Self { nanos: if negative { -nanos } else { nanos }, format })
     }
 
@@ -101,25 +101,25 @@ impl Quantity {
     /// Creates a quantity from whole units.
     #[must_use]
     pub fn from_units(units: i64, format: Format) -> Self {
-        Self { nanos: i128::from(units) * NANO, format }
+        Self { nanos: i128::from(units) * NANOS_PER_UNIT, format }
     }
 
     /// Creates a quantity from thousandths of a unit.
     #[must_use]
     pub fn from_milli(milli: i64, format: Format) -> Self {
-        Self { nanos: i128::from(milli) * (NANO / 1000), format }
+        Self { nanos: i128::from(milli) * (NANOS_PER_UNIT / 1000), format }
     }
 
     /// The value in units, rounded up (away from zero).
     #[must_use]
     pub fn value(self) -> i64 {
-        saturate(div_away_from_zero(self.nanos, NANO))
+        saturate(div_away_from_zero(self.nanos, NANOS_PER_UNIT))
     }
 
     /// The value in thousandths, rounded up (away from zero).
     #[must_use]
     pub fn milli_value(self) -> i64 {
-        saturate(div_away_from_zero(self.nanos, NANO / 1000))
+        saturate(div_away_from_zero(self.nanos, NANOS_PER_UNIT / 1000))
     }
 
     /// Whether it is zero.
@@ -143,10 +143,10 @@ impl Quantity {
 
 /// `(base, exponent, format)` of a suffix.
 fn parse_suffix(suffix: &str) -> Result<(i128, i32, Format), ParseError> {
-    if let Some(power) = BINARY.iter().position(|s| *s == suffix).filter(|p| *p > 0) {
+    if let Some(power) = BINARY_SUFFIXES.iter().position(|s| *s == suffix).filter(|p| *p > 0) {
         return Ok((1024, i32::try_from(power).unwrap_or_default(), Format::BinarySi));
     }
-    if let Some((_, power)) = DECIMAL.iter().find(|(s, _)| *s == suffix) {
+    if let Some((_, power)) = DECIMAL_SUFFIXES.iter().find(|(s, _)| *s == suffix) {
         return Ok((10, *power, Format::DecimalSi));
     }
     if let Some(exponent) = suffix.strip_prefix(['e', 'E']) {
@@ -157,12 +157,12 @@ fn parse_suffix(suffix: &str) -> Result<(i128, i32, Format), ParseError> {
         let exponent = exponent.parse::<i32>().map_err(|_| ParseError::Suffix)?;
         return Ok((10, exponent, Format::DecimalExponent));
     }
-    let known = |b: u8| b"eEinumkKMGTP+-".contains(&b) || b.is_ascii_digit();
-    Err(if suffix.bytes().all(known) { ParseError::Suffix } else { ParseError::Format })
+    let is_suffix_byte = |b: u8| b"eEinumkKMGTP+-".contains(&b) || b.is_ascii_digit();
+    Err(if suffix.bytes().all(is_suffix_byte) { ParseError::Suffix } else { ParseError::Format })
 }
 
 /// `whole.fraction * base^exponent` in nano units, rounded away from zero and capped.
-fn amount(whole: &str, fraction: &str, base: i128, exponent: i32) -> i128 {
+fn to_nanos(whole: &str, fraction: &str, base: i128, exponent: i32) -> i128 {
     let whole = whole.trim_start_matches('0');
     let fraction = fraction.trim_end_matches('0');
     if whole.is_empty() && fraction.is_empty() {
@@ -189,11 +189,11 @@ fn amount(whole: &str, fraction: &str, base: i128, exponent: i32) -> i128 {
             }
         }
     }
-    let Some(mut value) = mantissa.checked_mul(scale) else { return MAX };
+    let Some(mut value) = mantissa.checked_mul(scale) else { return MAX_NANOS };
     for _ in 0..shift.clamp(0, MAX_EXPONENT) {
         value = value.saturating_mul(10);
-        if value >= MAX {
-            return MAX;
+        if value >= MAX_NANOS {
+            return MAX_NANOS;
         }
     }
     for _ in 0..(-shift).max(0) {
@@ -203,12 +203,12 @@ fn amount(whole: &str, fraction: &str, base: i128, exponent: i32) -> i128 {
             break;
         }
     }
-    value.saturating_add(i128::from(inexact)).min(MAX)
+    value.saturating_add(i128::from(inexact)).min(MAX_NANOS)
 }
 
-fn div_away_from_zero(value: i128, by: i128) -> i128 {
-    let quotient = value / by;
-    if value % by == 0 { quotient } else { quotient + value.signum() }
+fn div_away_from_zero(value: i128, divisor: i128) -> i128 {
+    let quotient = value / divisor;
+    if value % divisor == 0 { quotient } else { quotient + value.signum() }
 }
 
 fn saturate(value: i128) -> i64 {
@@ -221,21 +221,21 @@ impl fmt::Display for Quantity {
         if self.nanos == 0 {
             return f.write_str("0");
         }
-        let whole = self.nanos % NANO == 0;
-        if self.format == Format::BinarySi && whole && self.nanos.abs() >= 1024 * NANO {
-            let (mut mantissa, mut power) = (self.nanos / NANO, 0);
-            while power + 1 < BINARY.len() && mantissa % 1024 == 0 {
+        let is_integer = self.nanos % NANOS_PER_UNIT == 0;
+        if self.format == Format::BinarySi && is_integer && self.nanos.abs() >= 1024 * NANOS_PER_UNIT {
+            let (mut mantissa, mut power) = (self.nanos / NANOS_PER_UNIT, 0);
+            while power + 1 < BINARY_SUFFIXES.len() && mantissa % 1024 == 0 {
                 mantissa /= 1024;
                 power += 1;
             }
-            return write!(f, "{mantissa}{}", BINARY[power]);
+            return write!(f, "{mantissa}{}", BINARY_SUFFIXES[power]);
         }
         let (mut mantissa, mut power) = (self.nanos, 0);
-        while power + 1 < DECIMAL.len() && mantissa % 1000 == 0 {
+        while power + 1 < DECIMAL_SUFFIXES.len() && mantissa % 1000 == 0 {
             mantissa /= 1000;
             power += 1;
         }
-        let (suffix, exponent) = DECIMAL[power];
+        let (suffix, exponent) = DECIMAL_SUFFIXES[power];
         match self.format {
             Format::DecimalExponent if exponent != 0 => write!(f, "{mantissa}e{exponent}"),
             Format::DecimalExponent => write!(f, "{mantissa}"),
@@ -271,7 +271,7 @@ impl Ord for Quantity {
     }
 }
 
-/// Keeps the left format, unless the left is zero. Saturates.
+/// Saturating addition. The result has the format of the left operand, unless that operand is zero.
 impl Add for Quantity {
     type Output = Self;
     fn add(self, other: Self) -> Self {

@@ -31,9 +31,9 @@ pub fn translate(source: &str) -> Option<String> {
                         out.push(c);
                     }
                 }
-                c => escape(c, &mut chars, &mut out)?,
+                c => translate_escape(c, &mut chars, &mut out)?,
             },
-            '[' => class(&mut chars, &mut out)?,
+            '[' => translate_class(&mut chars, &mut out)?,
             '{' if !is_repetition(chars.clone()) => out.push_str(r"\{"),
             c => out.push(c),
         }
@@ -42,7 +42,7 @@ pub fn translate(source: &str) -> Option<String> {
 }
 
 /// Translates the escape sequence `\c`, inside or outside a character class.
-fn escape(c: char, chars: &mut Source<'_>, out: &mut String) -> Option<()> {
+fn translate_escape(c: char, chars: &mut Source<'_>, out: &mut String) -> Option<()> {
     match c {
         'd' => out.push_str("[0-9]"),
         'D' => out.push_str("[^0-9]"),
@@ -54,12 +54,12 @@ fn escape(c: char, chars: &mut Source<'_>, out: &mut String) -> Option<()> {
         '0'..='7' => {
             // Octal: `\0`, or up to three digits.
             let mut code = c.to_digit(8)?;
-            let mut digits = 1;
-            while let Some(digit) = chars.next_if(|c| digits < 3 && c.is_digit(8)) {
+            let mut digit_count = 1;
+            while let Some(digit) = chars.next_if(|c| digit_count < 3 && c.is_digit(8)) {
                 code = code * 8 + digit.to_digit(8)?;
-                digits += 1;
+                digit_count += 1;
             }
-            if c != '0' && digits < 2 {
+            if c != '0' && digit_count < 2 {
                 return None;
             }
             out.push_str(&format!("\\x{{{code:x}}}"));
@@ -82,29 +82,29 @@ fn escape(c: char, chars: &mut Source<'_>, out: &mut String) -> Option<()> {
 
 /// Whether the input after `{` is a repetition such as `2,3}`.
 fn is_repetition(mut chars: Source<'_>) -> bool {
-    let mut digits = 0;
+    let mut digit_count = 0;
     while chars.next_if(char::is_ascii_digit).is_some() {
-        digits += 1;
+        digit_count += 1;
     }
-    if digits > 0 && chars.next_if_eq(&',').is_some() {
+    if digit_count > 0 && chars.next_if_eq(&',').is_some() {
         while chars.next_if(char::is_ascii_digit).is_some() {}
     }
-    digits > 0 && chars.next() == Some('}')
+    digit_count > 0 && chars.next() == Some('}')
 }
 
 /// Translates a character class after its opening bracket.
-fn class(chars: &mut Source<'_>, out: &mut String) -> Option<()> {
+fn translate_class(chars: &mut Source<'_>, out: &mut String) -> Option<()> {
     out.push('[');
     if chars.next_if_eq(&'^').is_some() {
         out.push('^');
     }
-    let mut first = true;
+    let mut is_first_item = true;
     // Whether a dash here would make a range.
     let mut after_item = false;
     loop {
         let c = chars.next()?;
         match c {
-            ']' if !first => break,
+            ']' if !is_first_item => break,
             '[' if chars.peek() == Some(&':') => {
                 // A named class such as `[:alpha:]`.
                 out.push('[');
@@ -121,29 +121,29 @@ fn class(chars: &mut Source<'_>, out: &mut String) -> Option<()> {
                 // Consume the range end here, because it may itself be a dash or a bracket.
                 let end = chars.next()?;
                 if end == '\\' {
-                    escape(chars.next()?, chars, out)?;
+                    translate_escape(chars.next()?, chars, out)?;
                 } else {
-                    literal(end, out);
+                    push_class_literal(end, out);
                 }
                 after_item = false;
             }
             '\\' => {
-                escape(chars.next()?, chars, out)?;
+                translate_escape(chars.next()?, chars, out)?;
                 after_item = true;
             }
             c => {
-                literal(c, out);
+                push_class_literal(c, out);
                 after_item = true;
             }
         }
-        first = false;
+        is_first_item = false;
     }
     out.push(']');
     Some(())
 }
 
 /// Appends a literal character inside a class, escaping it if needed.
-fn literal(c: char, out: &mut String) {
+fn push_class_literal(c: char, out: &mut String) {
     if c.is_ascii_punctuation() && !matches!(c, '<' | '>') {
         out.push('\\');
     }

@@ -113,8 +113,8 @@ impl ApiError {
     /// 404 for a named object. `resource` is `pods` or `deployments.apps`.
     #[must_use]
     pub fn not_found(group: &str, resource: &str, name: &str) -> Self {
-        Self::new(404, "NotFound", format!("{} {name:?} not found", qualified(group, resource)))
-            .with_details(details(group, resource, name))
+        Self::new(404, "NotFound", format!("{} {name:?} not found", qualified_resource(group, resource)))
+            .with_details(object_details(group, resource, name))
     }
 
     /// 404 for an unknown path.
@@ -126,8 +126,8 @@ impl ApiError {
     /// 409 on create.
     #[must_use]
     pub fn already_exists(group: &str, resource: &str, name: &str) -> Self {
-        Self::new(409, "AlreadyExists", format!("{} {name:?} already exists", qualified(group, resource)))
-            .with_details(details(group, resource, name))
+        Self::new(409, "AlreadyExists", format!("{} {name:?} already exists", qualified_resource(group, resource)))
+            .with_details(object_details(group, resource, name))
     }
 
     /// 409 on a stale resourceVersion or a failed precondition.
@@ -136,9 +136,9 @@ impl ApiError {
         Self::new(
             409,
             "Conflict",
-            format!("Operation cannot be fulfilled on {} {name:?}: {cause}", qualified(group, resource)),
+            format!("Operation cannot be fulfilled on {} {name:?}: {cause}", qualified_resource(group, resource)),
         )
-        .with_details(details(group, resource, name))
+        .with_details(object_details(group, resource, name))
     }
 
     /// 409 with the upstream message for a stale resourceVersion.
@@ -156,12 +156,12 @@ impl ApiError {
     #[must_use]
     pub fn forbidden(group: &str, resource: &str, name: &str, cause: &str) -> Self {
         let subject = if name.is_empty() {
-            qualified(group, resource)
+            qualified_resource(group, resource)
         } else {
-            format!("{} {name:?}", qualified(group, resource))
+            format!("{} {name:?}", qualified_resource(group, resource))
         };
         Self::new(403, "Forbidden", format!("{subject} is forbidden: {cause}"))
-            .with_details(details(group, resource, name))
+            .with_details(object_details(group, resource, name))
     }
 
     /// 401.
@@ -179,8 +179,8 @@ impl ApiError {
     /// 422 with every violation. `group` and `kind` name the object.
     #[must_use]
     pub fn invalid(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> Self {
-        let texts: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        let text = match &texts[..] {
+        let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
+        let summary = match &messages[..] {
             [one] => one.clone(),
             many => format!("[{}]", many.join(", ")),
         };
@@ -188,8 +188,8 @@ impl ApiError {
         let causes: Vec<Value> = errors
             .iter()
             .map(|e| {
-                let full = e.to_string();
-                let message = full.strip_prefix(&format!("{}: ", e.field)).unwrap_or(&full).to_owned();
+                let full_message = e.to_string();
+                let message = full_message.strip_prefix(&format!("{}: ", e.field)).unwrap_or(&full_message).to_owned();
                 json!({"reason": e.kind.reason_and_prefix().0, "message": message, "field": e.field})
             })
             .collect();
@@ -197,7 +197,7 @@ impl ApiError {
         if !group.is_empty() {
             details["group"] = group.into();
         }
-        Self::new(422, "Invalid", format!("{subject} {name:?} is invalid: {text}")).with_details(details)
+        Self::new(422, "Invalid", format!("{subject} {name:?} is invalid: {summary}")).with_details(details)
     }
 
     /// 410: the resourceVersion is too old.
@@ -212,15 +212,15 @@ impl ApiError {
         Self::new(
             405,
             "MethodNotAllowed",
-            format!("{verb} is not supported on resources of kind {:?}", qualified(group, resource)),
+            format!("{verb} is not supported on resources of kind {:?}", qualified_resource(group, resource)),
         )
-        .with_details(details(group, resource, ""))
+        .with_details(object_details(group, resource, ""))
     }
 
     /// 413.
     #[must_use]
-    pub fn too_large(limit: usize) -> Self {
-        Self::new(413, "RequestEntityTooLarge", format!("Request entity too large: limit is {limit}"))
+    pub fn too_large(max_bytes: usize) -> Self {
+        Self::new(413, "RequestEntityTooLarge", format!("Request entity too large: limit is {max_bytes}"))
     }
 
     /// 415.
@@ -244,8 +244,8 @@ impl ApiError {
 
     /// 429 with a Retry-After hint in seconds.
     #[must_use]
-    pub fn too_many_requests(message: impl Into<String>, retry_after: u32) -> Self {
-        Self::new(429, "TooManyRequests", message).with_details(json!({"retryAfterSeconds": retry_after}))
+    pub fn too_many_requests(message: impl Into<String>, retry_after_seconds: u32) -> Self {
+        Self::new(429, "TooManyRequests", message).with_details(json!({"retryAfterSeconds": retry_after_seconds}))
     }
 
     /// 500. The message is shown to the client: keep internals out of it.
@@ -289,11 +289,11 @@ impl ApiError {
     }
 }
 
-fn qualified(group: &str, resource: &str) -> String {
+fn qualified_resource(group: &str, resource: &str) -> String {
     if group.is_empty() { resource.to_owned() } else { format!("{resource}.{group}") }
 }
 
-fn details(group: &str, resource: &str, name: &str) -> Value {
+fn object_details(group: &str, resource: &str, name: &str) -> Value {
     let mut details = json!({"kind": resource});
     if !name.is_empty() {
         details["name"] = name.into();

@@ -63,11 +63,11 @@ pub struct Write<'a> {
 pub struct Criteria {
     source: Source,
     rules: Vec<Rule>,
-    excluded: Vec<Rule>,
-    namespaces: LabelSelector,
-    objects: LabelSelector,
+    exclude_rules: Vec<Rule>,
+    namespace_selector: LabelSelector,
+    object_selector: LabelSelector,
     /// Whether `matchPolicy` is `Exact`.
-    exact: bool,
+    exact_version_only: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,7 +93,7 @@ impl Criteria {
     /// # Errors
     /// Fails if a label selector is invalid.
     pub fn of_webhook(webhook: &Value) -> Result<Self, ApiError> {
-        Self::read(Source::Webhook, webhook, "rules")
+        Self::parse(Source::Webhook, webhook, "rules")
     }
 
     /// Reads the `matchConstraints` of a policy or the `matchResources` of a binding; null matches everything.
@@ -101,11 +101,11 @@ impl Criteria {
     /// # Errors
     /// Fails if a label selector is invalid.
     pub fn of_policy(resources: &Value) -> Result<Self, ApiError> {
-        Self::read(Source::Policy, resources, "resourceRules")
+        Self::parse(Source::Policy, resources, "resourceRules")
     }
 
-    fn read(source: Source, object: &Value, rules_field: &str) -> Result<Self, ApiError> {
-        let rules = |field: &str| object[field].as_array().into_iter().flatten().map(Rule::read).collect();
+    fn parse(source: Source, object: &Value, rules_field: &str) -> Result<Self, ApiError> {
+        let rules = |field: &str| object[field].as_array().into_iter().flatten().map(Rule::parse).collect();
         let selector = |field: &str| match &object[field] {
             Value::Null => Ok(LabelSelector::everything()),
             selector => LabelSelector::from_object(selector),
@@ -113,25 +113,25 @@ impl Criteria {
         Ok(Self {
             source,
             rules: rules(rules_field),
-            excluded: rules("excludeResourceRules"),
-            namespaces: selector("namespaceSelector")?,
-            objects: selector("objectSelector")?,
-            exact: object["matchPolicy"] == "Exact",
+            exclude_rules: rules("excludeResourceRules"),
+            namespace_selector: selector("namespaceSelector")?,
+            object_selector: selector("objectSelector")?,
+            exact_version_only: object["matchPolicy"] == "Exact",
         })
     }
 
     /// If the request matches, returns the version in which the webhook or policy expects the object.
     #[must_use]
-    pub fn matches<'a>(&self, write: &Write<'a>) -> Option<&'a ResourceDefinition> {
-        if self.is_exempt(write.kind) || !self.selects_namespace(write) || !self.selects_object(write) {
+    pub fn matches<'a>(&self, request: &Write<'a>) -> Option<&'a ResourceDefinition> {
+        if self.is_exempt(request.kind) || !self.selects_namespace(request) || !self.selects_object(request) {
             return None;
         }
-        if self.matching_version(&self.excluded, write).is_some() {
+        if self.matching_version(&self.exclude_rules, request).is_some() {
             return None;
         }
         match self.source {
-            Source::Policy if self.rules.is_empty() => Some(write.kind),
-            _ => self.matching_version(&self.rules, write),
+            Source::Policy if self.rules.is_empty() => Some(request.kind),
+            _ => self.matching_version(&self.rules, request),
         }
     }
 
@@ -141,47 +141,47 @@ impl Criteria {
         kind.gvk.group == ADMISSION_GROUP && (self.source == Source::Webhook || is_policy())
     }
 
-    fn selects_namespace(&self, write: &Write<'_>) -> bool {
-        let namespace = match is_namespace(write.kind) {
+    fn selects_namespace(&self, request: &Write<'_>) -> bool {
+        let namespace = match is_namespace(request.kind) {
             // A subresource does not change the labels.
-            true if write.subresource.is_empty() => write.object.or(write.old),
-            true => write.old.or(write.object),
-            false => write.namespace,
+            true if request.subresource.is_empty() => request.object.or(request.old),
+            true => request.old.or(request.object),
+            false => request.namespace,
         };
-        namespace.is_none_or(|namespace| self.namespaces.matches(&namespace["metadata"]["labels"]))
+        namespace.is_none_or(|namespace| self.namespace_selector.matches(&namespace["metadata"]["labels"]))
     }
 
-    fn selects_object(&self, write: &Write<'_>) -> bool {
-        let selects = |object: &Value| self.objects.matches(&object["metadata"]["labels"]);
-        self.objects.is_everything() || [write.object, write.old].into_iter().flatten().any(selects)
+    fn selects_object(&self, request: &Write<'_>) -> bool {
+        let selects = |object: &Value| self.object_selector.matches(&object["metadata"]["labels"]);
+        self.object_selector.is_everything() || [request.object, request.old].into_iter().flatten().any(selects)
     }
 
     /// Returns the request's version if a rule matches it, otherwise the first matching equivalent version.
-    fn matching_version<'a>(&self, rules: &[Rule], write: &Write<'a>) -> Option<&'a ResourceDefinition> {
-        if rules.iter().any(|rule| rule.matches(write, write.kind)) {
-            return Some(write.kind);
+    fn matching_version<'a>(&self, rules: &[Rule], request: &Write<'a>) -> Option<&'a ResourceDefinition> {
+        if rules.iter().any(|rule| rule.matches(request, request.kind)) {
+            return Some(request.kind);
         }
-        let equivalents: &[&ResourceDefinition] = if self.exact { &[] } else { write.equivalents };
-        rules.iter().find_map(|rule| equivalents.iter().find(|kind| rule.matches(write, kind)).copied())
+        let equivalents: &[&ResourceDefinition] = if self.exact_version_only { &[] } else { request.equivalents };
+        rules.iter().find_map(|rule| equivalents.iter().find(|kind| rule.matches(request, kind)).copied())
     }
 }
 
 impl Rule {
-    fn read(rule: &Value) -> Self {
-        let texts = |field: &str| -> Vec<String> {
+    fn parse(rule: &Value) -> Self {
+        let string_list = |field: &str| -> Vec<String> {
             let items = rule[field].as_array().into_iter().flatten();
             items.filter_map(Value::as_str).map(str::to_owned).collect()
         };
-        let split = |resource: String| match resource.split_once('/') {
+        let split_subresource = |resource: String| match resource.split_once('/') {
             Some((resource, subresource)) => (resource.to_owned(), subresource.to_owned()),
             None => (resource, String::new()),
         };
         Self {
-            operations: texts("operations"),
-            groups: texts("apiGroups"),
-            versions: texts("apiVersions"),
-            resources: texts("resources").into_iter().map(split).collect(),
-            names: texts("resourceNames"),
+            operations: string_list("operations"),
+            groups: string_list("apiGroups"),
+            versions: string_list("apiVersions"),
+            resources: string_list("resources").into_iter().map(split_subresource).collect(),
+            names: string_list("resourceNames"),
             scope: match rule["scope"].as_str() {
                 Some("Cluster") => Some(Scope::Cluster),
                 Some("Namespaced") => Some(Scope::Namespaced),
@@ -191,18 +191,17 @@ impl Rule {
     }
 
     /// Whether the rule matches the request when it is treated as `kind`.
-    fn matches(&self, write: &Write<'_>, kind: &ResourceDefinition) -> bool {
+    fn matches(&self, request: &Write<'_>, kind: &ResourceDefinition) -> bool {
         let matches = |pattern: &str, text: &str| pattern == "*" || pattern == text;
-        let any = |patterns: &[String], text: &str| patterns.iter().any(|pattern| matches(pattern, text));
-        any(&self.operations, write.operation.as_str())
-            && any(&self.groups, &kind.gvk.group)
-            && any(&self.versions, &kind.gvk.version)
+        let matches_any = |patterns: &[String], text: &str| patterns.iter().any(|pattern| matches(pattern, text));
+        matches_any(&self.operations, request.operation.as_str())
+            && matches_any(&self.groups, &kind.gvk.group)
+            && matches_any(&self.versions, &kind.gvk.version)
             && self.scope.is_none_or(|scope| scope == kind.scope)
-            && self
-                .resources
-                .iter()
-                .any(|(resource, sub)| matches(resource, &kind.names.plural) && matches(sub, write.subresource))
-            && (self.names.is_empty() || self.names.iter().any(|name| name == write.name))
+            && self.resources.iter().any(|(resource, subresource)| {
+                matches(resource, &kind.names.plural) && matches(subresource, request.subresource)
+            })
+            && (self.names.is_empty() || self.names.iter().any(|name| name == request.name))
     }
 }
 

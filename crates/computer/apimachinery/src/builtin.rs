@@ -13,6 +13,7 @@ pub mod conditions;
 
 mod common;
 mod components;
+mod deprecated;
 mod groups;
 mod kind;
 mod warnings;
@@ -42,6 +43,8 @@ use crate::definition::{GroupResource, ResourceDefinition};
 use crate::validation::{self, NameRule};
 use std::sync::OnceLock;
 
+pub use crate::builtin::deprecated::top_level::*;
+
 /// Every built-in kind. Built on first use; cloning shares the schemas.
 #[must_use]
 pub fn definitions() -> Vec<ResourceDefinition> {
@@ -58,7 +61,7 @@ pub fn all() -> &'static [ResourceDefinition] {
 /// Returns the object paths behind a field selector alias; the first one that is set applies. Empty if `field` is not
 /// an alias.
 #[must_use]
-pub fn selected_from(kind: &GroupResource, field: &str) -> &'static [&'static str] {
+pub fn field_selector_paths(kind: &GroupResource, field: &str) -> &'static [&'static str] {
     match (kind.group.as_str(), kind.resource.as_str(), field) {
         ("", "events", "source") => &["source.component", "reportingComponent"],
         ("batch", "jobs", "status.successful") => &["status.succeeded"],
@@ -74,7 +77,7 @@ pub fn name_rule(kind: &GroupResource) -> NameRule {
         (groups::rbac::GROUP, _) | ("policy", "poddisruptionbudgets") => validation::path_segment,
         // The core group's APIService is named `v1.`, which is not a valid subdomain.
         ("apiregistration.k8s.io", _) | ("certificates.k8s.io", _) => validation::path_segment,
-        ("networking.k8s.io", "ipaddresses") => groups::networking::addresses::address_name,
+        ("networking.k8s.io", "ipaddresses") => groups::networking::addresses::ip_address_name_errors,
         _ => validation::dns1123_subdomain,
     }
 }
@@ -88,10 +91,4 @@ pub fn validates_finalizers(kind: &GroupResource) -> bool {
         "coordination.k8s.io" | "node.k8s.io" | "policy" => false,
         _ => true,
     }
-}
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `validates_finalizers`")]
-pub fn knows_finalizers(kind: &GroupResource) -> bool {
-    validates_finalizers(kind)
 }

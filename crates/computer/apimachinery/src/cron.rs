@@ -10,15 +10,17 @@ use field::{DAY, Field, HOUR, MINUTE, MONTH, WEEKDAY};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Span, Timestamp, Zoned};
 
+pub use crate::deprecated::cron::*;
+
 /// How far ahead to search for the next run, as in robfig/cron.
 const MAX_SEARCH_YEARS: i16 = 5;
 
 /// A parsed cron schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Schedule(Form);
+pub struct Schedule(ScheduleKind);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Form {
+enum ScheduleKind {
     /// Runs whenever the fields match.
     Fields { minute: Field, hour: Field, day: Field, month: Field, weekday: Field },
     /// Runs at a fixed interval (`@every`).
@@ -41,7 +43,7 @@ impl Schedule {
         let [minute, hour, day, month, weekday] = fields[..] else {
             return Err(format!("expected exactly 5 fields, found {}: [{}]", fields.len(), fields.join(" ")));
         };
-        Ok(Self(Form::Fields {
+        Ok(Self(ScheduleKind::Fields {
             minute: Field::parse(minute, &MINUTE)?,
             hour: Field::parse(hour, &HOUR)?,
             day: Field::parse(day, &DAY)?,
@@ -55,28 +57,28 @@ impl Schedule {
     #[must_use]
     pub fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         match &self.0 {
-            Form::Every(delay) => {
-                let next = after.checked_add(*delay).ok()?;
+            ScheduleKind::Every(interval) => {
+                let next = after.checked_add(*interval).ok()?;
                 Timestamp::from_second(next.as_second()).ok()
             }
-            Form::Fields { minute, hour, day, month, weekday } => {
-                let second = Timestamp::from_second(after.as_second() + 1).ok()?;
-                let mut at = second.to_zoned(zone.clone());
-                if at.second() != 0 {
-                    at = truncated(&at, Unit::Minute)?.checked_add(Span::new().minutes(1)).ok()?;
+            ScheduleKind::Fields { minute, hour, day, month, weekday } => {
+                let next_second = Timestamp::from_second(after.as_second() + 1).ok()?;
+                let mut candidate = next_second.to_zoned(zone.clone());
+                if candidate.second() != 0 {
+                    candidate = truncate_to(&candidate, Unit::Minute)?.checked_add(Span::new().minutes(1)).ok()?;
                 }
-                let last = at.year().saturating_add(MAX_SEARCH_YEARS);
-                while at.year() <= last {
-                    if !month.has(at.month()) {
-                        at = advance(&truncated(&at, Unit::Month)?, Unit::Month)?;
-                    } else if !matches_day(&at, day, weekday) {
-                        at = advance(&truncated(&at, Unit::Day)?, Unit::Day)?;
-                    } else if !hour.has(at.hour()) {
-                        at = advance(&truncated(&at, Unit::Hour)?, Unit::Hour)?;
-                    } else if !minute.has(at.minute()) {
-                        at = advance(&at, Unit::Minute)?;
+                let last_year = candidate.year().saturating_add(MAX_SEARCH_YEARS);
+                while candidate.year() <= last_year {
+                    if !month.contains(candidate.month()) {
+                        candidate = advance(&truncate_to(&candidate, Unit::Month)?, Unit::Month)?;
+                    } else if !matches_day(&candidate, day, weekday) {
+                        candidate = advance(&truncate_to(&candidate, Unit::Day)?, Unit::Day)?;
+                    } else if !hour.contains(candidate.hour()) {
+                        candidate = advance(&truncate_to(&candidate, Unit::Hour)?, Unit::Hour)?;
+                    } else if !minute.contains(candidate.minute()) {
+                        candidate = advance(&candidate, Unit::Minute)?;
                     } else {
-                        return Some(at.timestamp());
+                        return Some(candidate.timestamp());
                     }
                 }
                 None
@@ -101,25 +103,25 @@ impl Schedule {
     /// Returns the runs in `(after, now]`, or `None` if there are none.
     #[must_use]
     pub fn passed(&self, after: Timestamp, now: Timestamp, zone: &TimeZone) -> Option<PastRuns> {
-        let mut passed = PastRuns { last: self.next(after, zone).filter(|first| *first <= now)?, count: 1 };
-        while let Some(next) = self.next(passed.last, zone).filter(|next| *next <= now) {
-            passed = PastRuns { last: next, count: passed.count + 1 };
-            if passed.count > MAX_MISSED_RUNS {
-                passed.last = self.latest(passed.last, now, zone);
+        let mut runs = PastRuns { last: self.next(after, zone).filter(|first| *first <= now)?, count: 1 };
+        while let Some(next) = self.next(runs.last, zone).filter(|next| *next <= now) {
+            runs = PastRuns { last: next, count: runs.count + 1 };
+            if runs.count > MAX_MISSED_RUNS {
+                runs.last = self.latest_run(runs.last, now, zone);
                 break;
             }
         }
-        Some(passed)
+        Some(runs)
     }
 
     /// Returns the latest run up to `now`. `since` must be a scheduled time.
-    fn latest(&self, since: Timestamp, now: Timestamp, zone: &TimeZone) -> Timestamp {
-        if let Form::Every(delay) = &self.0 {
-            let times = now.duration_since(since).as_secs() / delay.as_secs().max(1);
-            let all = SignedDuration::from_secs(times.saturating_mul(delay.as_secs()));
-            return since.checked_add(all).unwrap_or(since);
+    fn latest_run(&self, since: Timestamp, now: Timestamp, zone: &TimeZone) -> Timestamp {
+        if let ScheduleKind::Every(interval) = &self.0 {
+            let run_count = now.duration_since(since).as_secs() / interval.as_secs().max(1);
+            let elapsed = SignedDuration::from_secs(run_count.saturating_mul(interval.as_secs()));
+            return since.checked_add(elapsed).unwrap_or(since);
         }
-        // Search backwards in exponentially growing windows to enumerate few runs.
+        // Search backwards in windows that grow from one hour to a few years, so that few runs are enumerated.
         let hours = std::iter::successors(Some(1_i64), |hours| Some(hours * 12));
         for hours in hours.take_while(|hours| *hours < 100_000) {
             let from = now.checked_sub(SignedDuration::from_hours(hours)).unwrap_or(since).max(since);
@@ -141,35 +143,35 @@ enum Unit {
     Month,
 }
 
-/// Truncates `at` to the start of `unit`.
-fn truncated(at: &Zoned, unit: Unit) -> Option<Zoned> {
-    let seconds = i64::from(at.second()) + 60 * if matches!(unit, Unit::Hour) { i64::from(at.minute()) } else { 0 };
+/// Truncates `time` to the start of `unit`.
+fn truncate_to(time: &Zoned, unit: Unit) -> Option<Zoned> {
+    let seconds = i64::from(time.second()) + 60 * if matches!(unit, Unit::Hour) { i64::from(time.minute()) } else { 0 };
     match unit {
         // Subtracting a duration keeps the offset when daylight saving repeats an hour.
-        Unit::Minute | Unit::Hour => at.checked_sub(SignedDuration::from_secs(seconds)).ok(),
-        Unit::Day => at.start_of_day().ok(),
-        Unit::Month => at.first_of_month().ok()?.start_of_day().ok(),
+        Unit::Minute | Unit::Hour => time.checked_sub(SignedDuration::from_secs(seconds)).ok(),
+        Unit::Day => time.start_of_day().ok(),
+        Unit::Month => time.first_of_month().ok()?.start_of_day().ok(),
     }
 }
 
 /// Adds one `unit`: elapsed time for minutes and hours, calendar time for days and months.
-fn advance(at: &Zoned, unit: Unit) -> Option<Zoned> {
+fn advance(time: &Zoned, unit: Unit) -> Option<Zoned> {
     let span = match unit {
         Unit::Minute => Span::new().minutes(1),
         Unit::Hour => Span::new().hours(1),
         Unit::Day => Span::new().days(1),
         Unit::Month => Span::new().months(1),
     };
-    let next = at.checked_add(span).ok()?;
+    let next = time.checked_add(span).ok()?;
     // A daylight saving transition can skip midnight.
     if matches!(unit, Unit::Day | Unit::Month) { next.start_of_day().ok() } else { Some(next) }
 }
 
 /// If both day of month and day of week are restricted, either may match.
-fn matches_day(at: &Zoned, day: &Field, weekday: &Field) -> bool {
-    let in_month = day.has(at.day());
-    let in_week = weekday.has(at.weekday().to_sunday_zero_offset());
-    if day.is_any || weekday.is_any { in_month && in_week } else { in_month || in_week }
+fn matches_day(time: &Zoned, day: &Field, weekday: &Field) -> bool {
+    let day_matches = day.contains(time.day());
+    let weekday_matches = weekday.contains(time.weekday().to_sunday_zero_offset());
+    if day.is_wildcard || weekday.is_wildcard { day_matches && weekday_matches } else { day_matches || weekday_matches }
 }
 
 fn parse_descriptor(text: &str) -> Result<Schedule, String> {
@@ -180,13 +182,13 @@ fn parse_descriptor(text: &str) -> Result<Schedule, String> {
         "@daily" | "@midnight" => "0 0 * * *",
         "@hourly" => "0 * * * *",
         _ => {
-            let Some(every) = text.strip_prefix("@every ") else {
+            let Some(interval_text) = text.strip_prefix("@every ") else {
                 return Err(format!("unrecognized descriptor: {text}"));
             };
-            let delay = parse_duration(every)
-                .ok_or_else(|| format!("failed to parse duration {text}: time: invalid duration {every:?}"))?;
+            let interval = parse_duration(interval_text)
+                .ok_or_else(|| format!("failed to parse duration {text}: time: invalid duration {interval_text:?}"))?;
             // The minimum interval is one second.
-            return Ok(Schedule(Form::Every(SignedDuration::from_secs(delay.as_secs().max(1)))));
+            return Ok(Schedule(ScheduleKind::Every(SignedDuration::from_secs(interval.as_secs().max(1)))));
         }
     };
     Schedule::parse(fields)
@@ -195,16 +197,16 @@ fn parse_descriptor(text: &str) -> Result<Schedule, String> {
 /// Parses a Go duration such as `1h30m`.
 fn parse_duration(text: &str) -> Option<SignedDuration> {
     let mut rest = text;
-    let mut total = 0.0;
+    let mut total_seconds = 0.0;
     if rest.is_empty() {
         return None;
     }
     while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let number: f64 = rest.get(..digits)?.parse().ok()?;
-        rest = rest.get(digits..)?;
-        let end = rest.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(rest.len());
-        let unit = match rest.get(..end)? {
+        let number_len = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
+        let number: f64 = rest.get(..number_len)?.parse().ok()?;
+        rest = rest.get(number_len..)?;
+        let unit_len = rest.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(rest.len());
+        let unit_seconds = match rest.get(..unit_len)? {
             "h" => 3600.0,
             "m" => 60.0,
             "s" => 1.0,
@@ -213,16 +215,8 @@ fn parse_duration(text: &str) -> Option<SignedDuration> {
             "ns" => 1e-9,
             _ => return None,
         };
-        total += number * unit;
-        rest = rest.get(end..)?;
+        total_seconds += number * unit_seconds;
+        rest = rest.get(unit_len..)?;
     }
-    SignedDuration::try_from_secs_f64(total).ok()
+    SignedDuration::try_from_secs_f64(total_seconds).ok()
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `MAX_MISSED_RUNS`")]
-pub const MANY: usize = MAX_MISSED_RUNS;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `PastRuns`")]
-pub type Passed = PastRuns;

@@ -6,6 +6,8 @@
 use crate::schema::Schema;
 use std::sync::Arc;
 
+pub use crate::deprecated::definition::*;
+
 /// Group, version and kind of an object.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct GroupVersionKind {
@@ -281,7 +283,3 @@ impl ResourceDefinition {
         self.schema.component.as_deref().is_some_and(|component| component.starts_with("io.k8s."))
     }
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `StorageConversion`")]
-pub type KeptAs = StorageConversion;

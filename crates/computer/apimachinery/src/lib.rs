@@ -8,6 +8,7 @@ pub mod auth;
 pub mod builtin;
 pub mod cron;
 pub mod definition;
+mod deprecated;
 pub mod managed;
 pub mod openapi;
 pub mod parse;

@@ -88,9 +88,10 @@ impl OpenApi {
     #[must_use]
     pub fn over(base: &Arc<Self>, mut definitions: Vec<Arc<ResourceDefinition>>) -> Self {
         // A document must include all kinds of its group-version.
-        let touched: BTreeSet<String> = definitions.iter().map(|definition| index_path(&definition.gvk)).collect();
-        let shared = touched.iter().filter_map(|path| base.group_versions.get(path));
-        definitions.extend(shared.flat_map(|group_version| group_version.definitions.iter().cloned()));
+        let affected_paths: BTreeSet<String> =
+            definitions.iter().map(|definition| index_path(&definition.gvk)).collect();
+        let base_group_versions = affected_paths.iter().filter_map(|path| base.group_versions.get(path));
+        definitions.extend(base_group_versions.flat_map(|group_version| group_version.definitions.iter().cloned()));
         Self::from_parts(definitions, Arc::clone(&base.explicit_components), Some(Arc::clone(base)))
     }
 
@@ -133,8 +134,8 @@ impl OpenApi {
     /// The document of a group-version, by the path of the index: `api/v1`, `apis/apps/v1`.
     #[must_use]
     pub fn v3(&self, path: &str) -> Option<Document> {
-        let own = self.group_versions.get(path).map(|group_version| self.document(group_version));
-        own.or_else(|| self.base.as_ref()?.v3(path))
+        let in_this_layer = self.group_versions.get(path).map(|group_version| self.document(group_version));
+        in_this_layer.or_else(|| self.base.as_ref()?.v3(path))
     }
 
     fn collect_hashes<'a>(&'a self, hashes: &mut BTreeMap<&'a str, Arc<str>>) {
@@ -148,28 +149,29 @@ impl OpenApi {
 
     /// Returns the definitions of all layers, without duplicates.
     fn definitions(&self) -> Vec<&Arc<ResourceDefinition>> {
-        let mut all: BTreeMap<&str, &GroupVersion> = BTreeMap::new();
+        let mut by_path: BTreeMap<&str, &GroupVersion> = BTreeMap::new();
         let mut layer = Some(self);
         while let Some(documents) = layer {
             for (path, group_version) in &documents.group_versions {
-                all.entry(path).or_insert(group_version);
+                by_path.entry(path).or_insert(group_version);
             }
             layer = documents.base.as_deref();
         }
-        all.into_values().flat_map(|group_version| &group_version.definitions).collect()
+        by_path.into_values().flat_map(|group_version| &group_version.definitions).collect()
     }
 
     /// The document at `/openapi/v2`.
     #[must_use]
     pub fn v2(&self) -> Document {
-        let all = || self.definitions().into_iter();
-        self.v2.get_or_init(|| Document::new(&v2::document(self.components(), all()))).clone()
+        let definitions = || self.definitions().into_iter();
+        self.v2.get_or_init(|| Document::new(&v2::document(self.components(), definitions()))).clone()
     }
 
     /// The document at `/openapi/v2` in protobuf.
     #[must_use]
     pub fn v2_protobuf(&self) -> Arc<[u8]> {
-        let generate = || gnostic::document(&v2::document(self.components(), self.definitions().into_iter())).into();
+        let generate =
+            || gnostic::encode_document(&v2::document(self.components(), self.definitions().into_iter())).into();
         Arc::clone(self.v2_protobuf.get_or_init(generate))
     }
 

@@ -8,6 +8,8 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 use serde_json::{Map, Number, Value};
 use std::fmt::{self, Write as _};
 
+pub use crate::deprecated::parse::*;
+
 /// Maximum nesting depth of a parsed or patched object.
 pub const MAX_DEPTH: usize = 128;
 /// Maximum strict decoding errors reported per body, as upstream.
@@ -32,8 +34,8 @@ pub fn value(bytes: &[u8]) -> Result<(Value, Vec<String>), String> {
     let mut path = String::new();
     let mut duplicates = Vec::new();
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
-    let node = Node { path: &mut path, duplicates: &mut duplicates };
-    let parsed = node.deserialize(&mut deserializer).and_then(|value| deserializer.end().map(|()| value));
+    let visitor = ValueVisitor { path: &mut path, duplicates: &mut duplicates };
+    let parsed = visitor.deserialize(&mut deserializer).and_then(|value| deserializer.end().map(|()| value));
     parsed.map(|value| (value, duplicates)).map_err(|error| go_error_message(bytes, &error))
 }
 
@@ -63,19 +65,19 @@ pub fn depth_within(value: &Value, limit: usize) -> bool {
     }
 }
 
-struct Node<'a> {
+struct ValueVisitor<'a> {
     path: &'a mut String,
     duplicates: &'a mut Vec<String>,
 }
 
-impl<'de> DeserializeSeed<'de> for Node<'_> {
+impl<'de> DeserializeSeed<'de> for ValueVisitor<'_> {
     type Value = Value;
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
         deserializer.deserialize_any(self)
     }
 }
 
-impl<'de> Visitor<'de> for Node<'_> {
+impl<'de> Visitor<'de> for ValueVisitor<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -105,12 +107,13 @@ impl<'de> Visitor<'de> for Node<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Value, A::Error> {
         let mut items = Vec::new();
-        let length = self.path.len();
+        let parent_len = self.path.len();
         loop {
             // Writing to a String cannot fail.
             let _ = write!(self.path, "[{}]", items.len());
-            let item = seq.next_element_seed(Node { path: &mut *self.path, duplicates: &mut *self.duplicates })?;
-            self.path.truncate(length);
+            let item =
+                seq.next_element_seed(ValueVisitor { path: &mut *self.path, duplicates: &mut *self.duplicates })?;
+            self.path.truncate(parent_len);
             match item {
                 Some(item) => items.push(item),
                 None => return Ok(Value::Array(items)),
@@ -120,9 +123,9 @@ impl<'de> Visitor<'de> for Node<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
         let mut fields = Map::new();
-        let length = self.path.len();
+        let parent_len = self.path.len();
         while let Some(key) = map.next_key::<String>()? {
-            if length > 0 {
+            if parent_len > 0 {
                 self.path.push('.');
             }
             self.path.push_str(&key);
@@ -132,8 +135,9 @@ impl<'de> Visitor<'de> for Node<'_> {
             {
                 self.duplicates.push(self.path.clone());
             }
-            let value = map.next_value_seed(Node { path: &mut *self.path, duplicates: &mut *self.duplicates })?;
-            self.path.truncate(length);
+            let value =
+                map.next_value_seed(ValueVisitor { path: &mut *self.path, duplicates: &mut *self.duplicates })?;
+            self.path.truncate(parent_len);
             fields.insert(key, value);
         }
         Ok(Value::Object(fields))
@@ -165,19 +169,13 @@ fn go_error_message(bytes: &[u8], error: &serde_json::Error) -> String {
         return "exceeded max depth".into();
     }
     let Some((_, context)) = context else { return message };
-    let before: usize =
+    let line_start: usize =
         bytes.split_inclusive(|b| *b == b'\n').take(error.line().saturating_sub(1)).map(<[u8]>::len).sum();
-    let at = (before + error.column()).saturating_sub(1);
+    let offset = (line_start + error.column()).saturating_sub(1);
     // A UTF-8 character is at most four bytes long.
-    let window = bytes.get(at..bytes.len().min(at + 4)).unwrap_or_default();
+    let window = bytes.get(offset..bytes.len().min(offset + 4)).unwrap_or_default();
     match window.utf8_chunks().next().and_then(|chunk| chunk.valid().chars().next()) {
-        Some(found) => format!("invalid character {found:?} {context}"),
+        Some(character) => format!("invalid character {character:?} {context}"),
         None => message,
     }
-}
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `strict_errors`")]
-pub fn complaints(unknown: &[String], duplicates: &[String]) -> Vec<String> {
-    strict_errors(unknown, duplicates)
 }

@@ -11,9 +11,11 @@ pub use merge::merge_patch;
 pub use strategic::strategic_merge;
 
 use crate::parse::{MAX_DEPTH, depth_within};
-use crate::schema::go_value;
+use crate::schema::describe_go_value;
 use crate::status::ApiError;
 use serde_json::{Value, json};
+
+pub use crate::deprecated::patch::*;
 
 /// Returns upstream's generic 422 error with `message` as its cause.
 fn unprocessable(message: impl Into<String>) -> ApiError {
@@ -28,11 +30,8 @@ fn check_depth(value: Value) -> Result<Value, ApiError> {
 }
 
 fn not_an_object(patch: &Value) -> ApiError {
-    let found = go_value(patch, false);
+    let found = describe_go_value(patch, false);
     ApiError::bad_request(format!(
         "error decoding patch: json: cannot unmarshal {found} into Go value of type map[string]interface {{}}"
     ))
 }
-
-#[allow(deprecated)]
-pub use json::operate;

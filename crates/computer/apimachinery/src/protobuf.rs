@@ -20,7 +20,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value, json};
 pub(crate) use table::is_omitted;
-use table::{Fields, Shape, Type, is_zero, message_fields, message_of};
+use table::{Cardinality, Fields, Type, is_zero, message_fields, message_for_kind};
 use wire::{Payload, Reader};
 
 /// Media type of the encoding.
@@ -62,6 +62,7 @@ fn malformed(message: impl Into<String>) -> Error {
 pub fn decode(body: &[u8]) -> Result<Value, Error> {
     let envelope = body.strip_prefix(MAGIC).ok_or_else(|| malformed("missing magic prefix"))?;
     let (mut api_version, mut kind, mut raw) = (String::new(), String::new(), &[][..]);
+    // The envelope is a `runtime.Unknown`: type metadata (field 1), the object (2) and its content encoding (3).
     let mut fields = Reader::new(envelope);
     while let Some((number, payload)) = fields.next_field().map_err(malformed)? {
         match (number, payload) {
@@ -69,8 +70,8 @@ pub fn decode(body: &[u8]) -> Result<Value, Error> {
                 let mut type_meta = Reader::new(bytes);
                 while let Some((number, payload)) = type_meta.next_field().map_err(malformed)? {
                     match (number, payload) {
-                        (1, Payload::Bytes(bytes)) => api_version = text(bytes)?,
-                        (2, Payload::Bytes(bytes)) => kind = text(bytes)?,
+                        (1, Payload::Bytes(bytes)) => api_version = decode_string(bytes)?,
+                        (2, Payload::Bytes(bytes)) => kind = decode_string(bytes)?,
                         _ => {}
                     }
                 }
@@ -82,7 +83,7 @@ pub fn decode(body: &[u8]) -> Result<Value, Error> {
             _ => {}
         }
     }
-    let (name, fields) = message_of(&api_version, &kind)?;
+    let (name, fields) = message_for_kind(&api_version, &kind)?;
     let mut object = Map::new();
     object.insert("apiVersion".into(), api_version.into());
     object.insert("kind".into(), kind.into());
@@ -104,44 +105,46 @@ fn decode_message(
     let mut reader = Reader::new(bytes);
     while let Some((number, payload)) = reader.next_field().map_err(malformed)? {
         let field = fields.get(&number).ok_or_else(|| malformed(format!("{name} has no field {number}")))?;
-        let mistyped = || malformed(format!("{name}.{} has the wrong type", field.name));
-        match field.shape {
-            Shape::One => {
+        let type_error = || malformed(format!("{name}.{} has the wrong type", field.name));
+        match field.cardinality {
+            Cardinality::Single => {
                 if let (".", Type::Message(inner)) = (field.name, field.type_) {
-                    let Payload::Bytes(bytes) = payload else { return Err(mistyped()) };
+                    let Payload::Bytes(bytes) = payload else { return Err(type_error()) };
                     decode_message(inner, message_fields(inner)?, bytes, object, depth + 1)?;
                     continue;
                 }
-                let value = value(field.type_, &payload, depth)?.ok_or_else(mistyped)?;
+                let value = decode_value(field.type_, &payload, depth)?.ok_or_else(type_error)?;
                 if field.keeps_zero || !is_zero(field.type_, &value) {
                     object.insert(field.name.into(), value);
                 }
             }
-            Shape::List => {
+            Cardinality::List => {
                 let list = object.entry(field.name).or_insert_with(|| Value::Array(Vec::new()));
-                let Value::Array(list) = list else { return Err(mistyped()) };
+                let Value::Array(list) = list else { return Err(type_error()) };
                 match (field.type_, &payload) {
                     (Type::Int, Payload::Bytes(packed)) => {
                         let mut packed = Reader::new(packed);
                         while let Some(number) = packed.next_varint().map_err(malformed)? {
-                            list.push(signed(number).into());
+                            list.push(to_signed(number).into());
                         }
                     }
-                    (type_, payload) => list.push(value(type_, payload, depth)?.ok_or_else(mistyped)?),
+                    (type_, payload) => list.push(decode_value(type_, payload, depth)?.ok_or_else(type_error)?),
                 }
             }
-            Shape::Map => {
-                let Payload::Bytes(entry) = payload else { return Err(mistyped()) };
-                let (key, value) = decode_map_entry(field.type_, entry, depth)?.ok_or_else(mistyped)?;
+            Cardinality::Map => {
+                let Payload::Bytes(entry) = payload else { return Err(type_error()) };
+                let (key, value) = decode_map_entry(field.type_, entry, depth)?.ok_or_else(type_error)?;
                 let map = object.entry(field.name).or_insert_with(|| Value::Object(Map::new()));
-                let Value::Object(map) = map else { return Err(mistyped()) };
+                let Value::Object(map) = map else { return Err(type_error()) };
                 map.insert(key, value);
             }
         }
     }
     // Protobuf does not encode empty lists and maps, so restore those marked `!`.
-    for field in fields.values().filter(|field| field.keeps_zero && field.shape != Shape::One) {
-        let empty = || if field.shape == Shape::List { Value::Array(Vec::new()) } else { Value::Object(Map::new()) };
+    for field in fields.values().filter(|field| field.keeps_zero && field.cardinality != Cardinality::Single) {
+        let empty = || {
+            if field.cardinality == Cardinality::List { Value::Array(Vec::new()) } else { Value::Object(Map::new()) }
+        };
         object.entry(field.name).or_insert_with(empty);
     }
     Ok(())
@@ -149,36 +152,36 @@ fn decode_message(
 
 /// Decodes a map entry (key in field 1, value in field 2). Missing parts default to empty.
 fn decode_map_entry(type_: Type, bytes: &[u8], depth: usize) -> Result<Option<(String, Value)>, Error> {
-    let (mut key, mut found) = (String::new(), None);
+    let (mut key, mut value) = (String::new(), None);
     let mut reader = Reader::new(bytes);
     while let Some((number, payload)) = reader.next_field().map_err(malformed)? {
         match (number, &payload) {
-            (1, Payload::Bytes(bytes)) => key = text(bytes)?,
-            (2, payload) => found = value(type_, payload, depth)?,
+            (1, Payload::Bytes(bytes)) => key = decode_string(bytes)?,
+            (2, payload) => value = decode_value(type_, payload, depth)?,
             _ => return Ok(None),
         }
     }
-    let found = match found {
-        Some(found) => Some(found),
-        None => value(type_, &Payload::Bytes(&[]), depth)?,
+    let value = match value {
+        Some(value) => Some(value),
+        None => decode_value(type_, &Payload::Bytes(&[]), depth)?,
     };
-    Ok(found.map(|found| (key, found)))
+    Ok(value.map(|value| (key, value)))
 }
 
 /// Decodes one value. Returns `None` on a wire type mismatch.
-fn value(type_: Type, payload: &Payload<'_>, depth: usize) -> Result<Option<Value>, Error> {
+fn decode_value(type_: Type, payload: &Payload<'_>, depth: usize) -> Result<Option<Value>, Error> {
     Ok(Some(match (type_, payload) {
-        (Type::Int, Payload::Varint(number)) => signed(*number).into(),
+        (Type::Int, Payload::Varint(number)) => to_signed(*number).into(),
         (Type::Bool, Payload::Varint(number)) => (*number != 0).into(),
         (Type::Double, Payload::Fixed64(bits)) => json!(f64::from_bits(*bits)),
-        (Type::String, Payload::Bytes(bytes)) => text(bytes)?.into(),
+        (Type::String, Payload::Bytes(bytes)) => decode_string(bytes)?.into(),
         (Type::Bytes, Payload::Bytes(bytes)) => STANDARD.encode(bytes).into(),
-        (Type::Time | Type::MicroTime, Payload::Bytes(bytes)) => time(type_, bytes)?,
+        (Type::Time | Type::MicroTime, Payload::Bytes(bytes)) => decode_time(type_, bytes)?,
         (Type::Quantity, Payload::Bytes(bytes)) => match first_field(bytes)? {
-            Some(quantity) => text(quantity)?.into(),
+            Some(quantity) => decode_string(quantity)?.into(),
             None => "0".into(),
         },
-        (Type::IntOrString, Payload::Bytes(bytes)) => int_or_string(bytes)?,
+        (Type::IntOrString, Payload::Bytes(bytes)) => decode_int_or_string(bytes)?,
         (Type::Json, Payload::Bytes(bytes)) => match first_field(bytes)? {
             Some(raw) if !raw.is_empty() => crate::parse::value(raw).map_err(malformed)?.0,
             _ => Value::Null,
@@ -187,7 +190,7 @@ fn value(type_: Type, payload: &Payload<'_>, depth: usize) -> Result<Option<Valu
             let (mut reader, mut list) = (Reader::new(bytes), Vec::new());
             while let Some((number, payload)) = reader.next_field().map_err(malformed)? {
                 let (1, Payload::Bytes(item)) = (number, payload) else { return Ok(None) };
-                list.push(Value::from(text(item)?));
+                list.push(Value::from(decode_string(item)?));
             }
             list.into()
         }
@@ -195,7 +198,7 @@ fn value(type_: Type, payload: &Payload<'_>, depth: usize) -> Result<Option<Valu
             let mut object = Map::new();
             decode_message(name, message_fields(name)?, bytes, &mut object, depth + 1)?;
             match object.remove("=") {
-                Some(whole) => whole,
+                Some(unwrapped) => unwrapped,
                 None => Value::Object(object),
             }
         }
@@ -204,13 +207,13 @@ fn value(type_: Type, payload: &Payload<'_>, depth: usize) -> Result<Option<Valu
 }
 
 /// Decodes a timestamp message. The zero time becomes null.
-fn time(type_: Type, bytes: &[u8]) -> Result<Value, Error> {
+fn decode_time(type_: Type, bytes: &[u8]) -> Result<Value, Error> {
     let (mut seconds, mut nanoseconds) = (0, 0);
     let mut reader = Reader::new(bytes);
     while let Some((number, payload)) = reader.next_field().map_err(malformed)? {
         match (number, payload) {
-            (1, Payload::Varint(number)) => seconds = signed(number),
-            (2, Payload::Varint(number)) => nanoseconds = signed(number),
+            (1, Payload::Varint(number)) => seconds = to_signed(number),
+            (2, Payload::Varint(number)) => nanoseconds = to_signed(number),
             _ => return Err(malformed("a time is malformed")),
         }
     }
@@ -218,21 +221,21 @@ fn time(type_: Type, bytes: &[u8]) -> Result<Value, Error> {
         return Ok(Value::Null);
     }
     let nanoseconds = i32::try_from(nanoseconds).map_err(|_| malformed("a time is out of range"))?;
-    let since = jiff::SignedDuration::new(seconds, nanoseconds);
-    let time = jiff::civil::date(1970, 1, 1).at(0, 0, 0, 0).checked_add(since);
+    let since_epoch = jiff::SignedDuration::new(seconds, nanoseconds);
+    let time = jiff::civil::date(1970, 1, 1).at(0, 0, 0, 0).checked_add(since_epoch);
     let time = time.map_err(|_| malformed("a time is out of range"))?;
-    let form = if type_ == Type::MicroTime { "%Y-%m-%dT%H:%M:%S%.6fZ" } else { "%Y-%m-%dT%H:%M:%SZ" };
-    Ok(time.strftime(form).to_string().into())
+    let format = if type_ == Type::MicroTime { "%Y-%m-%dT%H:%M:%S%.6fZ" } else { "%Y-%m-%dT%H:%M:%SZ" };
+    Ok(time.strftime(format).to_string().into())
 }
 
-fn int_or_string(bytes: &[u8]) -> Result<Value, Error> {
+fn decode_int_or_string(bytes: &[u8]) -> Result<Value, Error> {
     let (mut is_string, mut number, mut string) = (false, 0, String::new());
     let mut reader = Reader::new(bytes);
     while let Some((field, payload)) = reader.next_field().map_err(malformed)? {
         match (field, payload) {
             (1, Payload::Varint(kind)) => is_string = kind == 1,
-            (2, Payload::Varint(value)) => number = signed(value),
-            (3, Payload::Bytes(bytes)) => string = text(bytes)?,
+            (2, Payload::Varint(value)) => number = to_signed(value),
+            (3, Payload::Bytes(bytes)) => string = decode_string(bytes)?,
             _ => return Err(malformed("an IntOrString is malformed")),
         }
     }
@@ -241,21 +244,21 @@ fn int_or_string(bytes: &[u8]) -> Result<Value, Error> {
 
 /// The bytes in a message's first field.
 fn first_field(bytes: &[u8]) -> Result<Option<&[u8]>, Error> {
-    let (mut reader, mut found) = (Reader::new(bytes), None);
+    let (mut reader, mut value) = (Reader::new(bytes), None);
     while let Some((number, payload)) = reader.next_field().map_err(malformed)? {
         match (number, payload) {
-            (1, Payload::Bytes(bytes)) => found = Some(bytes),
+            (1, Payload::Bytes(bytes)) => value = Some(bytes),
             _ => return Err(malformed("a value is malformed")),
         }
     }
-    Ok(found)
+    Ok(value)
 }
 
-fn text(bytes: &[u8]) -> Result<String, Error> {
+fn decode_string(bytes: &[u8]) -> Result<String, Error> {
     String::from_utf8(bytes.to_vec()).map_err(|_| malformed("a string is not UTF-8"))
 }
 
 /// Integers of every width are encoded as 64-bit two's complement.
-fn signed(number: u64) -> i64 {
+fn to_signed(number: u64) -> i64 {
     number.cast_signed()
 }

@@ -18,7 +18,7 @@ mod validate;
 
 pub use bytes::decode_bytes;
 pub use constraints::{Constraints, Pattern};
-pub(crate) use decode::go_value;
+pub(crate) use decode::describe_go_value;
 pub(crate) use formats::is_known as is_known_format;
 pub use ratcheting::OldItems;
 pub use rules::Rule;
@@ -102,8 +102,8 @@ impl PatchStrategy {
     /// Returns the values for `x-kubernetes-patch-strategy`.
     #[must_use]
     pub fn names(self) -> Vec<&'static str> {
-        let all = [(self.merge, "merge"), (self.retain_keys, "retainKeys"), (self.replace, "replace")];
-        all.into_iter().filter_map(|(set, name)| set.then_some(name)).collect()
+        let strategies = [(self.merge, "merge"), (self.retain_keys, "retainKeys"), (self.replace, "replace")];
+        strategies.into_iter().filter_map(|(enabled, name)| enabled.then_some(name)).collect()
     }
 }
 

@@ -59,39 +59,39 @@ pub fn with_columns<'a>(
     let mut columns = Vec::new();
     if !printer_columns.iter().any(|column| column.format == "name") {
         columns.push(Column {
-            heading: heading("Name", "string", "name", NAME_DESCRIPTION, 0),
+            definition: column_definition("Name", "string", "name", NAME_DESCRIPTION, 0),
             type_: "string",
-            source: Source::path(".metadata.name"),
+            source: CellSource::path(".metadata.name"),
         });
     }
     columns.extend(printer_columns.iter().map(Column::new));
     if printer_columns.is_empty() {
         columns.push(Column {
-            heading: heading("Age", "date", "", AGE_DESCRIPTION, 0),
+            definition: column_definition("Age", "date", "", AGE_DESCRIPTION, 0),
             type_: "date",
-            source: Source::path(".metadata.creationTimestamp"),
+            source: CellSource::path(".metadata.creationTimestamp"),
         });
     }
-    let rows: Vec<Value> = objects.into_iter().map(|object| row(&columns, object, now, include)).collect();
-    let headings: Vec<Value> = columns.into_iter().map(|column| column.heading).collect();
-    json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": {}, "columnDefinitions": headings, "rows": rows})
+    let rows: Vec<Value> = objects.into_iter().map(|object| render_row(&columns, object, now, include)).collect();
+    let definitions: Vec<Value> = columns.into_iter().map(|column| column.definition).collect();
+    json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": {}, "columnDefinitions": definitions, "rows": rows})
 }
 
 const NAME_DESCRIPTION: &str = "The name of the object, unique among the objects of its kind in its namespace.";
 const AGE_DESCRIPTION: &str = "Time since the object was created.";
 
 struct Column<'a> {
-    heading: Value,
+    definition: Value,
     type_: &'a str,
-    source: Source,
+    source: CellSource,
 }
 
-enum Source {
+enum CellSource {
     Path(Option<JsonPath>),
     Function(fn(&Value, Timestamp) -> Value),
 }
 
-impl Source {
+impl CellSource {
     /// An invalid path yields null cells.
     fn path(text: &str) -> Self {
         Self::Path(JsonPath::parse(text).ok())
@@ -101,46 +101,47 @@ impl Source {
 impl<'a> Column<'a> {
     fn new(column: &'a PrinterColumn) -> Self {
         let source = match &column.cell {
-            Cell::Path(path) => Source::path(path),
-            Cell::Function(function) => Source::Function(*function),
+            Cell::Path(path) => CellSource::path(path),
+            Cell::Function(function) => CellSource::Function(*function),
         };
-        let heading = heading(&column.name, &column.type_, &column.format, &column.description, column.priority);
-        Self { heading, type_: &column.type_, source }
+        let definition =
+            column_definition(&column.name, &column.type_, &column.format, &column.description, column.priority);
+        Self { definition, type_: &column.type_, source }
     }
 
     fn cell(&self, object: &Value, now: Timestamp) -> Value {
         match &self.source {
-            Source::Function(function) => function(object, now),
-            Source::Path(path) => {
-                let found = path.as_ref().and_then(|path| path.first(object)).unwrap_or(&Value::Null);
-                convert_cell(found, self.type_, now)
+            CellSource::Function(function) => function(object, now),
+            CellSource::Path(path) => {
+                let value = path.as_ref().and_then(|path| path.first(object)).unwrap_or(&Value::Null);
+                convert_cell(value, self.type_, now)
             }
         }
     }
 }
 
-fn heading(name: &str, type_: &str, format: &str, description: &str, priority: i32) -> Value {
+fn column_definition(name: &str, type_: &str, format: &str, description: &str, priority: i32) -> Value {
     json!({"name": name, "type": type_, "format": format, "description": description, "priority": priority})
 }
 
 /// Converts a value to the column's type, or to null on a type mismatch.
-fn convert_cell(found: &Value, type_: &str, now: Timestamp) -> Value {
-    match (type_, found) {
+fn convert_cell(value: &Value, type_: &str, now: Timestamp) -> Value {
+    match (type_, value) {
         (_, Value::Null) => Value::Null,
-        ("date", found) => translate_timestamp(found, now).into(),
+        ("date", value) => translate_timestamp(value, now).into(),
         ("integer", Value::Number(number)) => match number.as_f64() {
             // Truncate floats; kubectl does not show the fraction in integer columns.
             Some(float) if number.is_f64() => Value::from(float.trunc()),
-            _ => found.clone(),
+            _ => value.clone(),
         },
-        ("number", Value::Number(_)) | ("boolean", Value::Bool(_)) => found.clone(),
-        ("string", Value::String(_)) => found.clone(),
-        ("string", found) => found.to_string().into(),
+        ("number", Value::Number(_)) | ("boolean", Value::Bool(_)) => value.clone(),
+        ("string", Value::String(_)) => value.clone(),
+        ("string", value) => value.to_string().into(),
         _ => Value::Null,
     }
 }
 
-fn row(columns: &[Column<'_>], object: &Value, now: Timestamp, include: IncludeObject) -> Value {
+fn render_row(columns: &[Column<'_>], object: &Value, now: Timestamp, include: IncludeObject) -> Value {
     let cells: Vec<Value> = columns.iter().map(|column| column.cell(object, now)).collect();
     let included = match include {
         IncludeObject::None => return json!({ "cells": cells }),

@@ -9,7 +9,9 @@ mod tests;
 pub use api_values::names::{
     dns1035_label, dns1123_label, dns1123_subdomain, label_value, path_segment, qualified_name,
 };
-pub use meta::{known_finalizer, validate_new_finalizers, validate_object_meta};
+pub use meta::{finalizer_name_error, validate_new_finalizers, validate_object_meta};
+
+pub use crate::deprecated::validation::*;
 
 /// Validates a name and returns the error messages, if any.
 pub type NameRule = fn(&str) -> Vec<String>;

@@ -24,12 +24,12 @@ impl Bounds {
 
     #[must_use]
     pub(crate) fn plus(self, other: Self) -> Self {
-        self.with(other, u64::saturating_add)
+        self.combine(other, u64::saturating_add)
     }
 
     #[must_use]
     pub(crate) fn times(self, other: Self) -> Self {
-        self.with(other, u64::saturating_mul)
+        self.combine(other, u64::saturating_mul)
     }
 
     /// Multiplies by `factor`, rounding up.
@@ -40,11 +40,11 @@ impl Bounds {
 
     /// Returns the smallest range that contains both.
     #[must_use]
-    pub(crate) fn or(self, other: Self) -> Self {
+    pub(crate) fn union(self, other: Self) -> Self {
         Self { min: self.min.min(other.min), max: self.max.max(other.max) }
     }
 
-    fn with(self, other: Self, operation: fn(u64, u64) -> u64) -> Self {
+    fn combine(self, other: Self, operation: fn(u64, u64) -> u64) -> Self {
         Self { min: operation(self.min, other.min), max: operation(self.max, other.max) }
     }
 }

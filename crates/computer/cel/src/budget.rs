@@ -11,9 +11,9 @@ const MAX_DEPTH: usize = 100;
 /// A cost budget shared by several evaluations. Each evaluation is also limited to 1,000,000 units.
 #[derive(Clone, Debug)]
 pub struct Budget {
-    left: u64,
+    total_left: u64,
     /// Units left for the current evaluation.
-    current: u64,
+    evaluation_left: u64,
     depth: usize,
     /// Recently compiled regular expressions.
     pub(crate) patterns: PatternCache,
@@ -23,34 +23,39 @@ impl Budget {
     /// A budget of `units` for all evaluations that share it.
     #[must_use]
     pub fn new(units: u64) -> Self {
-        Self { left: units, current: units.min(MAX_EVALUATION_COST), depth: 0, patterns: PatternCache::default() }
+        Self {
+            total_left: units,
+            evaluation_left: units.min(MAX_EVALUATION_COST),
+            depth: 0,
+            patterns: PatternCache::default(),
+        }
     }
 
     /// The units that are left.
     #[must_use]
     pub fn left(&self) -> u64 {
-        self.left
+        self.total_left
     }
 
     /// Deducts `units`. Callers must charge before doing the work.
     pub(crate) fn charge(&mut self, units: u64) -> Result<(), Error> {
-        let enough = units <= self.current;
-        let charged = units.min(self.current);
-        self.current -= charged;
-        self.left = self.left.saturating_sub(charged);
-        if enough { Ok(()) } else { Err(Error::CostLimit) }
+        let is_within_limit = units <= self.evaluation_left;
+        let charged = units.min(self.evaluation_left);
+        self.evaluation_left -= charged;
+        self.total_left = self.total_left.saturating_sub(charged);
+        if is_within_limit { Ok(()) } else { Err(Error::CostLimit) }
     }
 
     /// Charges one unit per ten bytes read or written.
-    pub(crate) fn traverse(&mut self, bytes: usize) -> Result<(), Error> {
+    pub(crate) fn charge_bytes(&mut self, bytes: usize) -> Result<(), Error> {
         self.charge(bytes as u64 / 10)
     }
 
     /// Runs an evaluation with its own per-evaluation limit. Calls can nest.
-    pub(crate) fn evaluation<T>(&mut self, run: impl FnOnce(&mut Self) -> T) -> T {
-        let outer = std::mem::replace(&mut self.current, self.left.min(MAX_EVALUATION_COST));
+    pub(crate) fn run_evaluation<T>(&mut self, run: impl FnOnce(&mut Self) -> T) -> T {
+        let outer_left = std::mem::replace(&mut self.evaluation_left, self.total_left.min(MAX_EVALUATION_COST));
         let result = run(self);
-        self.current = outer.min(self.left);
+        self.evaluation_left = outer_left.min(self.total_left);
         result
     }
 

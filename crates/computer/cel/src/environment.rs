@@ -51,10 +51,11 @@ impl Environment {
 
     /// Resolves a dotted object type name.
     pub(crate) fn object_type(&self, name: &str) -> Option<Type> {
-        let mut parts = name.split('.');
-        let mut type_ = self.objects.get(parts.next()?)?.clone();
-        for part in parts {
-            type_ = type_.fields()?.made(&crate::unescape(part)?)?.innermost().clone();
+        let mut segments = name.split('.');
+        let mut type_ = self.objects.get(segments.next()?)?.clone();
+        for segment in segments {
+            // `made` returns the type of the object literals that the field accepts.
+            type_ = type_.fields()?.made(&crate::unescape(segment)?)?.innermost().clone();
         }
         type_.fields().is_some().then_some(type_)
     }

@@ -7,7 +7,7 @@ mod tests;
 use crate::budget::Budget;
 use crate::error::Error;
 use crate::library::{Function, cost};
-use crate::program::{Field, Node, Part};
+use crate::program::{Element, Field, Node};
 use crate::types::Fields;
 use crate::value::{Entries, Key, Map, Object, ObjectFields, Text, Value};
 use std::collections::BTreeMap;
@@ -41,7 +41,7 @@ impl<'v> Variables<'v> for Vec<(&str, Value<'v>)> {
 type Evaluated<'v> = Result<Value<'v>, Error>;
 
 pub(crate) struct Evaluator<'a, 'v> {
-    names: &'a [String],
+    variable_names: &'a [String],
     variables: &'a dyn Variables<'v>,
     budget: &'a mut Budget,
     /// Cached variable values, by slot.
@@ -51,8 +51,8 @@ pub(crate) struct Evaluator<'a, 'v> {
 }
 
 impl<'a, 'v> Evaluator<'a, 'v> {
-    pub(crate) fn new(names: &'a [String], variables: &'a dyn Variables<'v>, budget: &'a mut Budget) -> Self {
-        Self { names, variables, budget, globals: vec![None; names.len()], locals: Vec::new() }
+    pub(crate) fn new(variable_names: &'a [String], variables: &'a dyn Variables<'v>, budget: &'a mut Budget) -> Self {
+        Self { variable_names, variables, budget, globals: vec![None; variable_names.len()], locals: Vec::new() }
     }
 
     /// Evaluates a node. The parser's nesting limit bounds the recursion.
@@ -63,7 +63,7 @@ impl<'a, 'v> Evaluator<'a, 'v> {
                 self.budget.charge(*cost)?;
                 Ok(value.clone())
             }
-            Node::Global(slot) => self.global(*slot),
+            Node::Global(slot) => self.eval_global(*slot),
             Node::Local(slot) => {
                 self.budget.charge(1)?;
                 self.locals.get(*slot).cloned().ok_or(Error::NoSuchOverload)
@@ -81,19 +81,19 @@ impl<'a, 'v> Evaluator<'a, 'v> {
                 let operand = self.evaluate(operand)?;
                 let index = self.evaluate(index)?;
                 self.budget.charge(1)?;
-                at_index(&operand, &index, *optional)
+                index_into(&operand, &index, *optional)
             }
-            Node::Call { functions, arguments } => self.call(functions, arguments),
-            Node::And(terms) => self.logical(terms, false),
-            Node::Or(terms) => self.logical(terms, true),
+            Node::Call { functions, arguments } => self.eval_call(functions, arguments),
+            Node::And(terms) => self.eval_logical(terms, false),
+            Node::Or(terms) => self.eval_logical(terms, true),
             Node::Conditional(parts) => {
-                let [condition, yes, no] = &**parts;
-                let holds = self.evaluate(condition)?.as_bool().ok_or(Error::NoSuchOverload)?;
-                self.evaluate(if holds { yes } else { no })
+                let [condition, if_true, if_false] = &**parts;
+                let is_true = self.evaluate(condition)?.as_bool().ok_or(Error::NoSuchOverload)?;
+                self.evaluate(if is_true { if_true } else { if_false })
             }
-            Node::List(parts) => self.list(parts),
-            Node::Map(parts) => self.map(parts),
-            Node::Object { type_, fields } => self.object(type_, fields),
+            Node::List(parts) => self.eval_list(parts),
+            Node::Map(parts) => self.eval_map(parts),
+            Node::Object { type_, fields } => self.eval_object(type_, fields),
             Node::Bind { value, body } => {
                 let value = self.evaluate(value)?;
                 self.locals.push(value);
@@ -101,16 +101,16 @@ impl<'a, 'v> Evaluator<'a, 'v> {
                 self.locals.pop();
                 result
             }
-            Node::Fold(fold) => self.fold(fold),
+            Node::Comprehension(comprehension) => self.eval_comprehension(comprehension),
         }
     }
 
-    fn global(&mut self, slot: usize) -> Evaluated<'v> {
+    fn eval_global(&mut self, slot: usize) -> Evaluated<'v> {
         self.budget.charge(1)?;
         if let Some(Some(value)) = self.globals.get(slot) {
             return Ok(value.clone());
         }
-        let name = self.names.get(slot).map(String::as_str).unwrap_or_default();
+        let name = self.variable_names.get(slot).map(String::as_str).unwrap_or_default();
         let value = self.variables.value_of(name, self.budget);
         let value = value.ok_or_else(|| Error::new(format!("no such attribute(s): {name}")))??;
         if let Some(cached) = self.globals.get_mut(slot) {
@@ -119,30 +119,30 @@ impl<'a, 'v> Evaluator<'a, 'v> {
         Ok(value)
     }
 
-    fn call(&mut self, functions: &[&'static Function], arguments: &[Node]) -> Evaluated<'v> {
+    fn eval_call(&mut self, functions: &[&'static Function], arguments: &[Node]) -> Evaluated<'v> {
         match arguments {
-            [a] => {
-                let arguments = [self.evaluate(a)?];
-                self.run(functions, &arguments)
+            [first] => {
+                let arguments = [self.evaluate(first)?];
+                self.dispatch(functions, &arguments)
             }
-            [a, b] => {
-                let a = self.evaluate(a)?;
-                let lazy = functions.first().is_some_and(|function| function.lazy);
-                let needed = !(lazy && matches!(a, Value::Optional(Some(_))));
-                let b = if needed { self.evaluate(b)? } else { Value::Null };
-                let arguments = [a, b];
-                self.run(functions, &arguments)
+            [first, second] => {
+                let first = self.evaluate(first)?;
+                let is_lazy = functions.first().is_some_and(|function| function.lazy);
+                let needs_second_argument = !(is_lazy && matches!(first, Value::Optional(Some(_))));
+                let second = if needs_second_argument { self.evaluate(second)? } else { Value::Null };
+                let arguments = [first, second];
+                self.dispatch(functions, &arguments)
             }
             _ => {
                 let arguments =
                     arguments.iter().map(|argument| self.evaluate(argument)).collect::<Result<Vec<_>, _>>()?;
-                self.run(functions, &arguments)
+                self.dispatch(functions, &arguments)
             }
         }
     }
 
     /// Calls the first overload that accepts the arguments. There are several candidates if an argument is `dyn`.
-    fn run(&mut self, functions: &[&'static Function], arguments: &[Value<'v>]) -> Evaluated<'v> {
+    fn dispatch(&mut self, functions: &[&'static Function], arguments: &[Value<'v>]) -> Evaluated<'v> {
         let mut result = Err(Error::NoSuchOverload);
         for function in functions {
             self.budget.charge(function.cost.actual(arguments))?;
@@ -155,48 +155,48 @@ impl<'a, 'v> Evaluator<'a, 'v> {
     }
 
     /// Evaluates `||` if `short_circuit_on` is true and `&&` otherwise. Errors propagate only if no term short-circuits.
-    fn logical(&mut self, terms: &[Node], short_circuit_on: bool) -> Evaluated<'v> {
+    fn eval_logical(&mut self, terms: &[Node], short_circuit_on: bool) -> Evaluated<'v> {
         let mut error = None;
         for term in terms {
             match self.evaluate(term) {
                 Ok(Value::Bool(value)) if value == short_circuit_on => return Ok(short_circuit_on.into()),
                 Ok(Value::Bool(_)) => {}
                 Ok(_) => error = error.or(Some(Error::NoSuchOverload)),
-                Err(message) if message.is_absorbable() => error = error.or(Some(message)),
-                Err(message) => return Err(message),
+                Err(term_error) if term_error.is_absorbable() => error = error.or(Some(term_error)),
+                Err(term_error) => return Err(term_error),
             }
         }
         error.map_or(Ok((!short_circuit_on).into()), Err)
     }
 
-    fn list(&mut self, parts: &[Part]) -> Evaluated<'v> {
+    fn eval_list(&mut self, parts: &[Element]) -> Evaluated<'v> {
         self.budget.charge(cost::LIST)?;
         let mut items = Vec::with_capacity(parts.len());
-        for part in parts {
-            items.extend(self.part(part)?);
+        for element in parts {
+            items.extend(self.eval_element(element)?);
         }
         Ok(Value::list(items))
     }
 
-    fn map(&mut self, parts: &[(Node, Part)]) -> Evaluated<'v> {
+    fn eval_map(&mut self, parts: &[(Node, Element)]) -> Evaluated<'v> {
         self.budget.charge(cost::MAP)?;
         let mut entries = Entries::new();
-        for (key, part) in parts {
+        for (key, element) in parts {
             let key = self.evaluate(key)?;
-            let key = Key::of(&key).filter(|_| !matches!(key, Value::Double(_)));
+            let key = Key::from_value(&key).filter(|_| !matches!(key, Value::Double(_)));
             let key = key.ok_or_else(|| Error::new("unsupported key type"))?;
-            if let Some(value) = self.part(part)? {
+            if let Some(value) = self.eval_element(element)? {
                 entries.insert(key, value);
             }
         }
         Ok(Value::Map(Map::new(entries)))
     }
 
-    fn object(&mut self, type_: &Arc<dyn Fields>, parts: &[(String, Part)]) -> Evaluated<'v> {
+    fn eval_object(&mut self, type_: &Arc<dyn Fields>, parts: &[(String, Element)]) -> Evaluated<'v> {
         self.budget.charge(cost::OBJECT)?;
         let mut fields = BTreeMap::new();
-        for (name, part) in parts {
-            if let Some(value) = self.part(part)? {
+        for (name, element) in parts {
+            if let Some(value) = self.eval_element(element)? {
                 fields.insert(name.clone(), value);
             }
         }
@@ -204,10 +204,10 @@ impl<'a, 'v> Evaluator<'a, 'v> {
     }
 
     /// Evaluates an element of a literal. Returns `None` for an absent optional element.
-    fn part(&mut self, part: &Part) -> Result<Option<Value<'v>>, Error> {
-        match self.evaluate(&part.value)? {
-            Value::Optional(value) if part.optional => Ok(value.map(|value| (*value).clone())),
-            _ if part.optional => Err(Error::NoSuchOverload),
+    fn eval_element(&mut self, element: &Element) -> Result<Option<Value<'v>>, Error> {
+        match self.evaluate(&element.value)? {
+            Value::Optional(value) if element.optional => Ok(value.map(|value| (*value).clone())),
+            _ if element.optional => Err(Error::NoSuchOverload),
             value => Ok(Some(value)),
         }
     }
@@ -244,14 +244,14 @@ fn into_optional(value: Option<Value<'_>>) -> Value<'_> {
     }
 }
 
-fn at_index<'v>(operand: &Value<'v>, index: &Value<'v>, optional: bool) -> Evaluated<'v> {
-    let (inner, chained) = match operand {
+fn index_into<'v>(operand: &Value<'v>, index: &Value<'v>, optional: bool) -> Evaluated<'v> {
+    let (inner, operand_is_optional) = match operand {
         Value::Optional(None) => return Ok(Value::Optional(None)),
         Value::Optional(Some(inner)) => (&**inner, true),
         _ => (operand, false),
     };
-    let key = Key::of(index);
-    let (found, missing) = match inner {
+    let key = Key::from_value(index);
+    let (found, missing_message) = match inner {
         Value::List(list) => {
             let position = match key {
                 Some(Key::Int(index)) => usize::try_from(index).ok(),
@@ -263,8 +263,13 @@ fn at_index<'v>(operand: &Value<'v>, index: &Value<'v>, optional: bool) -> Evalu
         Value::Map(map) => (key.and_then(|key| map.get(&key)).transpose()?, "no such key"),
         _ => return Err(Error::NoSuchOverload),
     };
-    if optional || chained {
+    if optional || operand_is_optional {
         return Ok(into_optional(found));
     }
-    found.ok_or_else(|| Error::new(format!("{missing}: {}", crate::library::standard::text(index).unwrap_or_default())))
+    found.ok_or_else(|| {
+        Error::new(format!(
+            "{missing_message}: {}",
+            crate::library::standard::value_to_string(index).unwrap_or_default()
+        ))
+    })
 }

@@ -23,7 +23,7 @@ pub(crate) mod time;
 pub(crate) mod url;
 
 pub(crate) use cost::estimate;
-use cost::{Cost, Size};
+use cost::{Cost, ResultSize};
 pub(crate) use lists::sort_by_keys;
 
 use crate::budget::Budget;
@@ -44,17 +44,17 @@ pub(crate) struct Function {
     pub(crate) call: Call,
     pub(crate) cost: Cost,
     /// How large the result can be.
-    pub(crate) size: Size,
+    pub(crate) size: ResultSize,
     /// Whether the second argument is evaluated only if the first is an empty optional. Otherwise null is passed.
     pub(crate) lazy: bool,
 }
 
 impl Function {
     const fn new(signatures: &'static [&'static str], cost: Cost, call: Call) -> Self {
-        Self { signatures, call, cost, size: Size::Declared, lazy: false }
+        Self { signatures, call, cost, size: ResultSize::Declared, lazy: false }
     }
 
-    const fn sized(mut self, size: Size) -> Self {
+    const fn with_size(mut self, size: ResultSize) -> Self {
         self.size = size;
         self
     }

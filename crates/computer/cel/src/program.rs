@@ -51,7 +51,7 @@ impl Program {
     ///
     /// See [`Error`].
     pub fn evaluate<'v>(&self, variables: &dyn Variables<'v>, budget: &mut Budget) -> Result<Value<'v>, Error> {
-        budget.evaluation(|budget| Evaluator::new(&self.variables, variables, budget).evaluate(&self.node))
+        budget.run_evaluation(|budget| Evaluator::new(&self.variables, variables, budget).evaluate(&self.node))
     }
 }
 
@@ -89,17 +89,17 @@ pub(crate) enum Node {
     And(Vec<Node>),
     Or(Vec<Node>),
     Conditional(Box<[Node; 3]>),
-    List(Vec<Part>),
-    Map(Vec<(Node, Part)>),
+    List(Vec<Element>),
+    Map(Vec<(Node, Element)>),
     Object {
         type_: Arc<dyn Fields>,
-        fields: Vec<(String, Part)>,
+        fields: Vec<(String, Element)>,
     },
     Bind {
         value: Box<Node>,
         body: Box<Node>,
     },
-    Fold(Box<Fold>),
+    Comprehension(Box<Comprehension>),
 }
 
 /// A field reference. `key` is used for maps, and the unescaped `name` for objects.
@@ -113,18 +113,18 @@ pub(crate) struct Field {
 
 /// An element of a list, map or object literal. An optional element is omitted if it has no value.
 #[derive(Debug)]
-pub(crate) struct Part {
+pub(crate) struct Element {
     pub(crate) value: Node,
     pub(crate) optional: bool,
 }
 
-/// See [`crate::syntax::Fold`].
+/// See [`crate::syntax::Comprehension`].
 #[derive(Debug)]
-pub(crate) struct Fold {
+pub(crate) struct Comprehension {
     pub(crate) operation: Operation,
     pub(crate) range: Node,
     /// Whether there are two variables.
-    pub(crate) pairs: bool,
+    pub(crate) has_two_variables: bool,
     pub(crate) filter: Option<Node>,
     pub(crate) body: Node,
 }

@@ -15,7 +15,7 @@ pub(crate) use parser::parse;
 pub(crate) struct Expr {
     pub(crate) kind: Kind,
     /// Byte offset of the node's operator, dot or bracket in the source.
-    pub(crate) at: usize,
+    pub(crate) offset: usize,
     height: usize,
 }
 
@@ -64,7 +64,7 @@ pub(crate) enum Kind {
         value: Box<Expr>,
         body: Box<Expr>,
     },
-    Fold(Box<Fold>),
+    Comprehension(Box<Comprehension>),
 }
 
 /// An element of a list, map or message literal. An optional element is omitted if it has no value.
@@ -76,7 +76,7 @@ pub(crate) struct Item {
 
 /// A comprehension macro over a list or map.
 #[derive(Clone, Debug)]
-pub(crate) struct Fold {
+pub(crate) struct Comprehension {
     pub(crate) operation: Operation,
     pub(crate) range: Expr,
     /// One or two loop variables.

@@ -8,7 +8,7 @@ mod signature;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use assign::{Substitution, join};
+pub(crate) use assign::{Substitution, common_type};
 pub use names::{escape, unescape};
 pub(crate) use signature::Signature;
 
@@ -30,7 +30,7 @@ pub(crate) enum Kind {
     /// Checked when the expression runs.
     Dyn,
     /// The item type of an empty list. Joining it with any type yields that type.
-    Nothing,
+    Bottom,
     Null,
     Bool,
     Int,
@@ -137,7 +137,7 @@ impl Type {
 
     pub(crate) const fn new(kind: Kind) -> Self {
         let size = match kind {
-            Kind::Dyn | Kind::Nothing | Kind::Parameter(_) => Bounds::UNKNOWN,
+            Kind::Dyn | Kind::Bottom | Kind::Parameter(_) => Bounds::UNKNOWN,
             Kind::String | Kind::Bytes | Kind::List(_) | Kind::Map(_) => Bounds::UNKNOWN,
             _ => Bounds::ONE,
         };
@@ -177,7 +177,7 @@ impl Type {
     /// A schemaless object type that accepts any field. Nested literals are named by path, such as `Object.spec{}`.
     #[must_use]
     pub fn open_object(name: &str) -> Self {
-        Self::object(Arc::new(open::Open(name.to_owned())))
+        Self::object(Arc::new(open::OpenObject(name.to_owned())))
     }
 
     /// A value that may be absent.
@@ -189,15 +189,15 @@ impl Type {
     /// Bounds the size to `size` bytes, items or entries. See [`request`] for schemas without a limit.
     #[must_use]
     pub fn at_most(self, size: u64) -> Self {
-        self.sized(Bounds::up_to(size))
+        self.with_size(Bounds::up_to(size))
     }
 
-    pub(crate) fn sized(self, size: Bounds) -> Self {
+    pub(crate) fn with_size(self, size: Bounds) -> Self {
         Self { size, ..self }
     }
 
     pub(crate) fn is_dyn(&self) -> bool {
-        matches!(self.kind, Kind::Dyn | Kind::Nothing)
+        matches!(self.kind, Kind::Dyn | Kind::Bottom)
     }
 
     /// The fields of an object.
@@ -260,7 +260,7 @@ impl Eq for Type {}
 impl fmt::Display for Type {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match &self.kind {
-            Kind::Dyn | Kind::Nothing => "dyn",
+            Kind::Dyn | Kind::Bottom => "dyn",
             Kind::Null => "null",
             Kind::Bool => "bool",
             Kind::Int => "int",

@@ -7,7 +7,7 @@ mod map;
 mod opaque;
 mod text;
 
-pub(crate) use compare::{equal, order, same};
+pub(crate) use compare::{compare_values, equal, equal_precharged};
 pub use list::List;
 pub(crate) use map::{Entries, Key, ObjectFields};
 pub use map::{Map, Object};

@@ -100,9 +100,9 @@ proptest! {
     fn canonical_form_is_a_fixed_point(text in "[+-]?[0-9]{1,20}(\\.[0-9]{0,12})?(n|u|m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|e[+-]?[0-9]{1,2})?") {
         let quantity = Quantity::parse(&text).unwrap();
         let printed = quantity.to_string();
-        let again = Quantity::parse(&printed).unwrap();
-        prop_assert_eq!(again, quantity);
-        prop_assert_eq!(again.to_string(), printed);
+        let reparsed = Quantity::parse(&printed).unwrap();
+        prop_assert_eq!(reparsed, quantity);
+        prop_assert_eq!(reparsed.to_string(), printed);
     }
 
     #[test]

@@ -18,7 +18,7 @@ mod resources;
 mod runtime_class;
 mod service_account;
 
-pub use nodes::{check_node_write, check_pod_status, taint_new};
+pub use nodes::{check_node_write, check_pod_status, taint_new_node};
 pub use pod::{PodAdmissionContext, PodDependencies, check, dependencies, mutate, mutate_update};
 pub use priority::check_default;
 pub(super) use resources::{is_pod_level_resource, is_sidecar, pod_totals};
@@ -27,8 +27,10 @@ pub use service_account::TOKEN_PATH;
 
 use serde_json::{Value, json};
 
+pub use crate::builtin::deprecated::admission::*;
+
 /// Appends `item` to a list field, creating the list if needed.
-fn append(value: &mut Value, key: &str, item: Value) {
+fn append_to_list(value: &mut Value, key: &str, item: Value) {
     if let Some(fields) = value.as_object_mut() {
         match fields.entry(key).or_insert(Value::Null) {
             Value::Array(items) => items.push(item),
@@ -36,12 +38,6 @@ fn append(value: &mut Value, key: &str, item: Value) {
         }
     }
 }
-
-#[allow(deprecated)]
-pub use pod::{Needs, Surroundings, complete, complete_changed, needs};
-
-#[allow(deprecated)]
-pub use nodes::check_own;
 
 #[cfg(test)]
 mod tests;

@@ -12,16 +12,16 @@ pub fn components() -> &'static Components {
     static COMPONENTS: OnceLock<Components> = OnceLock::new();
     COMPONENTS.get_or_init(|| {
         let mut converter = Converter::default();
-        core(&mut converter);
-        workloads(&mut converter);
-        access(&mut converter);
-        extension(&mut converter);
-        cluster(&mut converter);
+        add_core_types(&mut converter);
+        add_workload_types(&mut converter);
+        add_access_control_types(&mut converter);
+        add_extension_types(&mut converter);
+        add_infrastructure_types(&mut converter);
         converter.finish()
     })
 }
 
-fn core(converter: &mut Converter) {
+fn add_core_types(converter: &mut Converter) {
     converter.add::<api::core::v1::Binding>();
     converter.add::<api::core::v1::ComponentStatus>();
     converter.add::<api::core::v1::ConfigMap>();
@@ -41,7 +41,7 @@ fn core(converter: &mut Converter) {
     converter.add::<api::core::v1::ServiceAccount>();
 }
 
-fn workloads(converter: &mut Converter) {
+fn add_workload_types(converter: &mut Converter) {
     converter.add::<api::apps::v1::ControllerRevision>();
     converter.add::<api::apps::v1::DaemonSet>();
     converter.add::<api::apps::v1::Deployment>();
@@ -57,7 +57,7 @@ fn workloads(converter: &mut Converter) {
     converter.add::<api::scheduling::v1::PriorityClass>();
 }
 
-fn access(converter: &mut Converter) {
+fn add_access_control_types(converter: &mut Converter) {
     converter.add::<api::authentication::v1::SelfSubjectReview>();
     converter.add::<api::authentication::v1::TokenRequest>();
     converter.add::<api::authentication::v1::TokenReview>();
@@ -74,7 +74,7 @@ fn access(converter: &mut Converter) {
     converter.add::<api::rbac::v1::RoleBinding>();
 }
 
-fn extension(converter: &mut Converter) {
+fn add_extension_types(converter: &mut Converter) {
     converter.add::<api::admissionregistration::v1::MutatingAdmissionPolicy>();
     converter.add::<api::admissionregistration::v1::MutatingAdmissionPolicyBinding>();
     converter.add::<api::admissionregistration::v1::MutatingWebhookConfiguration>();
@@ -85,7 +85,7 @@ fn extension(converter: &mut Converter) {
     converter.add::<apiregistration::v1::APIService>();
 }
 
-fn cluster(converter: &mut Converter) {
+fn add_infrastructure_types(converter: &mut Converter) {
     converter.add::<api::coordination::v1::Lease>();
     converter.add::<api::discovery::v1::EndpointSlice>();
     converter.add::<api::events::v1::Event>();

@@ -1,13 +1,13 @@
 //! Reads and updates `status.conditions`.
 
-use crate::builtin::common::value::{list, text};
+use crate::builtin::common::value::{list_field, str_field};
 use serde_json::{Value, json};
 
 /// Whether the object has the condition with status `True`.
 #[must_use]
 pub fn has_condition(object: &Value, type_: &str) -> bool {
-    let conditions = object.get("status").map_or(&[][..], |status| list(status, "conditions"));
-    conditions.iter().any(|condition| text(condition, "type") == type_ && text(condition, "status") == "True")
+    let conditions = object.get("status").map_or(&[][..], |status| list_field(status, "conditions"));
+    conditions.iter().any(|condition| str_field(condition, "type") == type_ && str_field(condition, "status") == "True")
 }
 
 /// Sets a condition. `lastTransitionTime` becomes `now` (RFC 3339) only if the condition's status changes.
@@ -23,12 +23,12 @@ pub fn set_condition(object: &mut Value, type_: &str, status: &str, reason: &str
         *conditions = json!([]);
     }
     let Some(conditions) = conditions.as_array_mut() else { return };
-    let existing = conditions.iter().position(|condition| text(condition, "type") == type_);
-    let since = existing.and_then(|at| conditions.get(at)).filter(|existing| text(existing, "status") == status);
-    let since = since.map_or(now, |existing| text(existing, "lastTransitionTime")).to_owned();
-    let condition =
-        json!({"type": type_, "status": status, "reason": reason, "message": message, "lastTransitionTime": since});
-    match existing.and_then(|at| conditions.get_mut(at)) {
+    let existing = conditions.iter().position(|condition| str_field(condition, "type") == type_);
+    let changed_at =
+        existing.and_then(|index| conditions.get(index)).filter(|existing| str_field(existing, "status") == status);
+    let changed_at = changed_at.map_or(now, |existing| str_field(existing, "lastTransitionTime")).to_owned();
+    let condition = json!({"type": type_, "status": status, "reason": reason, "message": message, "lastTransitionTime": changed_at});
+    match existing.and_then(|index| conditions.get_mut(index)) {
         Some(existing) => *existing = condition,
         None => conditions.push(condition),
     }

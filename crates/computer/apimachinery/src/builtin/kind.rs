@@ -8,7 +8,7 @@ use crate::definition::{
 
 /// Verbs of an ordinary resource.
 const ALL_VERBS: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
-const EDIT: &[&str] = &["get", "patch", "update"];
+const EDIT_VERBS: &[&str] = &["get", "patch", "update"];
 
 /// Builds the [`ResourceDefinition`] of a built-in kind.
 pub(super) struct Kind(ResourceDefinition);
@@ -16,11 +16,11 @@ pub(super) struct Kind(ResourceDefinition);
 impl Kind {
     /// A kind of `group` (empty for core); `package` is its OpenAPI package with the version, such as `core.v1`.
     pub(super) fn new(group: &str, package: &str, kind: &str, plural: &str, scope: Scope) -> Self {
-        Self::of_package(group, &format!("io.k8s.api.{package}"), kind, plural, scope)
+        Self::in_package(group, &format!("io.k8s.api.{package}"), kind, plural, scope)
     }
 
     /// A kind whose types are not in `io.k8s.api`.
-    pub(super) fn of_package(group: &str, package: &str, kind: &str, plural: &str, scope: Scope) -> Self {
+    pub(super) fn in_package(group: &str, package: &str, kind: &str, plural: &str, scope: Scope) -> Self {
         let schema = components().get(&format!("{package}.{kind}")).cloned().unwrap_or_default();
         let version = package.rsplit('.').next().unwrap_or_default();
         Self(ResourceDefinition {
@@ -33,7 +33,7 @@ impl Kind {
                 categories: Vec::new(),
             },
             scope,
-            verbs: owned(ALL_VERBS),
+            verbs: to_strings(ALL_VERBS),
             schema,
             columns: Vec::new(),
             subresources: Subresources::default(),
@@ -41,17 +41,17 @@ impl Kind {
             selectable_fields: Vec::new(),
             rules: Rules::default(),
             kept_as: None,
-            deprecation: deprecation(group, plural).map(str::to_owned),
+            deprecation: deprecation_warning(group, plural).map(str::to_owned),
         })
     }
 
-    pub(super) fn short(mut self, name: &str) -> Self {
+    pub(super) fn short_name(mut self, name: &str) -> Self {
         self.0.names.short_names.push(name.into());
         self
     }
 
     /// Adds the kind to the `all` category.
-    pub(super) fn all(mut self) -> Self {
+    pub(super) fn in_all_category(mut self) -> Self {
         self.0.names.categories.push("all".into());
         self
     }
@@ -62,16 +62,16 @@ impl Kind {
     }
 
     pub(super) fn verbs(mut self, verbs: &[&str]) -> Self {
-        self.0.verbs = owned(verbs);
+        self.0.verbs = to_strings(verbs);
         self
     }
 
-    pub(super) fn status(mut self) -> Self {
+    pub(super) fn status_subresource(mut self) -> Self {
         self.0.subresources.status = true;
         self
     }
 
-    pub(super) fn scale(mut self) -> Self {
+    pub(super) fn scale_subresource(mut self) -> Self {
         self.0.subresources.scale = Some(Scale {
             spec_replicas: ".spec.replicas".into(),
             status_replicas: ".status.replicas".into(),
@@ -81,25 +81,25 @@ impl Kind {
     }
 
     /// Adds a subresource whose body is `kind` in the same group and version.
-    pub(super) fn connect(self, name: &str, kind: &str, verbs: &[&str]) -> Self {
+    pub(super) fn subresource(self, name: &str, kind: &str, verbs: &[&str]) -> Self {
         let gvk = gvk(&self.0.gvk.group, &self.0.gvk.version, kind);
-        self.connect_foreign(name, gvk, verbs)
+        self.subresource_with_gvk(name, gvk, verbs)
     }
 
-    pub(super) fn connect_foreign(mut self, name: &str, kind: GroupVersionKind, verbs: &[&str]) -> Self {
-        self.0.subresources.connect.push(ConnectSubresource { name: name.into(), kind, verbs: owned(verbs) });
+    pub(super) fn subresource_with_gvk(mut self, name: &str, kind: GroupVersionKind, verbs: &[&str]) -> Self {
+        self.0.subresources.connect.push(ConnectSubresource { name: name.into(), kind, verbs: to_strings(verbs) });
         self
     }
 
     /// Adds a subresource that updates part of the object.
-    pub(super) fn edit(mut self, edit: Edit) -> Self {
+    pub(super) fn edit_subresource(mut self, edit: Edit) -> Self {
         self.0.subresources.edits.push(edit);
         let kind = self.0.gvk.clone();
-        self.connect_foreign(edit.name, kind, EDIT)
+        self.subresource_with_gvk(edit.name, kind, EDIT_VERBS)
     }
 
-    pub(super) fn fields(mut self, fields: &[&str]) -> Self {
-        self.0.selectable_fields = owned(fields);
+    pub(super) fn selectable_fields(mut self, fields: &[&str]) -> Self {
+        self.0.selectable_fields = to_strings(fields);
         self
     }
 
@@ -118,8 +118,8 @@ impl Kind {
     }
 
     /// Stores the kind as another version.
-    pub(super) fn kept_as(mut self, kept_as: StorageConversion) -> Self {
-        self.0.kept_as = Some(kept_as);
+    pub(super) fn stored_as(mut self, conversion: StorageConversion) -> Self {
+        self.0.kept_as = Some(conversion);
         self
     }
 }
@@ -128,12 +128,12 @@ pub(super) fn gvk(group: &str, version: &str, kind: &str) -> GroupVersionKind {
     GroupVersionKind { group: group.into(), version: version.into(), kind: kind.into() }
 }
 
-fn owned(words: &[&str]) -> Vec<String> {
-    words.iter().map(|word| (*word).to_owned()).collect()
+fn to_strings(values: &[&str]) -> Vec<String> {
+    values.iter().map(|value| (*value).to_owned()).collect()
 }
 
 /// Returns the warning for requests to a deprecated resource.
-fn deprecation(group: &str, resource: &str) -> Option<&'static str> {
+fn deprecation_warning(group: &str, resource: &str) -> Option<&'static str> {
     match (group, resource) {
         ("", "componentstatuses") => Some("v1 ComponentStatus is deprecated in v1.19+"),
         ("", "endpoints") => Some("v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"),

@@ -5,7 +5,7 @@ use crate::table::{IncludeObject, render};
 use serde_json::{Value, json};
 
 /// The cells of an object's row, by heading.
-pub(super) fn row(kind: &str, mut object: Value) -> Value {
+pub(super) fn table_row(kind: &str, mut object: Value) -> Value {
     let definition = all().iter().find(|definition| definition.gvk.kind == kind).unwrap();
     object["metadata"]["name"] = "x".into();
     object["metadata"]["creationTimestamp"] = "2026-01-01T00:00:00Z".into();
@@ -23,61 +23,92 @@ pub(super) fn cells(row: &Value, headings: &[&str]) -> Vec<String> {
         .collect()
 }
 
-fn pod(init: Value, main: Value, phase: &str) -> Value {
+fn pod(init_statuses: Value, app_statuses: Value, phase: &str) -> Value {
     json!({
         "metadata": {},
         "spec": {"initContainers": [{"name": "i"}], "containers": [{"name": "c"}]},
-        "status": {"phase": phase, "initContainerStatuses": init, "containerStatuses": main},
+        "status": {"phase": phase, "initContainerStatuses": init_statuses, "containerStatuses": app_statuses},
     })
 }
 
-fn state(name: &str, state: Value, ready: bool, restarts: u32) -> Value {
+fn container_statuses(name: &str, state: Value, ready: bool, restarts: u32) -> Value {
     json!([{"name": name, "state": state, "ready": ready, "restartCount": restarts}])
 }
 
 #[test]
-fn pods() {
-    let done = || state("i", json!({"terminated": {"exitCode": 0, "reason": "Completed"}}), true, 0);
+fn prints_pod_rows() {
+    let init_completed =
+        || container_statuses("i", json!({"terminated": {"exitCode": 0, "reason": "Completed"}}), true, 0);
     let waiting = |reason: &str| json!({"waiting": {"reason": reason}});
     let terminated = |code: i32, reason: &str| json!({"terminated": {"exitCode": code, "reason": reason}});
     let table = [
         (pod(json!([]), json!([]), "Pending"), ["0/1", "Pending", "0"]),
-        (pod(state("i", json!({"running": {}}), false, 0), json!([]), "Pending"), ["0/1", "Init:0/1", "0"]),
+        (
+            pod(container_statuses("i", json!({"running": {}}), false, 0), json!([]), "Pending"),
+            ["0/1", "Init:0/1", "0"],
+        ),
         (
             pod(
-                state("i", waiting("PodInitializing"), false, 0),
-                state("c", waiting("PodInitializing"), false, 0),
+                container_statuses("i", waiting("PodInitializing"), false, 0),
+                container_statuses("c", waiting("PodInitializing"), false, 0),
                 "Pending",
             ),
             ["0/1", "Init:0/1", "0"],
         ),
-        (pod(state("i", terminated(1, "Error"), false, 2), json!([]), "Pending"), ["0/1", "Init:Error", "2"]),
-        (pod(done(), state("c", waiting("ContainerCreating"), false, 0), "Pending"), ["0/1", "ContainerCreating", "0"]),
-        (pod(done(), state("c", json!({"running": {}}), true, 0), "Running"), ["1/1", "Running", "0"]),
-        (pod(done(), state("c", json!({"running": {}}), false, 1), "Running"), ["0/1", "Running", "1"]),
-        (pod(done(), state("c", waiting("CrashLoopBackOff"), false, 3), "Running"), ["0/1", "CrashLoopBackOff", "3"]),
-        (pod(done(), state("c", waiting("ImagePullBackOff"), false, 0), "Pending"), ["0/1", "ImagePullBackOff", "0"]),
-        (pod(done(), state("c", terminated(0, "Completed"), false, 0), "Succeeded"), ["0/1", "Completed", "0"]),
-        (pod(done(), state("c", terminated(137, "OOMKilled"), false, 0), "Failed"), ["0/1", "OOMKilled", "0"]),
-        (pod(done(), state("c", terminated(3, ""), false, 0), "Failed"), ["0/1", "ExitCode:3", "0"]),
+        (
+            pod(container_statuses("i", terminated(1, "Error"), false, 2), json!([]), "Pending"),
+            ["0/1", "Init:Error", "2"],
+        ),
+        (
+            pod(init_completed(), container_statuses("c", waiting("ContainerCreating"), false, 0), "Pending"),
+            ["0/1", "ContainerCreating", "0"],
+        ),
+        (
+            pod(init_completed(), container_statuses("c", json!({"running": {}}), true, 0), "Running"),
+            ["1/1", "Running", "0"],
+        ),
+        (
+            pod(init_completed(), container_statuses("c", json!({"running": {}}), false, 1), "Running"),
+            ["0/1", "Running", "1"],
+        ),
+        (
+            pod(init_completed(), container_statuses("c", waiting("CrashLoopBackOff"), false, 3), "Running"),
+            ["0/1", "CrashLoopBackOff", "3"],
+        ),
+        (
+            pod(init_completed(), container_statuses("c", waiting("ImagePullBackOff"), false, 0), "Pending"),
+            ["0/1", "ImagePullBackOff", "0"],
+        ),
+        (
+            pod(init_completed(), container_statuses("c", terminated(0, "Completed"), false, 0), "Succeeded"),
+            ["0/1", "Completed", "0"],
+        ),
+        (
+            pod(init_completed(), container_statuses("c", terminated(137, "OOMKilled"), false, 0), "Failed"),
+            ["0/1", "OOMKilled", "0"],
+        ),
+        (
+            pod(init_completed(), container_statuses("c", terminated(3, ""), false, 0), "Failed"),
+            ["0/1", "ExitCode:3", "0"],
+        ),
     ];
     for (object, expected) in table {
-        assert_eq!(cells(&row("Pod", object.clone()), &["Ready", "Status", "Restarts"]), expected, "{object}");
+        assert_eq!(cells(&table_row("Pod", object.clone()), &["Ready", "Status", "Restarts"]), expected, "{object}");
     }
-    let mut terminating = pod(done(), state("c", json!({"running": {}}), true, 0), "Running");
+    let mut terminating = pod(init_completed(), container_statuses("c", json!({"running": {}}), true, 0), "Running");
     terminating["metadata"]["deletionTimestamp"] = "2026-01-01T00:04:00Z".into();
-    assert_eq!(row("Pod", terminating)["Status"], "Terminating");
-    let mut restarted = pod(done(), state("c", json!({"running": {}}), true, 2), "Running");
+    assert_eq!(table_row("Pod", terminating)["Status"], "Terminating");
+    let mut restarted = pod(init_completed(), container_statuses("c", json!({"running": {}}), true, 2), "Running");
     restarted["status"]["containerStatuses"][0]["lastState"] =
         json!({"terminated": {"finishedAt": "2026-01-01T00:04:00Z"}});
-    assert_eq!(cells(&row("Pod", restarted), &["Restarts", "Age", "Node"]), ["2 (60s ago)", "5m", "<none>"]);
+    assert_eq!(cells(&table_row("Pod", restarted), &["Restarts", "Age", "Node"]), ["2 (60s ago)", "5m", "<none>"]);
     let evicted =
         json!({"metadata": {}, "spec": {"containers": [{}]}, "status": {"phase": "Failed", "reason": "Evicted"}});
-    assert_eq!(row("Pod", evicted)["Status"], "Evicted");
+    assert_eq!(table_row("Pod", evicted)["Status"], "Evicted");
 }
 
 #[test]
-fn nodes() {
+fn prints_node_rows() {
     let node = |ready: Value, unschedulable: bool| {
         json!({
             "metadata": {"labels": {"node-role.kubernetes.io/worker": ""}},
@@ -92,12 +123,12 @@ fn nodes() {
         (node(ready("Unknown"), false), "NotReady"),
         (node(json!([]), false), "Unknown"),
     ] {
-        assert_eq!(cells(&row("Node", object), &["Status", "Roles", "Version"]), [status, "worker", "v1.36.0"]);
+        assert_eq!(cells(&table_row("Node", object), &["Status", "Roles", "Version"]), [status, "worker", "v1.36.0"]);
     }
 }
 
 #[test]
-fn workloads() {
+fn prints_workload_rows() {
     let deployment = json!({
         "metadata": {},
         "spec": {
@@ -106,8 +137,8 @@ fn workloads() {
         },
         "status": {"readyReplicas": 1, "updatedReplicas": 2},
     });
-    let shown = ["Ready", "Up-to-date", "Available", "Age", "Containers", "Images", "Selector"];
-    assert_eq!(cells(&row("Deployment", deployment), &shown), ["1/3", "2", "0", "5m", "c", "i", "app=a"]);
+    let headings = ["Ready", "Up-to-date", "Available", "Age", "Containers", "Images", "Selector"];
+    assert_eq!(cells(&table_row("Deployment", deployment), &headings), ["1/3", "2", "0", "5m", "c", "i", "app=a"]);
     let job = json!({
         "metadata": {}, "spec": {"completions": 1, "parallelism": 1},
         "status": {
@@ -115,24 +146,27 @@ fn workloads() {
             "conditions": [{"type": "Complete", "status": "True"}],
         },
     });
-    assert_eq!(cells(&row("Job", job), &["Status", "Completions", "Duration"]), ["Complete", "1/1", "30s"]);
+    assert_eq!(cells(&table_row("Job", job), &["Status", "Completions", "Duration"]), ["Complete", "1/1", "30s"]);
 }
 
 #[test]
-fn services_and_events() {
+fn prints_service_and_event_rows() {
     let service = json!({
         "metadata": {},
         "spec": {"type": "NodePort", "clusterIP": "10.96.0.7", "ports": [
             {"port": 80, "nodePort": 30080, "protocol": "TCP"}, {"port": 53, "protocol": "UDP"},
         ]},
     });
-    let shown = ["Type", "Cluster-IP", "External-IP", "Port(s)"];
-    assert_eq!(cells(&row("Service", service), &shown), ["NodePort", "10.96.0.7", "<none>", "80:30080/TCP,53/UDP"]);
+    let headings = ["Type", "Cluster-IP", "External-IP", "Port(s)"];
+    assert_eq!(
+        cells(&table_row("Service", service), &headings),
+        ["NodePort", "10.96.0.7", "<none>", "80:30080/TCP,53/UDP"]
+    );
     let event = json!({
         "metadata": {}, "type": "Normal", "reason": "Started", "message": "Started container c\n",
         "involvedObject": {"kind": "Pod", "name": "p"},
         "firstTimestamp": "2026-01-01T00:01:00Z", "lastTimestamp": "2026-01-01T00:04:30Z", "count": 2,
     });
-    let shown = ["Last Seen", "Object", "Message", "First Seen", "Count"];
-    assert_eq!(cells(&row("Event", event), &shown), ["30s", "pod/p", "Started container c", "4m", "2"]);
+    let headings = ["Last Seen", "Object", "Message", "First Seen", "Count"];
+    assert_eq!(cells(&table_row("Event", event), &headings), ["30s", "pod/p", "Started container c", "4m", "2"]);
 }

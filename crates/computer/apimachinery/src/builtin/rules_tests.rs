@@ -9,7 +9,7 @@ mod services;
 mod versions;
 mod workloads;
 
-use super::printer_tests::{cells, row};
+use super::printer_tests::{cells, table_row};
 use super::*;
 use crate::definition::ResourceDefinition;
 use serde_json::{Value, json};
@@ -19,12 +19,12 @@ const UID: &str = "00000000-0000-4000-8000-000000000000";
 /// Looks up a kind by name, with an optional API version: `events.k8s.io/v1 Event`.
 fn definition(kind: &str) -> &'static ResourceDefinition {
     let (version, kind) = kind.split_once(' ').unwrap_or(("", kind));
-    let mut all = all().iter().filter(|definition| definition.gvk.kind == kind);
-    all.find(|definition| version.is_empty() || definition.gvk.api_version() == version).unwrap()
+    let mut candidates = all().iter().filter(|definition| definition.gvk.kind == kind);
+    candidates.find(|definition| version.is_empty() || definition.gvk.api_version() == version).unwrap()
 }
 
 /// Runs the write hooks and returns the resulting object and error messages.
-fn write(kind: &str, mut object: Value, old: Option<&Value>) -> (Value, Vec<String>) {
+fn run_write_hooks(kind: &str, mut object: Value, old: Option<&Value>) -> (Value, Vec<String>) {
     let definition = definition(kind);
     object["apiVersion"] = definition.gvk.api_version().into();
     object["kind"] = definition.gvk.kind.as_str().into();
@@ -48,18 +48,18 @@ fn write(kind: &str, mut object: Value, old: Option<&Value>) -> (Value, Vec<Stri
 }
 
 fn assert_valid(kind: &str, object: Value, old: Option<&Value>) -> Value {
-    let (stored, errors) = write(kind, object, old);
+    let (stored, errors) = run_write_hooks(kind, object, old);
     assert!(errors.is_empty(), "{kind}: {errors:?}");
     stored
 }
 
 fn errors_for(kind: &str, object: Value, old: Option<&Value>) -> Vec<String> {
-    write(kind, object, old).1
+    run_write_hooks(kind, object, old).1
 }
 
-fn template(restart: Option<&str>) -> Value {
+fn pod_template(restart_policy: Option<&str>) -> Value {
     let mut spec = json!({"containers": [{"name": "c", "image": "i"}]});
-    if let Some(policy) = restart {
+    if let Some(policy) = restart_policy {
         spec["restartPolicy"] = policy.into();
     }
     json!({"metadata": {"labels": {"app": "a"}}, "spec": spec})
@@ -68,7 +68,7 @@ fn template(restart: Option<&str>) -> Value {
 fn workload() -> Value {
     json!({
         "metadata": {"name": "w"},
-        "spec": {"selector": {"matchLabels": {"app": "a"}}, "template": template(None)},
+        "spec": {"selector": {"matchLabels": {"app": "a"}}, "template": pod_template(None)},
     })
 }
 
@@ -104,10 +104,10 @@ fn workloads_get_defaults_and_keep_their_selector() {
             stored,
             "{kind}: writing it again changes nothing"
         );
-        let mut other = workload();
-        other["spec"]["selector"] = json!({"matchLabels": {"app": "b"}});
-        other["spec"]["template"]["metadata"]["labels"]["app"] = "b".into();
-        assert!(errors_for(kind, other, Some(&stored))[0].ends_with("field is immutable"), "{kind}");
+        let mut changed_selector = workload();
+        changed_selector["spec"]["selector"] = json!({"matchLabels": {"app": "b"}});
+        changed_selector["spec"]["template"]["metadata"]["labels"]["app"] = "b".into();
+        assert!(errors_for(kind, changed_selector, Some(&stored))[0].ends_with("field is immutable"), "{kind}");
     }
     let deployment = assert_valid("Deployment", workload(), None);
     let rolling = json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "25%", "maxUnavailable": "25%"}});
@@ -115,20 +115,21 @@ fn workloads_get_defaults_and_keep_their_selector() {
     assert_eq!(deployment["spec"]["replicas"], 1);
     assert_eq!(deployment["spec"]["revisionHistoryLimit"], 10);
     let rolling = json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}});
-    let set = assert_valid("DaemonSet", workload(), None);
-    assert_eq!(set["spec"]["updateStrategy"], rolling);
+    let daemon_set = assert_valid("DaemonSet", workload(), None);
+    assert_eq!(daemon_set["spec"]["updateStrategy"], rolling);
 
-    let generation = |set: &Value| set["metadata"]["annotations"]["deprecated.daemonset.template.generation"].clone();
-    assert_eq!(generation(&set), "1");
-    let mut next = set.clone();
-    next["metadata"]["annotations"] = json!({"a": "b"});
+    let generation =
+        |daemon_set: &Value| daemon_set["metadata"]["annotations"]["deprecated.daemonset.template.generation"].clone();
+    assert_eq!(generation(&daemon_set), "1");
+    let mut updated = daemon_set.clone();
+    updated["metadata"]["annotations"] = json!({"a": "b"});
     assert_eq!(
-        generation(&assert_valid("DaemonSet", next.clone(), Some(&set))),
+        generation(&assert_valid("DaemonSet", updated.clone(), Some(&daemon_set))),
         "1",
         "the annotation cannot be removed"
     );
-    next["spec"]["template"]["spec"]["containers"][0]["image"] = "other".into();
-    assert_eq!(generation(&assert_valid("DaemonSet", next, Some(&set))), "2");
+    updated["spec"]["template"]["spec"]["containers"][0]["image"] = "other".into();
+    assert_eq!(generation(&assert_valid("DaemonSet", updated, Some(&daemon_set))), "2");
 }
 
 #[test]
@@ -152,7 +153,7 @@ fn workload_errors_match_upstream() {
         ),
         (
             "DaemonSet",
-            with_spec(workload(), "template", template(Some("Never"))),
+            with_spec(workload(), "template", pod_template(Some("Never"))),
             "spec.template.spec.restartPolicy: Unsupported value: \"Never\": supported values: \"Always\"",
         ),
         (
@@ -167,7 +168,7 @@ fn workload_errors_match_upstream() {
 
 #[test]
 fn jobs_find_their_pods_by_generated_labels() {
-    let job = json!({"metadata": {"name": "j"}, "spec": {"template": template(Some("Never"))}});
+    let job = json!({"metadata": {"name": "j"}, "spec": {"template": pod_template(Some("Never"))}});
     let stored = assert_valid("Job", job, None);
     let spec = &stored["spec"];
     assert_eq!(spec["selector"], json!({"matchLabels": {CONTROLLER_UID_LABEL: UID}}));
@@ -179,15 +180,15 @@ fn jobs_find_their_pods_by_generated_labels() {
     assert_eq!((&spec["completions"], &spec["parallelism"], &spec["backoffLimit"]), (&json!(1), &json!(1), &json!(6)));
     assert_eq!(assert_valid("Job", stored.clone(), Some(&stored)), stored);
 
-    let bare = json!({
+    let unlabelled = json!({
         "metadata": {"name": "j"},
         "spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}},
     });
-    let stored = assert_valid("Job", bare, None);
+    let stored = assert_valid("Job", unlabelled, None);
     assert_eq!(stored["metadata"]["labels"][JOB_NAME_LABEL], "j");
-    let mut image = stored.clone();
-    image["spec"]["template"]["spec"]["containers"][0]["image"] = "other".into();
-    assert!(errors_for("Job", image, Some(&stored))[0].ends_with("field is immutable"));
+    let mut changed_image = stored.clone();
+    changed_image["spec"]["template"]["spec"]["containers"][0]["image"] = "other".into();
+    assert!(errors_for("Job", changed_image, Some(&stored))[0].ends_with("field is immutable"));
     let errors = errors_for("Job", with_spec(stored.clone(), "completions", json!(2)), Some(&stored));
     assert_eq!(errors, ["spec.completions: Invalid value: 2: field is immutable"]);
     assert_valid("Job", with_spec(stored.clone(), "parallelism", json!(2)), Some(&stored));
@@ -196,7 +197,7 @@ fn jobs_find_their_pods_by_generated_labels() {
 
 #[test]
 fn jobs_reject_restart_policy_always() {
-    let job = json!({"metadata": {"name": "j"}, "spec": {"template": template(None)}});
+    let job = json!({"metadata": {"name": "j"}, "spec": {"template": pod_template(None)}});
     let expected =
         "spec.template.spec.restartPolicy: Unsupported value: \"Always\": supported values: \"OnFailure\", \"Never\"";
     assert_eq!(errors_for("Job", job, None), [expected]);
@@ -223,16 +224,17 @@ fn nodes_keep_initial_status_and_pod_cidr() {
     let stored = assert_valid("Node", node, None);
     assert_eq!(stored["spec"]["podCIDRs"], json!(["10.244.1.0/24"]));
     assert_eq!(stored["status"]["allocatable"], json!({"cpu": "1", "memory": "512Mi"}));
-    let mut moved = stored.clone();
-    moved["spec"] = json!({"podCIDR": "10.244.2.0/24"});
-    assert!(errors_for("Node", moved, Some(&stored))[0].starts_with("spec.podCIDRs: Forbidden"));
-    let twice = json!([{"key": "k", "effect": "NoSchedule"}, {"key": "k", "effect": "NoSchedule"}]);
+    let mut changed_cidr = stored.clone();
+    changed_cidr["spec"] = json!({"podCIDR": "10.244.2.0/24"});
+    assert!(errors_for("Node", changed_cidr, Some(&stored))[0].starts_with("spec.podCIDRs: Forbidden"));
+    let duplicate_taints = json!([{"key": "k", "effect": "NoSchedule"}, {"key": "k", "effect": "NoSchedule"}]);
     assert!(
-        errors_for("Node", with_spec(stored.clone(), "taints", twice), Some(&stored))[0].contains("Duplicate value")
+        errors_for("Node", with_spec(stored.clone(), "taints", duplicate_taints), Some(&stored))[0]
+            .contains("Duplicate value")
     );
-    let unknown = json!([{"key": "k", "effect": "Sometimes"}]);
+    let unknown_effect = json!([{"key": "k", "effect": "Sometimes"}]);
     assert!(
-        errors_for("Node", with_spec(stored.clone(), "taints", unknown), Some(&stored))[0]
+        errors_for("Node", with_spec(stored.clone(), "taints", unknown_effect), Some(&stored))[0]
             .contains("Unsupported value")
     );
 }

@@ -18,39 +18,39 @@ fn allowed_differences() -> BTreeSet<&'static str> {
 }
 
 /// Builds the discovery entries of a resource and its subresources.
-fn discovery(definition: &ResourceDefinition) -> Vec<Value> {
+fn discovery_entries(definition: &ResourceDefinition) -> Vec<Value> {
     let namespaced = definition.scope == Scope::Namespaced;
     let group_version = definition.gvk.api_version();
     let names = &definition.names;
-    let mut main = json!({
+    let mut resource_entry = json!({
         "groupVersion": group_version, "kind": names.kind, "name": names.plural, "namespaced": namespaced,
         "singularName": names.singular, "verbs": definition.verbs,
     });
     if !names.short_names.is_empty() {
-        main["shortNames"] = json!(names.short_names);
+        resource_entry["shortNames"] = json!(names.short_names);
     }
     if !names.categories.is_empty() {
-        main["categories"] = json!(names.categories);
+        resource_entry["categories"] = json!(names.categories);
     }
-    let sub = |name: &str, kind: &str, verbs: &[String]| {
+    let subresource_entry = |name: &str, kind: &str, verbs: &[String]| {
         json!({
             "groupVersion": group_version, "kind": kind, "name": format!("{}/{name}", names.plural),
             "namespaced": namespaced, "singularName": "", "verbs": verbs,
         })
     };
-    let edit: Vec<String> = ["get", "patch", "update"].map(String::from).into();
-    let mut entries = vec![main];
+    let edit_verbs: Vec<String> = ["get", "patch", "update"].map(String::from).into();
+    let mut entries = vec![resource_entry];
     if definition.subresources.status {
-        entries.push(sub("status", &names.kind, &edit));
+        entries.push(subresource_entry("status", &names.kind, &edit_verbs));
     }
     if definition.subresources.scale.is_some() {
-        let mut scale = sub("scale", "Scale", &edit);
+        let mut scale = subresource_entry("scale", "Scale", &edit_verbs);
         scale["group"] = "autoscaling".into();
         scale["version"] = "v1".into();
         entries.push(scale);
     }
     for connect in &definition.subresources.connect {
-        let mut entry = sub(&connect.name, &connect.kind.kind, &connect.verbs);
+        let mut entry = subresource_entry(&connect.name, &connect.kind.kind, &connect.verbs);
         if connect.kind.api_version() != group_version {
             entry["group"] = connect.kind.group.clone().into();
             entry["version"] = connect.kind.version.clone().into();
@@ -66,15 +66,15 @@ fn by_path(entries: impl IntoIterator<Item = Value>) -> BTreeMap<String, Value> 
 
 /// Returns the group-versions in discovery order, which clients use to resolve kinds.
 fn group_versions(entries: &[Value]) -> Vec<&str> {
-    let mut found: Vec<&str> = entries.iter().map(|entry| entry["groupVersion"].as_str().unwrap()).collect();
-    found.dedup();
-    found
+    let mut versions: Vec<&str> = entries.iter().map(|entry| entry["groupVersion"].as_str().unwrap()).collect();
+    versions.dedup();
+    versions
 }
 
 #[test]
 fn discovery_matches_upstream() {
     let expected: Vec<Value> = DISCOVERY.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    let actual: Vec<Value> = all().iter().flat_map(discovery).collect();
+    let actual: Vec<Value> = all().iter().flat_map(discovery_entries).collect();
     assert_eq!(group_versions(&expected), group_versions(&actual));
     let (expected, actual) = (by_path(expected), by_path(actual));
     assert_eq!(expected.keys().collect::<Vec<_>>(), actual.keys().collect::<Vec<_>>());
@@ -84,17 +84,17 @@ fn discovery_matches_upstream() {
 }
 
 /// Prints a schema as the recorded components are written: without descriptions, with references.
-fn openapi(schema: &Schema, top: bool) -> Value {
+fn to_recorded_form(schema: &Schema, is_root: bool) -> Value {
     let mut out = serde_json::Map::new();
-    let reference = schema.component.as_ref().filter(|_| !top);
+    let reference = schema.component.as_ref().filter(|_| !is_root);
     if let Some(component) = reference {
         out.insert("$ref".into(), component.clone().into());
     } else {
         if schema.int_or_string {
-            let quantity = schema.component.as_deref() == Some("io.k8s.apimachinery.pkg.api.resource.Quantity");
-            let types: &[&str] = if quantity { &["string", "number"] } else { &["integer", "string"] };
+            let is_quantity = schema.component.as_deref() == Some("io.k8s.apimachinery.pkg.api.resource.Quantity");
+            let types: &[&str] = if is_quantity { &["string", "number"] } else { &["integer", "string"] };
             out.insert("oneOf".into(), types.iter().map(|t| json!({"type": t})).collect());
-            if !quantity {
+            if !is_quantity {
                 out.insert("format".into(), "int-or-string".into());
             }
         }
@@ -105,7 +105,8 @@ fn openapi(schema: &Schema, top: bool) -> Value {
             out.insert("format".into(), schema.format.clone().into());
         }
         if !schema.properties.is_empty() {
-            let properties: BTreeMap<_, _> = schema.properties.iter().map(|(k, v)| (k, openapi(v, false))).collect();
+            let properties: BTreeMap<_, _> =
+                schema.properties.iter().map(|(k, v)| (k, to_recorded_form(v, false))).collect();
             out.insert("properties".into(), json!(properties));
         }
         if !schema.required.is_empty() {
@@ -114,10 +115,10 @@ fn openapi(schema: &Schema, top: bool) -> Value {
             out.insert("required".into(), json!(required));
         }
         if let Some(items) = &schema.items {
-            out.insert("items".into(), openapi(items, false));
+            out.insert("items".into(), to_recorded_form(items, false));
         }
         if let Some(values) = &schema.additional_properties {
-            out.insert("additionalProperties".into(), openapi(values, false));
+            out.insert("additionalProperties".into(), to_recorded_form(values, false));
         }
         if schema.map_atomic {
             out.insert("x-kubernetes-map-type".into(), "atomic".into());
@@ -150,8 +151,8 @@ fn openapi(schema: &Schema, top: bool) -> Value {
     Value::Object(out)
 }
 
-/// The lists of the kinds, by component name.
-fn lists() -> BTreeMap<String, Value> {
+/// Builds the schemas of the list kinds, such as `PodList`, keyed by component name.
+fn list_schemas() -> BTreeMap<String, Value> {
     let kinds = all().iter().filter(|definition| definition.verbs.iter().any(|verb| verb == "list"));
     kinds
         .map(|definition| {
@@ -174,7 +175,7 @@ fn lists() -> BTreeMap<String, Value> {
 #[test]
 fn schemas_match_upstream() {
     let (mut mismatches, mut differing) = (Vec::new(), BTreeSet::new());
-    let (allowed, lists) = (allowed_differences(), lists());
+    let (allowed, lists) = (allowed_differences(), list_schemas());
     for line in COMPONENTS.lines() {
         let recorded: BTreeMap<String, Value> = serde_json::from_str(line).unwrap();
         for (name, mut expected) in recorded {
@@ -185,7 +186,7 @@ fn schemas_match_upstream() {
                     expected.as_object_mut().unwrap().remove("required");
                 }
             }
-            let actual = lists.get(&name).cloned().or_else(|| Some(openapi(components().get(&name)?, true)));
+            let actual = lists.get(&name).cloned().or_else(|| Some(to_recorded_form(components().get(&name)?, true)));
             if actual.as_ref() == Some(&expected) {
                 continue;
             }

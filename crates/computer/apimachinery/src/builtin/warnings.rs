@@ -1,10 +1,10 @@
 //! API warnings for valid objects that use deprecated fields or contain likely mistakes. Covers the most common
 //! upstream warnings, with the same messages.
 
-use crate::builtin::admission::classes::{CLASS_ANNOTATION, INGRESS_ANNOTATION};
+use crate::builtin::admission::classes::{INGRESS_CLASS_ANNOTATION, STORAGE_CLASS_ANNOTATION};
 use crate::builtin::admission::security;
-use crate::builtin::common::quantities::amount;
-use crate::builtin::common::value::{int, is_set, list, text};
+use crate::builtin::common::quantities::resource_quantity;
+use crate::builtin::common::value::{int_field, is_set, list_field, str_field};
 use crate::builtin::groups::apiextensions;
 use crate::builtin::groups::certificates::key_pair_error;
 use crate::builtin::groups::core::template;
@@ -14,7 +14,7 @@ use std::collections::HashSet;
 use std::collections::hash_map::{Entry, HashMap};
 
 /// Deprecated node labels.
-const NODE_LABELS: [(&str, &str); 5] = [
+const DEPRECATED_NODE_LABELS: [(&str, &str); 5] = [
     ("beta.kubernetes.io/arch", "deprecated since v1.14; use \"kubernetes.io/arch\" instead"),
     ("beta.kubernetes.io/instance-type", "deprecated since v1.17; use \"node.kubernetes.io/instance-type\" instead"),
     ("beta.kubernetes.io/os", "deprecated since v1.14; use \"kubernetes.io/os\" instead"),
@@ -25,7 +25,7 @@ const NODE_LABELS: [(&str, &str); 5] = [
     ("failure-domain.beta.kubernetes.io/zone", "deprecated since v1.17; use \"topology.kubernetes.io/zone\" instead"),
 ];
 /// Annotations of Pods that became fields.
-const ANNOTATIONS: [(&str, &str); 3] = [
+const DEPRECATED_ANNOTATIONS: [(&str, &str); 3] = [
     (
         "scheduler.alpha.kubernetes.io/critical-pod",
         "non-functional in v1.16+; use the \"priorityClassName\" field instead",
@@ -37,27 +37,28 @@ const ANNOTATIONS: [(&str, &str); 3] = [
 /// Returns the warnings for a create or update. Pods and Ingresses are checked only on create.
 #[must_use]
 pub fn warnings(kind: &GroupResource, new: &Value, old: Option<&Value>) -> Vec<String> {
-    let changes = |old: &Value| kind.resource != "pods" && new["spec"] != old["spec"];
+    let workload_spec_changed = |old: &Value| kind.resource != "pods" && new["spec"] != old["spec"];
     if (kind.group.as_str(), kind.resource.as_str()) == (apiextensions::GROUP, apiextensions::PLURAL) {
         return apiextensions::warnings(new, old);
     }
-    if security::applies_to(kind) && old.is_none_or(changes) {
-        let (path, pods) = template::locate(kind, new);
-        return pod_warnings(pods, path);
+    if security::applies_to(kind) && old.is_none_or(workload_spec_changed) {
+        let (path, pod_template) = template::locate(kind, new);
+        return pod_warnings(pod_template, path);
     }
-    let annotated = kind.resource == "ingresses" && is_set(&new["metadata"]["annotations"], INGRESS_ANNOTATION);
-    if annotated && old.is_none() && !is_set(&new["spec"], "ingressClassName") {
+    let class_annotated =
+        kind.resource == "ingresses" && is_set(&new["metadata"]["annotations"], INGRESS_CLASS_ANNOTATION);
+    if class_annotated && old.is_none() && !is_set(&new["spec"], "ingressClassName") {
         let message = "is deprecated, please use 'spec.ingressClassName' instead";
-        return vec![format!("annotation {INGRESS_ANNOTATION:?} {message}")];
+        return vec![format!("annotation {INGRESS_CLASS_ANNOTATION:?} {message}")];
     }
     match (kind.group.as_str(), kind.resource.as_str()) {
         ("", "persistentvolumeclaims" | "persistentvolumes") => storage_warnings(new),
-        ("", "secrets") if text(new, "type") == "kubernetes.io/tls" => {
+        ("", "secrets") if str_field(new, "type") == "kubernetes.io/tls" => {
             let data = &new["data"];
-            key_pair_error(text(data, "tls.crt"), text(data, "tls.key")).into_iter().collect()
+            key_pair_error(str_field(data, "tls.crt"), str_field(data, "tls.key")).into_iter().collect()
         }
         ("", "services") => service_warnings(&new["spec"]),
-        ("discovery.k8s.io", "endpointslices") if text(new, "addressType") == "FQDN" => {
+        ("discovery.k8s.io", "endpointslices") if str_field(new, "addressType") == "FQDN" => {
             vec!["spec.addressType: FQDN endpoints are deprecated".to_owned()]
         }
         _ => Vec::new(),
@@ -66,11 +67,11 @@ pub fn warnings(kind: &GroupResource, new: &Value, old: Option<&Value>) -> Vec<S
 
 fn storage_warnings(object: &Value) -> Vec<String> {
     let mut messages = Vec::new();
-    if is_set(&object["metadata"]["annotations"], CLASS_ANNOTATION) {
+    if is_set(&object["metadata"]["annotations"], STORAGE_CLASS_ANNOTATION) {
         let message = "deprecated since v1.8; use \"storageClassName\" attribute instead";
-        messages.push(format!("metadata.annotations[{CLASS_ANNOTATION}]: {message}"));
+        messages.push(format!("metadata.annotations[{STORAGE_CLASS_ANNOTATION}]: {message}"));
     }
-    fraction(&mut messages, &object["spec"]["resources"], "requests", "storage", "spec.resources");
+    warn_fractional_bytes(&mut messages, &object["spec"]["resources"], "requests", "storage", "spec.resources");
     for source in ["hostPath", "local"].into_iter().filter(|source| is_set(&object["spec"], source)) {
         messages.push(format!(
             "spec.{source}: the data of this volume is lost when its node is released; use a PersistentVolumeClaim of \
@@ -82,14 +83,14 @@ fn storage_warnings(object: &Value) -> Vec<String> {
 
 fn service_warnings(spec: &Value) -> Vec<String> {
     let mut messages = Vec::new();
-    if text(spec, "type") != "ExternalName" && !text(spec, "externalName").is_empty() {
+    if str_field(spec, "type") != "ExternalName" && !str_field(spec, "externalName").is_empty() {
         messages.push("spec.externalName is ignored when spec.type is not \"ExternalName\"".to_owned());
     }
-    if text(spec, "clusterIP") == "None" {
-        if !text(spec, "loadBalancerIP").is_empty() {
+    if str_field(spec, "clusterIP") == "None" {
+        if !str_field(spec, "loadBalancerIP").is_empty() {
             messages.push("spec.loadBalancerIP is ignored for headless services".to_owned());
         }
-        if text(spec, "sessionAffinity") == "ClientIP" {
+        if str_field(spec, "sessionAffinity") == "ClientIP" {
             messages.push("spec.SessionAffinity is ignored for headless services".to_owned());
         }
     }
@@ -97,23 +98,23 @@ fn service_warnings(spec: &Value) -> Vec<String> {
 }
 
 /// `prefix` is the field path prefix of the Pod template.
-fn pod_warnings(pods: &Value, prefix: &str) -> Vec<String> {
+fn pod_warnings(pod_template: &Value, prefix: &str) -> Vec<String> {
     let mut messages = Vec::new();
-    let spec = &pods["spec"];
-    for (map, path, outdated) in [
-        (&spec["nodeSelector"], "spec.nodeSelector", NODE_LABELS.as_slice()),
-        (&pods["metadata"]["annotations"], "metadata.annotations", &ANNOTATIONS),
+    let spec = &pod_template["spec"];
+    for (map, path, deprecated_keys) in [
+        (&spec["nodeSelector"], "spec.nodeSelector", DEPRECATED_NODE_LABELS.as_slice()),
+        (&pod_template["metadata"]["annotations"], "metadata.annotations", &DEPRECATED_ANNOTATIONS),
     ] {
-        let found = outdated.iter().filter(|(key, _)| is_set(map, key));
+        let found = deprecated_keys.iter().filter(|(key, _)| is_set(map, key));
         messages.extend(found.map(|(key, message)| format!("{prefix}{path}[{key}]: {message}")));
     }
-    if int(spec, "terminationGracePeriodSeconds").is_some_and(|seconds| seconds < 0) {
+    if int_field(spec, "terminationGracePeriodSeconds").is_some_and(|seconds| seconds < 0) {
         let message = "must be >= 0; negative values are invalid and will be treated as 1";
         messages.push(format!("{prefix}spec.terminationGracePeriodSeconds: {message}"));
     }
     let mut secrets = HashSet::new();
-    for (i, secret) in list(spec, "imagePullSecrets").iter().enumerate() {
-        let (name, path) = (text(secret, "name"), format!("{prefix}spec.imagePullSecrets[{i}].name"));
+    for (i, secret) in list_field(spec, "imagePullSecrets").iter().enumerate() {
+        let (name, path) = (str_field(secret, "name"), format!("{prefix}spec.imagePullSecrets[{i}].name"));
         if !secrets.insert(name) {
             messages.push(format!("{path}: duplicate name {name:?}"));
         }
@@ -123,14 +124,14 @@ fn pod_warnings(pods: &Value, prefix: &str) -> Vec<String> {
     }
     let mut ports = HashMap::new();
     for field in ["initContainers", "containers", "ephemeralContainers"] {
-        for (i, container) in list(spec, field).iter().enumerate() {
+        for (i, container) in list_field(spec, field).iter().enumerate() {
             let path = format!("{prefix}spec.{field}[{i}]");
-            fractions(&mut messages, container, &path);
-            hidden_variables(&mut messages, container, &path);
-            for (j, port) in list(container, "ports").iter().enumerate() {
+            warn_fractional_resources(&mut messages, container, &path);
+            warn_duplicate_env(&mut messages, container, &path);
+            for (j, port) in list_field(container, "ports").iter().enumerate() {
                 let path = format!("{path}.ports[{j}]");
-                let numbers = (int(port, "containerPort"), int(port, "hostPort"));
-                match ports.entry((numbers, text(port, "protocol"), text(port, "hostIP"))) {
+                let numbers = (int_field(port, "containerPort"), int_field(port, "hostPort"));
+                match ports.entry((numbers, str_field(port, "protocol"), str_field(port, "hostIP"))) {
                     Entry::Occupied(first) => {
                         messages.push(format!("{path}: duplicate port definition with {}", first.get()))
                     }
@@ -143,29 +144,31 @@ fn pod_warnings(pods: &Value, prefix: &str) -> Vec<String> {
 }
 
 /// Warns about fractional bytes, such as `100m` of memory written instead of `100M`.
-fn fractions(messages: &mut Vec<String>, container: &Value, path: &str) {
+fn warn_fractional_resources(messages: &mut Vec<String>, container: &Value, path: &str) {
     for name in ["memory", "ephemeral-storage"] {
         for section in ["limits", "requests"] {
-            fraction(messages, &container["resources"], section, name, &format!("{path}.resources"));
+            warn_fractional_bytes(messages, &container["resources"], section, name, &format!("{path}.resources"));
         }
     }
 }
 
-fn fraction(messages: &mut Vec<String>, resources: &Value, section: &str, name: &str, path: &str) {
-    if let Some(amount) = amount(resources, section, name).filter(|amount| amount.milli_value() % 1000 != 0) {
+fn warn_fractional_bytes(messages: &mut Vec<String>, resources: &Value, section: &str, name: &str, path: &str) {
+    if let Some(amount) = resource_quantity(resources, section, name).filter(|amount| amount.milli_value() % 1000 != 0)
+    {
         let message = format!("fractional byte value \"{amount}\" is invalid, must be an integer");
         messages.push(format!("{path}.{section}[{name}]: {message}"));
     }
 }
 
 /// Warns about duplicate environment variables, unless the later one extends the earlier value.
-fn hidden_variables(messages: &mut Vec<String>, container: &Value, path: &str) {
+fn warn_duplicate_env(messages: &mut Vec<String>, container: &Value, path: &str) {
     let mut names = HashSet::new();
-    for (i, variable) in list(container, "env").iter().enumerate() {
-        let (name, value) = (text(variable, "name"), text(variable, "value"));
-        let before = format!("$({name})");
-        let adds = !is_set(variable, "valueFrom") && value != before && value.contains(&before);
-        if !names.insert(name) && !adds {
+    for (i, variable) in list_field(container, "env").iter().enumerate() {
+        let (name, value) = (str_field(variable, "name"), str_field(variable, "value"));
+        let self_reference = format!("$({name})");
+        let extends_previous =
+            !is_set(variable, "valueFrom") && value != self_reference && value.contains(&self_reference);
+        if !names.insert(name) && !extends_previous {
             let message = "which may be dropped when using apply";
             messages.push(format!("{path}.env[{i}]: hides previous definition of {name:?}, {message}"));
         }
@@ -236,8 +239,8 @@ mod tests {
 
     #[test]
     fn workloads_are_checked_when_the_spec_changes() {
-        let pods = json!({"metadata": {"annotations": {"security.alpha.kubernetes.io/sysctls": "a=b"}}});
-        let job = json!({"spec": {"jobTemplate": {"spec": {"template": pods}}}});
+        let pod_template = json!({"metadata": {"annotations": {"security.alpha.kubernetes.io/sysctls": "a=b"}}});
+        let job = json!({"spec": {"jobTemplate": {"spec": {"template": pod_template}}}});
         let message = "non-functional in v1.11+; use the \"sysctls\" field instead";
         let path = "spec.jobTemplate.spec.template.metadata.annotations[security.alpha.kubernetes.io/sysctls]";
         assert_eq!(warnings_for("batch", "cronjobs", &job, Some(&json!({}))), [format!("{path}: {message}")]);
@@ -246,22 +249,22 @@ mod tests {
 
     #[test]
     fn warns_about_deprecated_and_ignored_fields() {
-        let annotated = json!({"metadata": {"annotations": {"volume.beta.kubernetes.io/storage-class": "fast"}}});
-        let class = "metadata.annotations[volume.beta.kubernetes.io/storage-class]: deprecated since v1.8; use \
+        let class_annotated = json!({"metadata": {"annotations": {"volume.beta.kubernetes.io/storage-class": "fast"}}});
+        let class_warning = "metadata.annotations[volume.beta.kubernetes.io/storage-class]: deprecated since v1.8; use \
                      \"storageClassName\" attribute instead";
-        let fraction =
+        let fraction_warning =
             "spec.resources.requests[storage]: fractional byte value \"1500m\" is invalid, must be an integer";
         let headless = json!({"spec": {
             "type": "ClusterIP", "clusterIP": "None", "loadBalancerIP": "1.2.3.4", "sessionAffinity": "ClientIP",
         }});
         for (group, resource, object, expected) in [
-            ("", "persistentvolumes", annotated.clone(), vec![class]),
-            ("", "persistentvolumeclaims", annotated, vec![class]),
+            ("", "persistentvolumes", class_annotated.clone(), vec![class_warning]),
+            ("", "persistentvolumeclaims", class_annotated, vec![class_warning]),
             (
                 "",
                 "persistentvolumeclaims",
                 json!({"spec": {"resources": {"requests": {"storage": "1500m"}}}}),
-                vec![fraction],
+                vec![fraction_warning],
             ),
             (
                 "",

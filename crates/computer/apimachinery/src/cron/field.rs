@@ -23,12 +23,12 @@ pub(super) const WEEKDAY: Bounds = Bounds { min: 0, max: 6, names: &["sun", "mon
 pub(super) struct Field {
     bits: u64,
     /// Whether it is `*` or `?`.
-    pub(super) is_any: bool,
+    pub(super) is_wildcard: bool,
 }
 
 impl Field {
     /// Whether it allows a value.
-    pub(super) fn has(self, value: i8) -> bool {
+    pub(super) fn contains(self, value: i8) -> bool {
         u32::try_from(value).is_ok_and(|value| self.bits >> value & 1 == 1)
     }
 
@@ -36,29 +36,29 @@ impl Field {
     pub(super) fn parse(text: &str, bounds: &Bounds) -> Result<Self, String> {
         let mut field = Self::default();
         for part in text.split(',').filter(|part| !part.is_empty()) {
-            let range = range(part, bounds)?;
+            let range = parse_range(part, bounds)?;
             field.bits |= range.bits;
-            field.is_any |= range.is_any;
+            field.is_wildcard |= range.is_wildcard;
         }
         Ok(field)
     }
 }
 
 /// Parses `*`, `n` or `a-b`, each with an optional `/step`.
-fn range(text: &str, bounds: &Bounds) -> Result<Field, String> {
+fn parse_range(text: &str, bounds: &Bounds) -> Result<Field, String> {
     let parts: Vec<&str> = text.split('/').collect();
-    let ends: Vec<&str> = parts.first().copied().unwrap_or_default().split('-').collect();
-    let mut is_any = false;
-    let (start, mut end) = match ends[..] {
+    let endpoints: Vec<&str> = parts.first().copied().unwrap_or_default().split('-').collect();
+    let mut is_wildcard = false;
+    let (start, mut end) = match endpoints[..] {
         ["*" | "?"] => {
-            is_any = true;
+            is_wildcard = true;
             (bounds.min, bounds.max)
         }
         [value] => {
-            let value = number(value, bounds)?;
+            let value = parse_value(value, bounds)?;
             (value, value)
         }
-        [start, end] => (number(start, bounds)?, number(end, bounds)?),
+        [start, end] => (parse_value(start, bounds)?, parse_value(end, bounds)?),
         _ => return Err(format!("too many hyphens: {text}")),
     };
     let step = match parts[..] {
@@ -66,13 +66,13 @@ fn range(text: &str, bounds: &Bounds) -> Result<Field, String> {
         [_, step] => {
             let step = parse_int(step)?;
             // `3/5` means `3-max/5`.
-            if let [value] = ends[..]
-                && !is_any
+            if let [value] = endpoints[..]
+                && !is_wildcard
                 && !value.is_empty()
             {
                 end = bounds.max;
             }
-            is_any &= step <= 1;
+            is_wildcard &= step <= 1;
             step
         }
         _ => return Err(format!("too many slashes: {text}")),
@@ -90,15 +90,15 @@ fn range(text: &str, bounds: &Bounds) -> Result<Field, String> {
         return Err(format!("step of range should be a positive number: {text}"));
     }
     let mut bits = 0;
-    let mut at = start;
-    while at <= end {
-        bits |= 1 << at;
-        at = at.saturating_add(step);
+    let mut value = start;
+    while value <= end {
+        bits |= 1 << value;
+        value = value.saturating_add(step);
     }
-    Ok(Field { bits, is_any })
+    Ok(Field { bits, is_wildcard })
 }
 
-fn number(text: &str, bounds: &Bounds) -> Result<u32, String> {
+fn parse_value(text: &str, bounds: &Bounds) -> Result<u32, String> {
     match bounds.names.iter().zip(bounds.min..).find(|(name, _)| name.eq_ignore_ascii_case(text)) {
         Some((_, number)) => Ok(number),
         None => parse_int(text),
@@ -106,10 +106,11 @@ fn number(text: &str, bounds: &Bounds) -> Result<u32, String> {
 }
 
 fn parse_int(text: &str) -> Result<u32, String> {
-    let failed = |message: &str| format!("failed to parse int from {text}: strconv.Atoi: parsing {text:?}: {message}");
+    let parse_error =
+        |message: &str| format!("failed to parse int from {text}: strconv.Atoi: parsing {text:?}: {message}");
     match text.parse::<i64>() {
         Ok(number) if number < 0 => Err(format!("negative number ({number}) not allowed: {text}")),
-        Ok(number) => u32::try_from(number).map_err(|_| failed("value out of range")),
-        Err(_) => Err(failed("invalid syntax")),
+        Ok(number) => u32::try_from(number).map_err(|_| parse_error("value out of range")),
+        Err(_) => Err(parse_error("invalid syntax")),
     }
 }

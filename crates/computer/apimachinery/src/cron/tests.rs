@@ -1,6 +1,6 @@
 use super::*;
 
-fn next(schedule: &str, after: &str, zone: &str) -> String {
+fn next_run(schedule: &str, after: &str, zone: &str) -> String {
     let zone = TimeZone::get(zone).unwrap();
     let after: Timestamp = after.parse().unwrap();
     let next = Schedule::parse(schedule).unwrap().next(after, &zone);
@@ -30,37 +30,37 @@ fn finds_next_run() {
         ("@every 1h30m", "Thu 2026-12-10 13:34:05 +0000"),
         ("@every 10ms", "Thu 2026-12-10 12:04:06 +0000"),
     ] {
-        assert_eq!(next(schedule, now, "UTC"), expected, "{schedule}");
+        assert_eq!(next_run(schedule, now, "UTC"), expected, "{schedule}");
     }
-    assert_eq!(next("0 * * * *", "2026-12-10T12:00:00Z", "UTC"), "Thu 2026-12-10 13:00:00 +0000", "strictly after");
+    assert_eq!(next_run("0 * * * *", "2026-12-10T12:00:00Z", "UTC"), "Thu 2026-12-10 13:00:00 +0000", "strictly after");
 }
 
 #[test]
 fn missed_run_count_is_capped() {
-    let at = |text: &str| -> Timestamp { text.parse().unwrap() };
-    let passed = |schedule: &str, after: &str, now: &str| {
-        let passed = Schedule::parse(schedule).unwrap().passed(at(after), at(now), &TimeZone::UTC);
-        passed.map(|passed| (passed.last.to_string(), passed.count))
+    let timestamp = |text: &str| -> Timestamp { text.parse().unwrap() };
+    let past_runs = |schedule: &str, after: &str, now: &str| {
+        let past_runs = Schedule::parse(schedule).unwrap().passed(timestamp(after), timestamp(now), &TimeZone::UTC);
+        past_runs.map(|past_runs| (past_runs.last.to_string(), past_runs.count))
     };
-    let day = "2026-12-10T12:00:00Z";
-    assert_eq!(passed("0 * * * *", day, "2026-12-10T12:59:59Z"), None);
-    assert_eq!(passed("0 * * * *", day, "2026-12-10T13:00:00Z"), Some(("2026-12-10T13:00:00Z".into(), 1)));
-    assert_eq!(passed("0 * * * *", day, "2026-12-10T15:30:00Z"), Some(("2026-12-10T15:00:00Z".into(), 3)));
-    assert_eq!(passed("* * * * *", "2020-01-01T00:00:00Z", day), Some((day.into(), 101)));
-    assert_eq!(passed("0 0 1 * *", "2000-01-01T00:00:00Z", day), Some(("2026-12-01T00:00:00Z".into(), 101)));
-    assert_eq!(passed("0 0 1 1 *", "2000-06-01T00:00:00Z", day), Some(("2026-01-01T00:00:00Z".into(), 26)));
-    assert_eq!(passed("@every 7s", "2026-12-10T11:00:03Z", day), Some(("2026-12-10T11:59:54Z".into(), 101)));
+    let noon = "2026-12-10T12:00:00Z";
+    assert_eq!(past_runs("0 * * * *", noon, "2026-12-10T12:59:59Z"), None);
+    assert_eq!(past_runs("0 * * * *", noon, "2026-12-10T13:00:00Z"), Some(("2026-12-10T13:00:00Z".into(), 1)));
+    assert_eq!(past_runs("0 * * * *", noon, "2026-12-10T15:30:00Z"), Some(("2026-12-10T15:00:00Z".into(), 3)));
+    assert_eq!(past_runs("* * * * *", "2020-01-01T00:00:00Z", noon), Some((noon.into(), 101)));
+    assert_eq!(past_runs("0 0 1 * *", "2000-01-01T00:00:00Z", noon), Some(("2026-12-01T00:00:00Z".into(), 101)));
+    assert_eq!(past_runs("0 0 1 1 *", "2000-06-01T00:00:00Z", noon), Some(("2026-01-01T00:00:00Z".into(), 26)));
+    assert_eq!(past_runs("@every 7s", "2026-12-10T11:00:03Z", noon), Some(("2026-12-10T11:59:54Z".into(), 101)));
 }
 
 #[test]
 fn handles_daylight_saving_transitions() {
     // 2:30 is skipped in spring, and an hour is repeated in autumn.
     let zone = "Europe/Berlin";
-    assert_eq!(next("30 2 * * *", "2026-03-28T12:00:00Z", zone), "Mon 2026-03-30 02:30:00 +0200");
-    assert_eq!(next("0 * * * *", "2026-10-25T00:00:00Z", zone), "Sun 2026-10-25 02:00:00 +0100");
-    assert_eq!(next("0 3 * * *", "2026-10-24T12:00:00Z", zone), "Sun 2026-10-25 03:00:00 +0100");
+    assert_eq!(next_run("30 2 * * *", "2026-03-28T12:00:00Z", zone), "Mon 2026-03-30 02:30:00 +0200");
+    assert_eq!(next_run("0 * * * *", "2026-10-25T00:00:00Z", zone), "Sun 2026-10-25 02:00:00 +0100");
+    assert_eq!(next_run("0 3 * * *", "2026-10-24T12:00:00Z", zone), "Sun 2026-10-25 03:00:00 +0100");
     // This day starts at 01:00.
-    assert_eq!(next("0 5 8 9 *", "2024-09-07T12:00:00Z", "America/Santiago"), "Sun 2024-09-08 05:00:00 -0300");
+    assert_eq!(next_run("0 5 8 9 *", "2024-09-07T12:00:00Z", "America/Santiago"), "Sun 2024-09-08 05:00:00 -0300");
 }
 
 #[test]

@@ -7,27 +7,30 @@ use serde_json::Value;
 /// Returns the paths of all lists and objects in `value` that a merge would replace as a whole.
 #[must_use]
 pub fn atomics(schema: &Schema, value: &Value) -> Vec<String> {
-    let mut found = Vec::new();
-    collect(Some(schema), value, &mut String::new(), &mut found);
-    found
+    let mut atomic_paths = Vec::new();
+    collect_atomic_paths(Some(schema), value, &mut String::new(), &mut atomic_paths);
+    atomic_paths
 }
 
-fn collect(schema: Option<&Schema>, value: &Value, path: &mut String, found: &mut Vec<String>) {
+fn collect_atomic_paths(schema: Option<&Schema>, value: &Value, path: &mut String, atomic_paths: &mut Vec<String>) {
     if matches!(shape(schema, value), Shape::Leaf) && (value.is_object() || value.is_array()) {
-        found.push(path.clone());
+        atomic_paths.push(path.clone());
     }
-    let length = path.len();
-    let mut visit = |schema: Option<&Schema>, value: &Value, step: String| {
-        path.push_str(&step);
-        collect(schema, value, path, found);
-        path.truncate(length);
+    let parent_len = path.len();
+    let mut visit = |schema: Option<&Schema>, value: &Value, segment: String| {
+        path.push_str(&segment);
+        collect_atomic_paths(schema, value, path, atomic_paths);
+        path.truncate(parent_len);
     };
     match value {
         Value::Object(fields) => {
-            fields.iter().for_each(|(name, value)| visit(shape::field(schema, name), value, format!(".{name}")));
+            fields.iter().for_each(|(name, value)| visit(shape::field_schema(schema, name), value, format!(".{name}")));
         }
         Value::Array(items) => {
-            items.iter().enumerate().for_each(|(at, item)| visit(shape::items(schema), item, format!("[{at}]")));
+            items
+                .iter()
+                .enumerate()
+                .for_each(|(index, item)| visit(shape::item_schema(schema), item, format!("[{index}]")));
         }
         _ => {}
     }

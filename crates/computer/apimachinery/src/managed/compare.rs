@@ -2,7 +2,7 @@
 
 use super::element::Element;
 use super::set::FieldSet;
-use super::shape::{self, Identity, Shape, shape};
+use super::shape::{self, ItemIdentity, Shape, shape};
 use crate::schema::Schema;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,9 +34,9 @@ impl Comparison {
             (&mut self.removed, removed, children.removed),
             (&mut self.modified, modified, children.modified),
         ];
-        for (set, member, children) in sets {
-            if member || !children.is_empty() {
-                set.insert_node(element(), member, children);
+        for (set, is_member, children) in sets {
+            if is_member || !children.is_empty() {
+                set.insert_node(element(), is_member, children);
             }
         }
     }
@@ -76,25 +76,25 @@ fn compare_values(schema: Option<&Schema>, old: Option<&Value>, new: Option<&Val
     diff
 }
 
-/// Compares two objects. `present` indicates whether the old and the new object exist.
+/// Compares two objects field by field. An object that does not exist has no implicit field values.
 fn compare_objects(
     schema: Option<&Schema>,
     (old, new): (&Map<String, Value>, &Map<String, Value>),
-    present: (bool, bool),
+    (old_exists, new_exists): (bool, bool),
 ) -> NodeDiff {
     let mut children = Comparison::default();
     let removed = old.keys().filter(|name| !new.contains_key(*name));
     for name in new.keys().chain(removed) {
         let implicit = |present: bool| present.then(|| implicit_value(schema, name)).flatten();
-        let old = old.get(name).or_else(|| implicit(present.0));
-        let new = new.get(name).or_else(|| implicit(present.1));
-        children.add_child(|| Element::field(name), compare_values(shape::field(schema, name), old, new));
+        let old = old.get(name).or_else(|| implicit(old_exists));
+        let new = new.get(name).or_else(|| implicit(new_exists));
+        children.add_child(|| Element::field(name), compare_values(shape::field_schema(schema, name), old, new));
     }
     NodeDiff { children, ..NodeDiff::default() }
 }
 
-fn compare_lists(schema: Option<&Schema>, identity: Identity<'_>, old: &[Value], new: &[Value]) -> NodeDiff {
-    let item_schema = shape::items(schema);
+fn compare_lists(schema: Option<&Schema>, identity: ItemIdentity<'_>, old: &[Value], new: &[Value]) -> NodeDiff {
+    let item_schema = shape::item_schema(schema);
     let (Some(old_items), Some(new_items)) =
         (group_by_key(identity, item_schema, old), group_by_key(identity, item_schema, new))
     else {
@@ -144,13 +144,13 @@ fn items_with_key<'g, 'v>(groups: &'g BTreeMap<Element, Vec<&'v Value>>, element
 
 /// Groups items by key. Stored lists can contain duplicate keys.
 fn group_by_key<'v>(
-    identity: Identity<'_>,
+    identity: ItemIdentity<'_>,
     item_schema: Option<&Schema>,
     items: &'v [Value],
 ) -> Option<BTreeMap<Element, Vec<&'v Value>>> {
     let mut groups: BTreeMap<Element, Vec<&Value>> = BTreeMap::new();
     for (index, item) in items.iter().enumerate() {
-        groups.entry(shape::element(identity, item, item_schema, index).ok()?).or_default().push(item);
+        groups.entry(shape::item_key(identity, item, item_schema, index).ok()?).or_default().push(item);
     }
     Some(groups)
 }

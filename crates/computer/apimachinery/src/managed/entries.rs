@@ -114,7 +114,7 @@ impl ManagedFields {
     }
 
     /// Applies `change` to the field set of every other manager.
-    pub(super) fn change_others(&mut self, manager: &Manager, change: impl Fn(FieldSet) -> FieldSet) {
+    pub(super) fn update_other_managers(&mut self, manager: &Manager, change: impl Fn(FieldSet) -> FieldSet) {
         for entry in self.0.iter_mut().filter(|entry| !entry.manager.is_same(manager)) {
             entry.fields = change(std::mem::take(&mut entry.fields));
         }
@@ -123,9 +123,9 @@ impl ManagedFields {
     /// Removes empty entries and merges the oldest update entries if there are more than `max_updaters`.
     pub(super) fn compact(&mut self, max_updaters: usize) {
         self.0.retain(|entry| !entry.fields.is_empty());
-        let updaters =
+        let count_updaters =
             |entries: &[Entry]| entries.iter().filter(|entry| entry.manager.operation == Operation::Update).count();
-        let mut surplus = updaters(&self.0).saturating_sub(max_updaters);
+        let mut surplus = count_updaters(&self.0).saturating_sub(max_updaters);
         if surplus == 0 {
             return;
         }
@@ -161,20 +161,20 @@ fn sort_key(entry: &Entry) -> impl Ord + '_ {
 }
 
 fn decode_entry(value: &Value) -> Option<Entry> {
-    let text = |name: &str| value.get(name).map_or(Some(""), Value::as_str);
-    let operation = match text("operation")? {
+    let str_field = |name: &str| value.get(name).map_or(Some(""), Value::as_str);
+    let operation = match str_field("operation")? {
         "Apply" => Operation::Apply,
         "Update" => Operation::Update,
         _ => return None,
     };
-    if text("fieldsType")? != "FieldsV1" {
+    if str_field("fieldsType")? != "FieldsV1" {
         return None;
     }
     let manager = Manager {
-        name: text("manager")?.to_owned(),
+        name: str_field("manager")?.to_owned(),
         operation,
-        api_version: text("apiVersion")?.to_owned(),
-        subresource: text("subresource")?.to_owned(),
+        api_version: str_field("apiVersion")?.to_owned(),
+        subresource: str_field("subresource")?.to_owned(),
     };
     let fields = match value.get("fieldsV1") {
         Some(fields) => FieldSet::from_fields_v1(fields)?,
@@ -186,17 +186,17 @@ fn decode_entry(value: &Value) -> Option<Entry> {
 
 fn encode_entry(entry: &Entry) -> Value {
     let mut fields = Map::new();
-    let mut set = |name: &str, value: &str| {
+    let mut insert_non_empty = |name: &str, value: &str| {
         if !value.is_empty() {
             fields.insert(name.to_owned(), value.into());
         }
     };
-    set("manager", &entry.manager.name);
-    set("operation", entry.manager.operation.name());
-    set("apiVersion", &entry.manager.api_version);
-    set("subresource", &entry.manager.subresource);
-    set("time", entry.time.as_deref().unwrap_or_default());
-    set("fieldsType", "FieldsV1");
+    insert_non_empty("manager", &entry.manager.name);
+    insert_non_empty("operation", entry.manager.operation.name());
+    insert_non_empty("apiVersion", &entry.manager.api_version);
+    insert_non_empty("subresource", &entry.manager.subresource);
+    insert_non_empty("time", entry.time.as_deref().unwrap_or_default());
+    insert_non_empty("fieldsType", "FieldsV1");
     fields.insert("fieldsV1".to_owned(), entry.fields.to_fields_v1());
     Value::Object(fields)
 }

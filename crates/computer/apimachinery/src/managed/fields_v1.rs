@@ -7,22 +7,22 @@ use super::element::Element;
 use super::set::FieldSet;
 use serde_json::{Map, Value};
 
-const SELF: &str = ".";
+const SELF_KEY: &str = ".";
 
 impl FieldSet {
     /// Decodes `fieldsV1`. Returns `None` if it is malformed.
     #[must_use]
     pub fn from_fields_v1(fields: &Value) -> Option<Self> {
         let mut set = Self::default();
-        for (text, children) in fields.as_object()? {
-            if text == SELF {
+        for (key, children) in fields.as_object()? {
+            if key == SELF_KEY {
                 continue;
             }
-            let element = Element::parse(text)?;
+            let element = Element::parse(key)?;
             let fields = children.as_object()?;
             // A leaf is always a member.
-            let member = fields.is_empty() || fields.contains_key(SELF);
-            set.insert_node(element, member, Self::from_fields_v1(children)?);
+            let is_member = fields.is_empty() || fields.contains_key(SELF_KEY);
+            set.insert_node(element, is_member, Self::from_fields_v1(children)?);
         }
         Some(set)
     }
@@ -30,17 +30,17 @@ impl FieldSet {
     /// Encodes the set as `fieldsV1`.
     #[must_use]
     pub fn to_fields_v1(&self) -> Value {
-        Value::Object(self.members())
+        Value::Object(self.encode_children())
     }
 
-    fn members(&self) -> Map<String, Value> {
-        let members = self.nodes().map(|(element, member, children)| {
-            let mut fields = children.members();
-            if member && !fields.is_empty() {
-                fields.insert(SELF.to_owned(), Value::Object(Map::new()));
+    fn encode_children(&self) -> Map<String, Value> {
+        let entries = self.nodes().map(|(element, is_member, children)| {
+            let mut fields = children.encode_children();
+            if is_member && !fields.is_empty() {
+                fields.insert(SELF_KEY.to_owned(), Value::Object(Map::new()));
             }
             (element.encode(), Value::Object(fields))
         });
-        members.collect()
+        entries.collect()
     }
 }

@@ -12,13 +12,13 @@ pub struct FieldSet(BTreeMap<Element, Node>);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Node {
     /// The path that ends here is in the set.
-    member: bool,
-    below: FieldSet,
+    is_member: bool,
+    children: FieldSet,
 }
 
 impl Node {
     fn is_empty(&self) -> bool {
-        !self.member && self.below.is_empty()
+        !self.is_member && self.children.is_empty()
     }
 }
 
@@ -34,34 +34,34 @@ impl FieldSet {
         let [head, tail @ ..] = path else { return };
         let node = self.0.entry(head.clone()).or_default();
         if tail.is_empty() {
-            node.member = true;
+            node.is_member = true;
         } else {
-            node.below.insert(tail);
+            node.children.insert(tail);
         }
     }
 
     /// Adds an element and the paths below it.
-    pub(super) fn insert_node(&mut self, element: Element, member: bool, below: FieldSet) {
-        if member || !below.is_empty() {
-            self.0.insert(element, Node { member, below });
+    pub(super) fn insert_node(&mut self, element: Element, is_member: bool, children: FieldSet) {
+        if is_member || !children.is_empty() {
+            self.0.insert(element, Node { is_member, children });
         }
     }
 
     /// Whether the set contains the single-element path `element`.
     #[must_use]
     pub fn has(&self, element: &Element) -> bool {
-        self.0.get(element).is_some_and(|node| node.member)
+        self.0.get(element).is_some_and(|node| node.is_member)
     }
 
     /// Returns the paths under `element`, if any.
     #[must_use]
     pub fn below(&self, element: &Element) -> Option<&FieldSet> {
-        self.0.get(element).map(|node| &node.below).filter(|below| !below.is_empty())
+        self.0.get(element).map(|node| &node.children).filter(|children| !children.is_empty())
     }
 
     /// Iterates over `(element, is_member, children)` at the top level.
     pub(super) fn nodes(&self) -> impl Iterator<Item = (&Element, bool, &FieldSet)> {
-        self.0.iter().map(|(element, node)| (element, node.member, &node.below))
+        self.0.iter().map(|(element, node)| (element, node.is_member, &node.children))
     }
 
     /// The paths that are in either set.
@@ -77,8 +77,8 @@ impl FieldSet {
                 }
                 Entry::Occupied(mut entry) => {
                     let existing = entry.get_mut();
-                    existing.member |= node.member;
-                    existing.below = std::mem::take(&mut existing.below).union(node.below);
+                    existing.is_member |= node.is_member;
+                    existing.children = std::mem::take(&mut existing.children).union(node.children);
                 }
             }
         }
@@ -90,7 +90,10 @@ impl FieldSet {
     pub fn intersection(&self, other: &FieldSet) -> FieldSet {
         let nodes = self.0.iter().filter_map(|(element, node)| {
             let other = other.0.get(element)?;
-            let node = Node { member: node.member && other.member, below: node.below.intersection(&other.below) };
+            let node = Node {
+                is_member: node.is_member && other.is_member,
+                children: node.children.intersection(&other.children),
+            };
             (!node.is_empty()).then(|| (element.clone(), node))
         });
         FieldSet(nodes.collect())
@@ -116,13 +119,13 @@ impl FieldSet {
         }
         self.0.retain(|element, node| {
             let Some(other) = other.0.get(element) else { return true };
-            if other.member {
+            if other.is_member {
                 if recursive {
                     return false;
                 }
-                node.member = false;
+                node.is_member = false;
             }
-            node.below.remove(&other.below, recursive);
+            node.children.remove(&other.children, recursive);
             !node.is_empty()
         });
     }
@@ -138,10 +141,10 @@ impl FieldSet {
     fn collect(&self, prefix: &mut Vec<Element>, paths: &mut Vec<Vec<Element>>) {
         for (element, node) in &self.0 {
             prefix.push(element.clone());
-            if node.member {
+            if node.is_member {
                 paths.push(prefix.clone());
             }
-            node.below.collect(prefix, paths);
+            node.children.collect(prefix, paths);
             prefix.pop();
         }
     }

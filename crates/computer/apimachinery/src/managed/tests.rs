@@ -104,7 +104,7 @@ impl Fixture {
     }
 }
 
-fn conflicts(error: ApplyError) -> ApiError {
+fn expect_conflicts(error: ApplyError) -> ApiError {
     match error {
         ApplyError::Conflicts(conflicts) => conflicts.into(),
         ApplyError::Configuration(reason) => panic!("{reason}"),
@@ -125,9 +125,9 @@ fn fields_v1_round_trips() {
     });
     let set = FieldSet::from_fields_v1(&fields).unwrap();
     assert_eq!(set.to_fields_v1(), fields);
-    let texts: Vec<String> = set.paths().iter().map(|path| path_text(path)).collect();
+    let paths: Vec<String> = set.paths().iter().map(|path| path_text(path)).collect();
     assert_eq!(
-        texts,
+        paths,
         [
             ".metadata.labels",
             ".metadata.labels.a.b/c",
@@ -139,8 +139,8 @@ fn fields_v1_round_trips() {
             ".spec.rules[3]",
         ]
     );
-    for bad in [json!({"x:y": {}}), json!({"f": {}}), json!({"k:[]": {}}), json!({"f:a": 1}), json!([])] {
-        assert_eq!(FieldSet::from_fields_v1(&bad), None, "{bad}");
+    for malformed in [json!({"x:y": {}}), json!({"f": {}}), json!({"k:[]": {}}), json!({"f:a": 1}), json!([])] {
+        assert_eq!(FieldSet::from_fields_v1(&malformed), None, "{malformed}");
     }
 }
 
@@ -163,9 +163,9 @@ fn update_takes_ownership_of_changed_fields() {
     second["metadata"].as_object_mut().unwrap().remove("labels");
     fixture.update("scaler", second);
     assert_eq!(fixture.fields("scaler", Operation::Update), json!({"f:spec": {"f:replicas": {}}}));
-    let left = fixture.fields("kubectl-create", Operation::Update);
-    assert_eq!(left["f:metadata"], Value::Null);
-    assert_eq!(left["f:spec"].get("f:replicas"), None);
+    let remaining = fixture.fields("kubectl-create", Operation::Update);
+    assert_eq!(remaining["f:metadata"], Value::Null);
+    assert_eq!(remaining["f:spec"].get("f:replicas"), None);
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn appliers_share_an_object_and_conflicts_name_the_field() {
     fixture.apply("two", &json!({"spec": {"strategy": {"type": "Fast"}}}), false).unwrap();
     // The same value is shared, not a conflict.
     fixture.apply("three", &json!({"spec": {"replicas": 1}}), false).unwrap();
-    let rejected = conflicts(fixture.apply("two", &json!({"spec": {"replicas": 5}}), false).unwrap_err());
+    let rejected = expect_conflicts(fixture.apply("two", &json!({"spec": {"replicas": 5}}), false).unwrap_err());
     assert_eq!(rejected.code, 409);
     assert_eq!(
         rejected.message,
@@ -195,7 +195,7 @@ fn appliers_share_an_object_and_conflicts_name_the_field() {
 fn conflict_with_updater_includes_api_version() {
     let mut fixture = Fixture::new();
     fixture.update("kubectl", json!({"spec": {"replicas": 1}}));
-    let rejected = conflicts(fixture.apply("me", &json!({"spec": {"replicas": 2}}), false).unwrap_err());
+    let rejected = expect_conflicts(fixture.apply("me", &json!({"spec": {"replicas": 2}}), false).unwrap_err());
     assert_eq!(
         rejected.message,
         format!("Apply failed with 1 conflict: conflict with \"kubectl\" using apps/v1: .spec.replicas")
@@ -206,10 +206,10 @@ fn conflict_with_updater_includes_api_version() {
 fn omitted_fields_are_removed_unless_co_owned() {
     let mut fixture = Fixture::new();
     let container = |name: &str| json!({"name": name, "image": "i"});
-    let two = json!({"spec": {"containers": [container("a"), container("b")], "names": ["x", "y"]}});
-    fixture.apply("one", &two, false).unwrap();
-    let b = json!({"spec": {"containers": [container("b")], "names": ["y"]}});
-    fixture.apply("two", &b, false).unwrap();
+    let both_items = json!({"spec": {"containers": [container("a"), container("b")], "names": ["x", "y"]}});
+    fixture.apply("one", &both_items, false).unwrap();
+    let shared_item = json!({"spec": {"containers": [container("b")], "names": ["y"]}});
+    fixture.apply("two", &shared_item, false).unwrap();
     fixture.apply("one", &json!({"spec": {"replicas": 3}}), false).unwrap();
     assert_eq!(fixture.object["spec"], json!({"replicas": 3, "containers": [container("b")], "names": ["y"]}));
     fixture.apply("two", &json!({}), false).unwrap();
@@ -278,7 +278,7 @@ fn atomic_map_is_owned_as_one_field() {
     let mut fixture = Fixture::new();
     fixture.apply("one", &json!({"spec": {"selector": {"a": "1", "b": "2"}}}), false).unwrap();
     assert_eq!(fixture.fields("one", Operation::Apply), json!({"f:spec": {"f:selector": {}}}));
-    let error = conflicts(fixture.apply("two", &json!({"spec": {"selector": {"a": "1"}}}), false).unwrap_err());
+    let error = expect_conflicts(fixture.apply("two", &json!({"spec": {"selector": {"a": "1"}}}), false).unwrap_err());
     assert!(error.message.ends_with("conflict with \"one\": .spec.selector"), "{error}");
     fixture.apply("one", &json!({"spec": {"selector": {"a": "1"}}}), false).unwrap();
     assert_eq!(fixture.object["spec"]["selector"], json!({"a": "1"}));
@@ -288,7 +288,7 @@ fn atomic_map_is_owned_as_one_field() {
 fn unmanaged_fields_are_assigned_to_before_first_apply() {
     let mut fixture = Fixture::new();
     fixture.object = json!({"metadata": {"uid": "1", "labels": {"a": "1"}}, "spec": {"replicas": 1}});
-    let error = conflicts(fixture.apply("me", &json!({"spec": {"replicas": 2}}), false).unwrap_err());
+    let error = expect_conflicts(fixture.apply("me", &json!({"spec": {"replicas": 2}}), false).unwrap_err());
     assert!(error.message.contains("\"before-first-apply\" using apps/v1"), "{}", error.message);
 }
 
@@ -312,46 +312,46 @@ fn entries_round_trip_and_reset_is_detected() {
     let mut fixture = Fixture::new();
     fixture.update("b", json!({"spec": {"replicas": 1}}));
     fixture.apply("a", &json!({"metadata": {"labels": {"x": "y"}}}), false).unwrap();
-    let written = fixture.managed.encode().unwrap();
-    assert_eq!(written[0]["operation"], "Apply");
-    assert_eq!(written[1]["fieldsV1"], json!({"f:spec": {".": {}, "f:replicas": {}}}));
-    let read = ManagedFields::decode(Some(&written)).unwrap();
-    assert_eq!(read.encode().unwrap(), written);
+    let encoded = fixture.managed.encode().unwrap();
+    assert_eq!(encoded[0]["operation"], "Apply");
+    assert_eq!(encoded[1]["fieldsV1"], json!({"f:spec": {".": {}, "f:replicas": {}}}));
+    let decoded = ManagedFields::decode(Some(&encoded)).unwrap();
+    assert_eq!(decoded.encode().unwrap(), encoded);
     assert!(ManagedFields::asks_for_reset(&json!([{}])));
-    assert!(!ManagedFields::asks_for_reset(&json!([])) && !ManagedFields::asks_for_reset(&written));
+    assert!(!ManagedFields::asks_for_reset(&json!([])) && !ManagedFields::asks_for_reset(&encoded));
     assert_eq!(ManagedFields::decode(Some(&json!([{"operation": "Steal"}]))), None);
 }
 
 /// Generates configurations whose values depend only on their path, so they never conflict.
-fn configuration() -> impl Strategy<Value = Value> {
+fn arbitrary_configuration() -> impl Strategy<Value = Value> {
     let names = proptest::sample::subsequence(vec!["a", "b", "c", "d"], 0..=4);
     let labels = proptest::sample::subsequence(vec!["l", "m", "n"], 0..=3);
     let container = (proptest::sample::subsequence(vec!["a", "b", "c"], 0..=3), any::<bool>(), any::<bool>());
     (names, labels, container, any::<bool>(), any::<bool>()).prop_map(
-        |(names, labels, (containers, image, ports), replicas, strategy)| {
+        |(names, labels, (containers, has_image, has_ports), has_replicas, has_strategy)| {
             let containers: Vec<Value> = containers
                 .into_iter()
                 .map(|name| {
                     let mut container = json!({"name": name});
-                    if image {
+                    if has_image {
                         container["image"] = format!("image-of-{name}").into();
                     }
-                    if ports {
+                    if has_ports {
                         container["ports"] = json!([{"port": 80, "name": "web"}]);
                     }
                     container
                 })
                 .collect();
             let mut spec = Map::new();
-            let mut put = |name: &str, value: Value, target: bool| {
-                if target {
+            let mut insert_if = |name: &str, value: Value, condition: bool| {
+                if condition {
                     spec.insert(name.to_owned(), value);
                 }
             };
-            put("names", json!(names), !names.is_empty());
-            put("containers", json!(containers), !containers.is_empty());
-            put("replicas", json!(3), replicas);
-            put("strategy", json!({"type": "Fast"}), strategy);
+            insert_if("names", json!(names), !names.is_empty());
+            insert_if("containers", json!(containers), !containers.is_empty());
+            insert_if("replicas", json!(3), has_replicas);
+            insert_if("strategy", json!({"type": "Fast"}), has_strategy);
             let mut object = Map::new();
             if !labels.is_empty() {
                 let labels: Map<String, Value> = labels.iter().map(|l| ((*l).to_owned(), json!("v"))).collect();
@@ -366,16 +366,16 @@ fn configuration() -> impl Strategy<Value = Value> {
 }
 
 /// Sorts all lists and removes empty objects.
-fn sorted(value: &Value) -> Value {
+fn normalized(value: &Value) -> Value {
     match value {
         Value::Object(fields) => fields
             .iter()
-            .map(|(name, value)| (name.clone(), sorted(value)))
+            .map(|(name, value)| (name.clone(), normalized(value)))
             .filter(|(_, value)| *value != json!({}))
             .collect::<Map<_, _>>()
             .into(),
         Value::Array(items) => {
-            let mut items: Vec<Value> = items.iter().map(sorted).collect();
+            let mut items: Vec<Value> = items.iter().map(normalized).collect();
             items.sort_by_key(ToString::to_string);
             items.into()
         }
@@ -385,12 +385,12 @@ fn sorted(value: &Value) -> Value {
 
 proptest! {
     #[test]
-    fn apply_is_idempotent(one in configuration(), two in configuration()) {
+    fn apply_is_idempotent(first in arbitrary_configuration(), second in arbitrary_configuration()) {
         let mut fixture = Fixture::new();
-        fixture.apply("one", &one, false).unwrap();
-        fixture.apply("two", &two, false).unwrap();
+        fixture.apply("one", &first, false).unwrap();
+        fixture.apply("two", &second, false).unwrap();
         let (object, managed) = (fixture.object.clone(), fixture.managed.clone());
-        for (name, configuration) in [("one", &one), ("two", &two)] {
+        for (name, configuration) in [("one", &first), ("two", &second)] {
             let empty = FieldSet::is_empty(&fields_of(&fixture.schema, configuration).unwrap());
             prop_assert!(!fixture.apply(name, configuration, false).unwrap() || empty);
             prop_assert_eq!(&fixture.object, &object);
@@ -399,36 +399,36 @@ proptest! {
     }
 
     #[test]
-    fn the_order_of_appliers_does_not_matter(one in configuration(), two in configuration()) {
+    fn the_order_of_appliers_does_not_matter(first in arbitrary_configuration(), second in arbitrary_configuration()) {
         let (mut forward, mut reversed) = (Fixture::new(), Fixture::new());
-        forward.apply("one", &one, false).unwrap();
-        forward.apply("two", &two, false).unwrap();
-        reversed.apply("two", &two, false).unwrap();
-        reversed.apply("one", &one, false).unwrap();
-        prop_assert_eq!(sorted(&forward.object), sorted(&reversed.object));
+        forward.apply("one", &first, false).unwrap();
+        forward.apply("two", &second, false).unwrap();
+        reversed.apply("two", &second, false).unwrap();
+        reversed.apply("one", &first, false).unwrap();
+        prop_assert_eq!(normalized(&forward.object), normalized(&reversed.object));
         prop_assert_eq!(forward.fields("one", Operation::Apply), reversed.fields("one", Operation::Apply));
     }
 
     #[test]
-    fn fields_omitted_by_their_sole_owner_are_removed(one in configuration(), two in configuration(), next in configuration()) {
+    fn fields_omitted_by_their_sole_owner_are_removed(first in arbitrary_configuration(), second in arbitrary_configuration(), next in arbitrary_configuration()) {
         let mut fixture = Fixture::new();
-        fixture.apply("one", &one, false).unwrap();
-        fixture.apply("two", &two, false).unwrap();
+        fixture.apply("one", &first, false).unwrap();
+        fixture.apply("two", &second, false).unwrap();
         fixture.apply("one", &next, false).unwrap();
         let mut expected = Fixture::new();
-        expected.apply("two", &two, false).unwrap();
+        expected.apply("two", &second, false).unwrap();
         expected.apply("one", &next, false).unwrap();
-        prop_assert_eq!(sorted(&fixture.object), sorted(&expected.object));
+        prop_assert_eq!(normalized(&fixture.object), normalized(&expected.object));
     }
 
     #[test]
-    fn set_algebra_holds(one in configuration(), two in configuration()) {
+    fn set_algebra_holds(first in arbitrary_configuration(), second in arbitrary_configuration()) {
         let schema = schema();
-        let (one, two) = (fields_of(&schema, &one).unwrap(), fields_of(&schema, &two).unwrap());
-        let union = one.clone().union(two.clone());
-        prop_assert_eq!(&union, &two.clone().union(one.clone()));
-        prop_assert_eq!(union.clone().difference(&two).union(one.intersection(&two)), one.clone());
-        prop_assert!(one.clone().difference(&union).is_empty());
-        prop_assert_eq!(FieldSet::from_fields_v1(&one.to_fields_v1()), Some(one));
+        let (first, second) = (fields_of(&schema, &first).unwrap(), fields_of(&schema, &second).unwrap());
+        let union = first.clone().union(second.clone());
+        prop_assert_eq!(&union, &second.clone().union(first.clone()));
+        prop_assert_eq!(union.clone().difference(&second).union(first.intersection(&second)), first.clone());
+        prop_assert!(first.clone().difference(&union).is_empty());
+        prop_assert_eq!(FieldSet::from_fields_v1(&first.to_fields_v1()), Some(first));
     }
 }

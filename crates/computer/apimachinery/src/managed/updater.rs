@@ -6,8 +6,8 @@
 use super::compare::{Comparison, compare};
 use super::element::{Element, path_text};
 use super::entries::{Entry, ManagedFields, Manager, Operation};
-use super::fields::{fields_of, with_named_parents};
-use super::merge::{merge, remove};
+use super::fields::{fields_of, with_parent_fields};
+use super::merge::{merge, remove_fields};
 use super::set::FieldSet;
 use crate::schema::Schema;
 use crate::status::ApiError;
@@ -81,11 +81,11 @@ impl Write<'_> {
     #[must_use]
     pub fn update(&self, old: &Value, new: &Value, mut managed: ManagedFields) -> ManagedFields {
         let Comparison { added, removed, modified } = compare(self.schema, old, new);
-        let set = modified.union(added);
-        managed.change_others(self.manager, |fields| fields.difference(&set).difference(&removed));
-        let before = managed.entry(self.manager).map(|entry| entry.fields.clone());
-        let acquired = self.manageable(set);
-        let retained = before.map(|fields| fields.difference(&removed)).unwrap_or_default();
+        let written = modified.union(added);
+        managed.update_other_managers(self.manager, |fields| fields.difference(&written).difference(&removed));
+        let previously_owned = managed.entry(self.manager).map(|entry| entry.fields.clone());
+        let acquired = self.without_untracked_fields(written);
+        let retained = previously_owned.map(|fields| fields.difference(&removed)).unwrap_or_default();
         if !acquired.is_empty() {
             managed.set(self.manager, retained.union(acquired), self.now);
         } else if let Some(entry) = managed.entry(self.manager) {
@@ -115,48 +115,50 @@ impl Write<'_> {
             let fields = fields_of(schema, live).map_err(ApplyError::Configuration)?;
             let manager =
                 Manager { name: BEFORE_FIRST_APPLY.to_owned(), operation: Operation::Update, ..self.manager.clone() };
-            managed.set(&manager, self.manageable(fields), self.now);
+            managed.set(&manager, self.without_untracked_fields(fields), self.now);
         }
         let merged = merge(schema, live, configuration).map_err(ApplyError::Configuration)?;
         let applied = fields_of(schema, configuration).map_err(ApplyError::Configuration)?;
-        let last = managed.entry(self.manager).cloned();
-        let time = last.as_ref().and_then(|entry| entry.time.clone());
+        let previous_entry = managed.entry(self.manager).cloned();
+        let previous_time = previous_entry.as_ref().and_then(|entry| entry.time.clone());
         // Include system fields while pruning: `name` keeps `metadata` alive if nothing else in it is applied.
         managed.set(self.manager, applied.clone().recursive_difference(self.ignored), self.now);
-        let object = match &last {
-            Some(last) => prune(schema, merged, &managed, &last.fields).map_err(ApplyError::Configuration)?,
+        let object = match &previous_entry {
+            Some(previous_entry) => {
+                prune(schema, merged, &managed, &previous_entry.fields).map_err(ApplyError::Configuration)?
+            }
             None => merged,
         };
-        let fields = self.manageable(applied);
+        let fields = self.without_untracked_fields(applied);
         managed.set(self.manager, fields.clone(), self.now);
         let changes = compare(schema, live, &object);
-        let same = changes.is_same();
+        let is_unchanged = changes.is_same();
         let Comparison { added, removed, modified } = changes;
         // Exported manifests include `status`, which must not cause conflicts.
-        let set = modified.union(added).recursive_difference(self.ignored);
+        let written = modified.union(added).recursive_difference(self.ignored);
         let removed = removed.recursive_difference(self.ignored);
-        let conflicts = self.conflicts(&managed, &set);
+        let conflicts = self.conflicts(&managed, &written);
         if !force && !conflicts.0.is_empty() {
             return Err(ApplyError::Conflicts(conflicts));
         }
-        managed.change_others(self.manager, |fields| fields.difference(&set).difference(&removed));
-        let same = same && last.is_some_and(|last| last.fields == fields);
-        if let (true, Some(time)) = (same, time) {
-            managed.set(self.manager, fields, &time);
+        managed.update_other_managers(self.manager, |fields| fields.difference(&written).difference(&removed));
+        let is_unchanged = is_unchanged && previous_entry.is_some_and(|previous_entry| previous_entry.fields == fields);
+        if let (true, Some(previous_time)) = (is_unchanged, previous_time) {
+            managed.set(self.manager, fields, &previous_time);
         }
         managed.compact(MAX_UPDATERS);
-        Ok(Applied { object, managed, changed: !same })
+        Ok(Applied { object, managed, changed: !is_unchanged })
     }
 
-    fn manageable(&self, fields: FieldSet) -> FieldSet {
+    fn without_untracked_fields(&self, fields: FieldSet) -> FieldSet {
         fields.difference(&SYSTEM_FIELDS).recursive_difference(self.ignored)
     }
 
-    /// Returns the fields in `set` that other managers own.
-    fn conflicts(&self, managed: &ManagedFields, set: &FieldSet) -> Conflicts {
+    /// Returns the fields in `written` that other managers own.
+    fn conflicts(&self, managed: &ManagedFields, written: &FieldSet) -> Conflicts {
         let others = managed.entries().iter().filter(|entry| managed.entry(self.manager) != Some(entry));
         let conflicts = others.filter_map(|entry| {
-            let fields = entry.fields.intersection(set);
+            let fields = entry.fields.intersection(written);
             (!fields.is_empty()).then(|| Entry { fields, ..entry.clone() })
         });
         Conflicts(conflicts.collect())
@@ -164,32 +166,37 @@ impl Write<'_> {
 }
 
 /// Removes previously applied fields that the applier now omits, unless another manager owns them.
-fn prune(schema: &Schema, merged: Value, managed: &ManagedFields, last: &FieldSet) -> Result<Value, String> {
-    if last.is_empty() {
+fn prune(
+    schema: &Schema,
+    merged: Value,
+    managed: &ManagedFields,
+    previously_applied: &FieldSet,
+) -> Result<Value, String> {
+    if previously_applied.is_empty() {
         return Ok(merged);
     }
-    let with_parents = |set: &FieldSet| with_named_parents(Some(schema), set);
-    let without = |fields: &FieldSet| remove(Some(schema), &merged, fields).unwrap_or_else(|| json!({}));
-    let everything = with_parents(&fields_of(schema, &merged)?);
-    let last = with_parents(last);
+    let with_parents = |set: &FieldSet| with_parent_fields(Some(schema), set);
+    let without = |fields: &FieldSet| remove_fields(Some(schema), &merged, fields).unwrap_or_else(|| json!({}));
+    let all_fields = with_parents(&fields_of(schema, &merged)?);
+    let previously_applied = with_parents(previously_applied);
     let owned = managed.entries().iter().fold(FieldSet::default(), |all, entry| all.union(entry.fields.clone()));
-    let pruned = with_parents(&fields_of(schema, &without(&last))?);
+    let pruned = with_parents(&fields_of(schema, &without(&previously_applied))?);
     // Keep owned fields and their descendants.
-    let pruned = without(&everything.clone().difference(&pruned.union(with_parents(&owned))));
+    let pruned = without(&all_fields.clone().difference(&pruned.union(with_parents(&owned))));
     // Keep fields that the applier never owned.
     let pruned = with_parents(&fields_of(schema, &pruned)?);
-    Ok(without(&everything.difference(&pruned).intersection(&last)))
+    Ok(without(&all_fields.difference(&pruned).intersection(&previously_applied)))
 }
 
 impl Conflicts {
     /// The conflicts that are not in `allowed`.
     #[must_use]
     pub fn without(self, allowed: &FieldSet) -> Self {
-        let left = self.0.into_iter().filter_map(|entry| {
+        let remaining = self.0.into_iter().filter_map(|entry| {
             let fields = entry.fields.difference(allowed);
             (!fields.is_empty()).then_some(Entry { fields, ..entry })
         });
-        Self(left.collect())
+        Self(remaining.collect())
     }
 
     /// Whether there are no conflicts.
@@ -202,26 +209,26 @@ impl Conflicts {
 impl From<Conflicts> for ApiError {
     /// 409 with a cause per field.
     fn from(conflicts: Conflicts) -> Self {
-        let mut all: Vec<(String, Vec<String>)> = Vec::new();
+        let mut paths_by_manager: Vec<(String, Vec<String>)> = Vec::new();
         for entry in &conflicts.0 {
             let manager = entry.manager.describe();
-            all.push((manager, entry.fields.paths().iter().map(|path| path_text(path)).collect()));
+            paths_by_manager.push((manager, entry.fields.paths().iter().map(|path| path_text(path)).collect()));
         }
-        all.sort();
-        let count: usize = all.iter().map(|(_, paths)| paths.len()).sum();
-        let message = match &all[..] {
+        paths_by_manager.sort();
+        let count: usize = paths_by_manager.iter().map(|(_, paths)| paths.len()).sum();
+        let message = match &paths_by_manager[..] {
             [(manager, paths)] if paths.len() == 1 => {
                 format!("Apply failed with 1 conflict: conflict with {manager}: {}", paths.concat())
             }
-            all => {
-                let lines = all.iter().flat_map(|(manager, paths)| {
+            paths_by_manager => {
+                let lines = paths_by_manager.iter().flat_map(|(manager, paths)| {
                     let paths = paths.iter().map(|path| format!("- {path}"));
                     std::iter::once(format!("conflicts with {manager}:")).chain(paths)
                 });
                 format!("Apply failed with {count} conflicts: {}", lines.collect::<Vec<_>>().join("\n"))
             }
         };
-        let causes: Vec<Value> = all
+        let causes: Vec<Value> = paths_by_manager
             .iter()
             .flat_map(|(manager, paths)| {
                 paths.iter().map(move |path| {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 const INT_OR_STRING: &str = "io.k8s.apimachinery.pkg.util.intstr.IntOrString";
 /// Prefix of `$ref` targets in v3 documents.
-pub(super) const REFERENCE: &str = "#/components/schemas/";
+pub(super) const REFERENCE_PREFIX: &str = "#/components/schemas/";
 
 /// Named types.
 #[derive(Debug)]
@@ -27,14 +27,14 @@ impl Components {
     ) -> Self {
         let mut collected = Self { schemas: explicit.clone(), kinds: BTreeMap::new() };
         for schema in explicit.values() {
-            collected.add_inner(schema);
+            collected.add_children(schema);
         }
         for definition in definitions {
             let name = component_name(definition);
             collected.kinds.entry(name.clone()).or_default().insert(definition.gvk.clone());
             if let Entry::Vacant(vacant) = collected.schemas.entry(name) {
                 vacant.insert(definition.schema.clone());
-                collected.add_inner(&definition.schema);
+                collected.add_children(&definition.schema);
             }
         }
         collected
@@ -47,10 +47,10 @@ impl Components {
             }
             self.schemas.insert(name.clone(), schema.clone());
         }
-        self.add_inner(schema);
+        self.add_children(schema);
     }
 
-    fn add_inner(&mut self, schema: &Schema) {
+    fn add_children(&mut self, schema: &Schema) {
         schema.properties.values().for_each(|field| self.add(field));
         schema.additional_properties.iter().for_each(|values| self.add(values));
         schema.items.iter().for_each(|items| self.add(items));
@@ -62,7 +62,7 @@ impl Components {
 
     /// Renders the components in `roots` and their transitive references in v3 form. `definitions` supplies the
     /// group-versions for types that exist in every group.
-    pub(super) fn closure(
+    pub(super) fn render_with_references(
         &self,
         roots: BTreeSet<String>,
         definitions: &[&Arc<ResourceDefinition>],
@@ -77,9 +77,9 @@ impl Components {
             }
             let value = match (lists.get(&name), self.schemas.get(&name)) {
                 (Some(definition), _) => list_component(definition),
-                (None, Some(schema)) => self.component(&name, schema),
+                (None, Some(schema)) => self.render_component(&name, schema),
                 (None, None) => meta::component(&name)
-                    .map_or_else(|| json!({"type": "object"}), |value| with_every_group(value, definitions)),
+                    .map_or_else(|| json!({"type": "object"}), |value| with_all_group_versions(value, definitions)),
             };
             collect_references(&value, &mut pending);
             rendered.insert(name, value);
@@ -88,11 +88,11 @@ impl Components {
     }
 
     /// Renders a named component.
-    fn component(&self, name: &str, schema: &Schema) -> Value {
+    fn render_component(&self, name: &str, schema: &Schema) -> Value {
         let mut value = match name {
             QUANTITY => json!({"oneOf": [{"type": "string"}, {"type": "number"}]}),
             INT_OR_STRING => json!({"format": "int-or-string", "oneOf": [{"type": "integer"}, {"type": "string"}]}),
-            _ => self.inline(schema, !name.starts_with("io.k8s.")),
+            _ => self.render_inline(schema, !name.starts_with("io.k8s.")),
         };
         if let Value::Object(fields) = &mut value {
             // A default belongs to the referring field, not to the type.
@@ -109,26 +109,26 @@ impl Components {
     }
 
     /// Adds `apiVersion`, `kind` and `metadata` if missing. Custom resources always get the standard descriptions.
-    fn add_standard_fields(&self, fields: &mut Map<String, Value>, custom: bool) {
+    fn add_standard_fields(&self, fields: &mut Map<String, Value>, is_custom_resource: bool) {
         let properties = fields.entry("properties").or_insert_with(|| json!({}));
         if let Value::Object(properties) = properties {
             for (name, description) in [("apiVersion", meta::API_VERSION_DESCRIPTION), ("kind", meta::KIND_DESCRIPTION)]
             {
-                if custom {
+                if is_custom_resource {
                     properties.insert(name.into(), json!({"type": "string", "description": description}));
                 } else {
                     properties.entry(name).or_insert_with(|| json!({"type": "string"}));
                 }
             }
-            let bare = custom
+            let needs_object_meta = is_custom_resource
                 || properties.get("metadata").is_none_or(|metadata| {
                     metadata.get("properties").is_none()
                         && metadata.get("allOf").is_none()
                         && metadata.get("$ref").is_none()
                 });
-            if bare && self.contains(meta::OBJECT_META) {
+            if needs_object_meta && self.contains(meta::OBJECT_META) {
                 let mut metadata = json!({"allOf": [reference(meta::OBJECT_META)]});
-                if custom {
+                if is_custom_resource {
                     metadata["description"] = meta::METADATA_DESCRIPTION.into();
                 }
                 properties.insert("metadata".into(), metadata);
@@ -137,11 +137,12 @@ impl Components {
     }
 
     /// Renders a reference with field-specific attributes, or an inline schema for an unnamed type.
-    fn reference_or_inline(&self, schema: &Schema, custom: bool) -> Value {
-        let Some(name) = &schema.component else { return self.inline(schema, custom) };
+    fn reference_or_inline(&self, schema: &Schema, is_custom_resource: bool) -> Value {
+        let Some(name) = &schema.component else { return self.render_inline(schema, is_custom_resource) };
         let mut attributes = Map::new();
-        let described = self.schemas.get(name).is_some_and(|component| component.description == schema.description);
-        if !schema.description.is_empty() && !described {
+        let has_same_description =
+            self.schemas.get(name).is_some_and(|component| component.description == schema.description);
+        if !schema.description.is_empty() && !has_same_description {
             attributes.insert("description".into(), schema.description.clone().into());
         }
         if let Some(default) = &schema.default {
@@ -157,29 +158,29 @@ impl Components {
         Value::Object(attributes)
     }
 
-    fn inline(&self, schema: &Schema, custom: bool) -> Value {
+    fn render_inline(&self, schema: &Schema, is_custom_resource: bool) -> Value {
         let mut out = Map::new();
-        let mut text = |key: &str, value: &str| {
+        let mut insert_string = |key: &str, value: &str| {
             if !value.is_empty() {
                 out.insert(key.into(), value.into());
             }
         };
-        text("type", &schema.type_);
-        text("format", &schema.format);
-        text("description", &schema.description);
+        insert_string("type", &schema.type_);
+        insert_string("format", &schema.format);
+        insert_string("description", &schema.description);
         if !schema.properties.is_empty() {
             let properties: Map<_, _> = schema
                 .properties
                 .iter()
-                .map(|(name, field)| (name.clone(), self.reference_or_inline(field, custom)))
+                .map(|(name, field)| (name.clone(), self.reference_or_inline(field, is_custom_resource)))
                 .collect();
             out.insert("properties".into(), properties.into());
         }
         if let Some(values) = &schema.additional_properties {
-            out.insert("additionalProperties".into(), self.reference_or_inline(values, custom));
+            out.insert("additionalProperties".into(), self.reference_or_inline(values, is_custom_resource));
         }
         if let Some(items) = &schema.items {
-            out.insert("items".into(), self.reference_or_inline(items, custom));
+            out.insert("items".into(), self.reference_or_inline(items, is_custom_resource));
         }
         if !schema.required.is_empty() {
             out.insert("required".into(), schema.required.clone().into());
@@ -190,15 +191,15 @@ impl Components {
         if !schema.enum_.is_empty() {
             out.insert("enum".into(), schema.enum_.clone().into());
         }
-        let mut flag = |key: &str, set: bool| {
-            if set {
+        let mut insert_flag = |key: &str, enabled: bool| {
+            if enabled {
                 out.insert(key.into(), true.into());
             }
         };
-        flag("nullable", schema.nullable);
-        flag("x-kubernetes-int-or-string", schema.int_or_string);
+        insert_flag("nullable", schema.nullable);
+        insert_flag("x-kubernetes-int-or-string", schema.int_or_string);
         // Upstream omits this extension for built-in types.
-        flag("x-kubernetes-preserve-unknown-fields", custom && schema.preserve_unknown_fields);
+        insert_flag("x-kubernetes-preserve-unknown-fields", is_custom_resource && schema.preserve_unknown_fields);
         if schema.map_atomic {
             out.insert("x-kubernetes-map-type".into(), "atomic".into());
         }
@@ -212,19 +213,20 @@ impl Components {
 
 impl Components {
     fn insert_constraints(&self, out: &mut Map<String, Value>, constraints: &Constraints) {
-        let number = |value: f64| if value.fract() == 0.0 { json!(value as i64) } else { json!(value) };
-        let alternatives = |schemas: &[Schema]| -> Value { schemas.iter().map(|s| self.inline(s, true)).collect() };
+        let number_to_json = |value: f64| if value.fract() == 0.0 { json!(value as i64) } else { json!(value) };
+        let render_all =
+            |schemas: &[Schema]| -> Value { schemas.iter().map(|s| self.render_inline(s, true)).collect() };
         let mut insert = |key: &str, value: Option<Value>| {
             if let Some(value) = value {
                 out.insert(key.into(), value);
             }
         };
         insert("title", (!constraints.title.is_empty()).then(|| constraints.title.clone().into()));
-        insert("minimum", constraints.minimum.map(number));
+        insert("minimum", constraints.minimum.map(number_to_json));
         insert("exclusiveMinimum", constraints.exclusive_minimum.then(|| true.into()));
-        insert("maximum", constraints.maximum.map(number));
+        insert("maximum", constraints.maximum.map(number_to_json));
         insert("exclusiveMaximum", constraints.exclusive_maximum.then(|| true.into()));
-        insert("multipleOf", constraints.multiple_of.map(number));
+        insert("multipleOf", constraints.multiple_of.map(number_to_json));
         insert("pattern", constraints.pattern.as_ref().map(|pattern| pattern.as_str().into()));
         for (key, count) in [
             ("minLength", constraints.min_length),
@@ -239,9 +241,9 @@ impl Components {
         for (key, schemas) in
             [("allOf", &constraints.all_of), ("anyOf", &constraints.any_of), ("oneOf", &constraints.one_of)]
         {
-            insert(key, (!schemas.is_empty()).then(|| alternatives(schemas)));
+            insert(key, (!schemas.is_empty()).then(|| render_all(schemas)));
         }
-        insert("not", constraints.not.as_ref().map(|schema| self.inline(schema, true)));
+        insert("not", constraints.not.as_ref().map(|schema| self.render_inline(schema, true)));
         insert("x-kubernetes-embedded-resource", constraints.embedded_resource.then(|| true.into()));
         insert(
             "x-kubernetes-validations",
@@ -282,7 +284,7 @@ pub(super) fn component_name(definition: &ResourceDefinition) -> String {
 }
 
 pub(super) fn reference(name: &str) -> Value {
-    json!({"$ref": format!("{REFERENCE}{name}")})
+    json!({"$ref": format!("{REFERENCE_PREFIX}{name}")})
 }
 
 fn list_component(definition: &ResourceDefinition) -> Value {
@@ -302,13 +304,15 @@ fn list_component(definition: &ResourceDefinition) -> Value {
 }
 
 /// Types such as DeleteOptions are kinds of every group-version.
-fn with_every_group(mut value: Value, definitions: &[&Arc<ResourceDefinition>]) -> Value {
+fn with_all_group_versions(mut value: Value, definitions: &[&Arc<ResourceDefinition>]) -> Value {
     let kind = value.get("x-kubernetes-group-version-kind").and_then(|kinds| kinds.get(0)).cloned();
     if let Some(kind) = kind.filter(|kind| kind["kind"] == "DeleteOptions" || kind["kind"] == "WatchEvent") {
-        let mut all: BTreeSet<(String, String)> = [(String::new(), "v1".to_owned())].into();
-        all.extend(definitions.iter().map(|definition| (definition.gvk.group.clone(), definition.gvk.version.clone())));
-        let named = |(group, version)| json!({"group": group, "version": version, "kind": kind["kind"]});
-        value["x-kubernetes-group-version-kind"] = all.into_iter().map(named).collect();
+        let mut group_versions: BTreeSet<(String, String)> = [(String::new(), "v1".to_owned())].into();
+        group_versions.extend(
+            definitions.iter().map(|definition| (definition.gvk.group.clone(), definition.gvk.version.clone())),
+        );
+        let to_gvk = |(group, version)| json!({"group": group, "version": version, "kind": kind["kind"]});
+        value["x-kubernetes-group-version-kind"] = group_versions.into_iter().map(to_gvk).collect();
     }
     value
 }
@@ -320,7 +324,7 @@ pub(super) fn collect_references(value: &Value, names: &mut Vec<String>) {
             for (key, value) in fields {
                 match value {
                     Value::String(target) if key == "$ref" => {
-                        names.extend(target.strip_prefix(REFERENCE).map(str::to_owned))
+                        names.extend(target.strip_prefix(REFERENCE_PREFIX).map(str::to_owned))
                     }
                     value => collect_references(value, names),
                 }

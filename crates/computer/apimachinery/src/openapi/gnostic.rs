@@ -19,18 +19,18 @@ enum Type {
     Message(&'static Message),
     /// A message with the value in this field.
     Wrapped(u32, &'static Type),
-    /// A message with a repeated field of names (1) and values (2).
+    /// A message in which this field repeats. Each entry has a name in field 1 and a value in field 2.
     Map(u32, &'static Type),
     /// A parameter; the message type depends on its `in` member.
     Parameter,
     /// `additionalProperties`: a schema or a boolean.
-    Additional,
+    AdditionalProperties,
 }
 
 /// Maps JSON members to field numbers. `extensions` is the field for `x-*` members.
 struct Message {
     members: &'static [(&'static str, u32, Type)],
-    extensions: u32,
+    extensions_field: u32,
 }
 
 const TEXT: Type = Type::Text;
@@ -57,16 +57,16 @@ static SCHEMA_FIELDS: Message = Message {
         ("minProperties", 18, Type::Number),
         ("required", 19, TEXT),
         ("enum", 20, Type::AnyList),
-        ("additionalProperties", 21, Type::Additional),
+        ("additionalProperties", 21, Type::AdditionalProperties),
         ("type", 22, Type::Wrapped(1, &TEXT)),
         ("items", 23, Type::Wrapped(1, &SCHEMA)),
         ("properties", 25, Type::Map(1, &SCHEMA)),
     ],
-    extensions: 31,
+    extensions_field: 31,
 };
 const RESPONSE: Type = Type::Message(&RESPONSE_FIELDS);
 static RESPONSE_FIELDS: Message =
-    Message { members: &[("description", 1, TEXT), ("schema", 2, Type::Wrapped(1, &SCHEMA))], extensions: 5 };
+    Message { members: &[("description", 1, TEXT), ("schema", 2, Type::Wrapped(1, &SCHEMA))], extensions_field: 5 };
 const OPERATION: Type = Type::Message(&OPERATION_FIELDS);
 static OPERATION_FIELDS: Message = Message {
     members: &[
@@ -81,7 +81,7 @@ static OPERATION_FIELDS: Message = Message {
         ("schemes", 10, TEXT),
         ("deprecated", 11, Type::Bool),
     ],
-    extensions: 13,
+    extensions_field: 13,
 };
 const PATH: Type = Type::Message(&PATH_FIELDS);
 static PATH_FIELDS: Message = Message {
@@ -95,9 +95,9 @@ static PATH_FIELDS: Message = Message {
         ("patch", 8, OPERATION),
         ("parameters", 9, Type::Parameter),
     ],
-    extensions: 10,
+    extensions_field: 10,
 };
-static BODY: Message = Message {
+static BODY_PARAMETER: Message = Message {
     members: &[
         ("description", 1, TEXT),
         ("name", 2, TEXT),
@@ -105,9 +105,9 @@ static BODY: Message = Message {
         ("required", 4, Type::Bool),
         ("schema", 5, Type::Message(&SCHEMA_FIELDS)),
     ],
-    extensions: 6,
+    extensions_field: 6,
 };
-static QUERY: Message = Message {
+static QUERY_PARAMETER: Message = Message {
     members: &[
         ("required", 1, Type::Bool),
         ("in", 2, TEXT),
@@ -116,7 +116,7 @@ static QUERY: Message = Message {
         ("type", 6, TEXT),
         ("uniqueItems", 20, Type::Bool),
     ],
-    extensions: 23,
+    extensions_field: 23,
 };
 static PATH_PARAMETER: Message = Message {
     members: &[
@@ -127,12 +127,12 @@ static PATH_PARAMETER: Message = Message {
         ("type", 5, TEXT),
         ("uniqueItems", 19, Type::Bool),
     ],
-    extensions: 22,
+    extensions_field: 22,
 };
 const API_KEY: Type = Type::Message(&API_KEY_FIELDS);
 static API_KEY_FIELDS: Message = Message {
     members: &[("type", 1, TEXT), ("name", 2, TEXT), ("in", 3, TEXT), ("description", 4, TEXT)],
-    extensions: 5,
+    extensions_field: 5,
 };
 static DOCUMENT: Message = Message {
     members: &[
@@ -142,7 +142,7 @@ static DOCUMENT: Message = Message {
             2,
             Type::Message(&Message {
                 members: &[("title", 1, TEXT), ("version", 2, TEXT), ("description", 3, TEXT)],
-                extensions: 7,
+                extensions_field: 7,
             }),
         ),
         ("paths", 8, Type::Map(2, &PATH)),
@@ -150,24 +150,24 @@ static DOCUMENT: Message = Message {
         ("security", 12, Type::Map(1, &Type::Wrapped(1, &TEXT))),
         ("securityDefinitions", 13, Type::Map(1, &Type::Wrapped(2, &API_KEY))),
     ],
-    extensions: 16,
+    extensions_field: 16,
 };
 
 /// The document as a `openapi.v2.Document`.
-pub(super) fn document(value: &Value) -> Vec<u8> {
+pub(super) fn encode_document(value: &Value) -> Vec<u8> {
     let mut out = Vec::new();
-    message(&mut out, &DOCUMENT, value);
+    encode_message(&mut out, &DOCUMENT, value);
     out
 }
 
-fn message(out: &mut Vec<u8>, message: &Message, value: &Value) {
+fn encode_message(out: &mut Vec<u8>, message: &Message, value: &Value) {
     for (name, value) in value.as_object().into_iter().flatten() {
         if let Some((_, field, type_)) = message.members.iter().find(|(member, ..)| member == name) {
-            put(out, *field, type_, value);
+            encode_field(out, *field, type_, value);
         } else if name.starts_with("x-") {
-            put_nested(out, message.extensions, |out| {
+            put_nested(out, message.extensions_field, |out| {
                 put_bytes(out, 1, name.as_bytes());
-                put(out, 2, &Type::Any, value);
+                encode_field(out, 2, &Type::Any, value);
             });
         } else {
             debug_assert!(false, "no field is known for {name:?}");
@@ -175,37 +175,44 @@ fn message(out: &mut Vec<u8>, message: &Message, value: &Value) {
     }
 }
 
-fn put(out: &mut Vec<u8>, field: u32, type_: &Type, value: &Value) {
+fn encode_field(out: &mut Vec<u8>, field: u32, type_: &Type, value: &Value) {
     match (type_, value) {
         (Type::Any, value) => put_nested(out, field, |out| put_bytes(out, 2, value.to_string().as_bytes())),
-        (Type::AnyList, Value::Array(values)) => values.iter().for_each(|value| put(out, field, &Type::Any, value)),
-        (Type::Wrapped(inner, type_), value) => put_nested(out, field, |out| put(out, *inner, type_, value)),
-        (type_, Value::Array(values)) => values.iter().for_each(|value| put(out, field, type_, value)),
+        (Type::AnyList, Value::Array(values)) => {
+            values.iter().for_each(|value| encode_field(out, field, &Type::Any, value))
+        }
+        (Type::Wrapped(inner_field, type_), value) => {
+            put_nested(out, field, |out| encode_field(out, *inner_field, type_, value))
+        }
+        (type_, Value::Array(values)) => values.iter().for_each(|value| encode_field(out, field, type_, value)),
         (Type::Text, Value::String(text)) => put_bytes(out, field, text.as_bytes()),
         (Type::Bool, Value::Bool(value)) => put_number(out, field, u64::from(*value)),
         (Type::Number, Value::Number(number)) => put_number(out, field, number.as_u64().unwrap_or_default()),
         (Type::Double, Value::Number(number)) => put_double(out, field, number.as_f64().unwrap_or_default()),
-        (Type::Message(members), value) => put_nested(out, field, |out| message(out, members, value)),
-        (Type::Map(entry, type_), Value::Object(entries)) => put_nested(out, field, |out| {
+        (Type::Message(members), value) => put_nested(out, field, |out| encode_message(out, members, value)),
+        (Type::Map(entry_field, type_), Value::Object(entries)) => put_nested(out, field, |out| {
             for (name, value) in entries {
-                put_nested(out, *entry, |out| {
+                put_nested(out, *entry_field, |out| {
                     put_bytes(out, 1, name.as_bytes());
-                    put(out, 2, type_, value);
+                    encode_field(out, 2, type_, value);
                 });
             }
         }),
-        (Type::Additional, Value::Bool(value)) => put_nested(out, field, |out| put_number(out, 2, u64::from(*value))),
-        (Type::Additional, value) => put_nested(out, field, |out| put(out, 1, &SCHEMA, value)),
-        (Type::Parameter, value) => put_nested(out, field, |out| parameter(out, value)),
+        (Type::AdditionalProperties, Value::Bool(value)) => {
+            put_nested(out, field, |out| put_number(out, 2, u64::from(*value)))
+        }
+        (Type::AdditionalProperties, value) => put_nested(out, field, |out| encode_field(out, 1, &SCHEMA, value)),
+        (Type::Parameter, value) => put_nested(out, field, |out| encode_parameter(out, value)),
         (_, value) => debug_assert!(false, "{value} is not of the type of its field {field}"),
     }
 }
 
-/// `ParametersItem`: a `Parameter`, which has a body or is a `NonBodyParameter`.
-fn parameter(out: &mut Vec<u8>, value: &Value) {
+/// Encodes a `ParametersItem`. Its field 1 is a `Parameter`, which holds a `BodyParameter` (field 1) or a
+/// `NonBodyParameter` (field 2). The latter holds a query parameter (field 3) or a path parameter (field 4).
+fn encode_parameter(out: &mut Vec<u8>, value: &Value) {
     put_nested(out, 1, |out| match value["in"].as_str() {
-        Some("body") => put_nested(out, 1, |out| message(out, &BODY, value)),
-        Some("path") => put_nested(out, 2, |out| put_nested(out, 4, |out| message(out, &PATH_PARAMETER, value))),
-        _ => put_nested(out, 2, |out| put_nested(out, 3, |out| message(out, &QUERY, value))),
+        Some("body") => put_nested(out, 1, |out| encode_message(out, &BODY_PARAMETER, value)),
+        Some("path") => put_nested(out, 2, |out| put_nested(out, 4, |out| encode_message(out, &PATH_PARAMETER, value))),
+        _ => put_nested(out, 2, |out| put_nested(out, 3, |out| encode_message(out, &QUERY_PARAMETER, value))),
     });
 }

@@ -4,7 +4,7 @@ use super::components::reference;
 pub(super) use crate::schema::OBJECT_META;
 use serde_json::{Value, json};
 
-const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.";
+const META_PREFIX: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.";
 pub(super) const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
 pub(super) const STATUS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
 pub(super) const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
@@ -19,50 +19,50 @@ pub(super) const KIND_DESCRIPTION: &str = "The kind of this object, in CamelCase
 
 /// Returns the v3 schema of a shared type.
 pub(super) fn component(name: &str) -> Option<Value> {
-    let meta_ref = |name: &str| reference(&format!("{META}{name}"));
+    let meta_ref = |name: &str| reference(&format!("{META_PREFIX}{name}"));
     let value = match name {
-        LIST_META => object(
+        LIST_META => object_schema(
             "Metadata of a list.",
             &json!({
-                "continue": text("Set if more items are available. Pass it as `continue` to fetch the next page."),
+                "continue": string_schema("Set if more items are available. Pass it as `continue` to fetch the next page."),
                 "remainingItemCount": {"type": "integer", "format": "int64", "description": "How many items follow in the rest of the list."},
-                "resourceVersion": text("The version of the list, from which a watch can start."),
-                "selfLink": text("No longer set."),
+                "resourceVersion": string_schema("The version of the list, from which a watch can start."),
+                "selfLink": string_schema("No longer set."),
             }),
         ),
-        STATUS => kind(
+        STATUS => kind_schema(
             "The outcome of a request that returns no other object.",
             "Status",
             json!({
-                "status": text("`Success` or `Failure`."),
-                "message": text("Human-readable description of the result."),
-                "reason": text("Machine-readable reason for the failure."),
+                "status": string_schema("`Success` or `Failure`."),
+                "message": string_schema("Human-readable description of the result."),
+                "reason": string_schema("Machine-readable reason for the failure."),
                 "code": {"type": "integer", "format": "int32", "description": "HTTP status code."},
                 "details": {"allOf": [meta_ref("StatusDetails")], "description": "Additional data for the reason."},
                 "metadata": {"allOf": [meta_ref("ListMeta")], "default": {}},
             }),
         ),
-        _ => match name.strip_prefix(META) {
-            Some("StatusDetails") => object(
+        _ => match name.strip_prefix(META_PREFIX) {
+            Some("StatusDetails") => object_schema(
                 "Additional data about a Status.",
                 &json!({
                     "causes": {"type": "array", "items": meta_ref("StatusCause"), "x-kubernetes-list-type": "atomic", "description": "The individual causes of the failure."},
-                    "group": text("Group of the resource."),
-                    "kind": text("Kind of the resource."),
-                    "name": text("Name of the resource."),
+                    "group": string_schema("Group of the resource."),
+                    "kind": string_schema("Kind of the resource."),
+                    "name": string_schema("Name of the resource."),
                     "retryAfterSeconds": {"type": "integer", "format": "int32", "description": "Seconds to wait before retrying."},
-                    "uid": text("UID of the resource."),
+                    "uid": string_schema("UID of the resource."),
                 }),
             ),
-            Some("StatusCause") => object(
+            Some("StatusCause") => object_schema(
                 "One cause of a failure.",
                 &json!({
-                    "field": text("The field that caused it, such as `items[0].name`."),
-                    "message": text("Human-readable description of the cause."),
-                    "reason": text("Machine-readable type of the cause."),
+                    "field": string_schema("The field that caused it, such as `items[0].name`."),
+                    "message": string_schema("Human-readable description of the cause."),
+                    "reason": string_schema("Machine-readable type of the cause."),
                 }),
             ),
-            Some("DeleteOptions") => kind(
+            Some("DeleteOptions") => kind_schema(
                 "Options for deleting an object.",
                 "DeleteOptions",
                 json!({
@@ -70,12 +70,12 @@ pub(super) fn component(name: &str) -> Option<Value> {
                     "gracePeriodSeconds": {"type": "integer", "format": "int64", "description": "Seconds allowed for graceful termination. Zero deletes immediately."},
                     "orphanDependents": {"type": "boolean", "description": "Deprecated: use propagationPolicy."},
                     "preconditions": {"allOf": [meta_ref("Preconditions")], "description": "Conditions that must hold for the deletion to proceed."},
-                    "propagationPolicy": text("How dependents are garbage collected: `Orphan`, `Background` or `Foreground`."),
+                    "propagationPolicy": string_schema("How dependents are garbage collected: `Orphan`, `Background` or `Foreground`."),
                 }),
             ),
-            Some("Preconditions") => object(
+            Some("Preconditions") => object_schema(
                 "Conditions that must hold before an object is deleted.",
-                &json!({"resourceVersion": text("The version to delete."), "uid": text("The UID to delete.")}),
+                &json!({"resourceVersion": string_schema("The version to delete."), "uid": string_schema("The UID to delete.")}),
             ),
             Some("Patch") => {
                 json!({"type": "object", "description": "A patch in one of the media types of the operation."})
@@ -85,7 +85,7 @@ pub(super) fn component(name: &str) -> Option<Value> {
                     "type": {"type": "string", "default": "", "description": "ADDED, MODIFIED, DELETED, BOOKMARK or ERROR."},
                     "object": {"allOf": [reference(RAW_EXTENSION)], "description": "The object, or a Status for ERROR."},
                 });
-                let mut value = object("One event of a watch.", &fields);
+                let mut value = object_schema("One event of a watch.", &fields);
                 value["required"] = json!(["type", "object"]);
                 value["x-kubernetes-group-version-kind"] =
                     json!([{"group": "", "version": "v1", "kind": "WatchEvent"}]);
@@ -94,7 +94,7 @@ pub(super) fn component(name: &str) -> Option<Value> {
             _ => match name {
                 RAW_EXTENSION => json!({"type": "object", "description": "Any object."}),
                 SCALE => {
-                    let mut value = kind(
+                    let mut value = kind_schema(
                         "How many replicas a workload should have.",
                         "Scale",
                         json!({
@@ -107,16 +107,16 @@ pub(super) fn component(name: &str) -> Option<Value> {
                         json!([{"group": "autoscaling", "version": "v1", "kind": "Scale"}]);
                     value
                 }
-                "io.k8s.api.autoscaling.v1.ScaleSpec" => object(
+                "io.k8s.api.autoscaling.v1.ScaleSpec" => object_schema(
                     "The desired scale.",
                     &json!({"replicas": {"type": "integer", "format": "int32", "description": "Desired number of replicas."}}),
                 ),
                 "io.k8s.api.autoscaling.v1.ScaleStatus" => {
                     let fields = json!({
                         "replicas": {"type": "integer", "format": "int32", "default": 0, "description": "Observed number of replicas."},
-                        "selector": text("Label selector of the replicas, as a string."),
+                        "selector": string_schema("Label selector of the replicas, as a string."),
                     });
-                    let mut value = object("The observed scale.", &fields);
+                    let mut value = object_schema("The observed scale.", &fields);
                     value["required"] = json!(["replicas"]);
                     value
                 }
@@ -127,18 +127,18 @@ pub(super) fn component(name: &str) -> Option<Value> {
     Some(value)
 }
 
-fn text(description: &str) -> Value {
+fn string_schema(description: &str) -> Value {
     json!({"type": "string", "description": description})
 }
 
-fn object(description: &str, properties: &Value) -> Value {
+fn object_schema(description: &str, properties: &Value) -> Value {
     json!({"type": "object", "description": description, "properties": properties})
 }
 
-fn kind(description: &str, kind: &str, mut properties: Value) -> Value {
-    properties["apiVersion"] = text(API_VERSION_DESCRIPTION);
-    properties["kind"] = text(KIND_DESCRIPTION);
-    let mut value = object(description, &properties);
+fn kind_schema(description: &str, kind: &str, mut properties: Value) -> Value {
+    properties["apiVersion"] = string_schema(API_VERSION_DESCRIPTION);
+    properties["kind"] = string_schema(KIND_DESCRIPTION);
+    let mut value = object_schema(description, &properties);
     value["x-kubernetes-group-version-kind"] = json!([{"group": "", "version": "v1", "kind": kind}]);
     value
 }

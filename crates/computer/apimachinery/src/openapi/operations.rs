@@ -10,11 +10,11 @@ const DRY_RUN: Parameter = ("dryRun", "string", "'All' validates the request wit
 const FIELD_MANAGER: Parameter = ("fieldManager", "string", "Name of the client making the change.");
 const FIELD_VALIDATION: Parameter =
     ("fieldValidation", "string", "How to handle unknown and duplicate fields: 'Ignore', 'Warn' or 'Strict'.");
-const GRACE: Parameter =
+const GRACE_PERIOD: Parameter =
     ("gracePeriodSeconds", "integer", "Seconds allowed for graceful termination. Zero deletes immediately.");
-const ORPHAN: Parameter = ("orphanDependents", "boolean", "Deprecated: use propagationPolicy.");
-const PROPAGATION: Parameter = ("propagationPolicy", "string", "'Orphan', 'Background' or 'Foreground'.");
-const SELECTION: [Parameter; 8] = [
+const ORPHAN_DEPENDENTS: Parameter = ("orphanDependents", "boolean", "Deprecated: use propagationPolicy.");
+const PROPAGATION_POLICY: Parameter = ("propagationPolicy", "string", "'Orphan', 'Background' or 'Foreground'.");
+const LIST_OPTIONS: [Parameter; 8] = [
     ("continue", "string", "Pagination token from the previous response."),
     ("fieldSelector", "string", "Restricts the objects by their fields."),
     ("labelSelector", "string", "Restricts the objects by their labels."),
@@ -58,10 +58,10 @@ impl Action {
         match self {
             Self::Get | Self::Connect => Vec::new(),
             Self::List => {
-                let mut list = vec![("allowWatchBookmarks", "boolean", "Whether a watch may send bookmarks.")];
-                list.extend(SELECTION);
-                list.push(("watch", "boolean", "Watch for changes instead of listing."));
-                list
+                let mut parameters = vec![("allowWatchBookmarks", "boolean", "Whether a watch may send bookmarks.")];
+                parameters.extend(LIST_OPTIONS);
+                parameters.push(("watch", "boolean", "Watch for changes instead of listing."));
+                parameters
             }
             Self::Post | Self::Put => vec![DRY_RUN, FIELD_MANAGER, FIELD_VALIDATION],
             Self::Patch => vec![
@@ -70,17 +70,17 @@ impl Action {
                 FIELD_VALIDATION,
                 ("force", "boolean", "Takes ownership of conflicting fields in an apply request."),
             ],
-            Self::Delete => vec![DRY_RUN, GRACE, ORPHAN, PROPAGATION],
+            Self::Delete => vec![DRY_RUN, GRACE_PERIOD, ORPHAN_DEPENDENTS, PROPAGATION_POLICY],
             Self::DeleteCollection => {
-                let mut list = vec![DRY_RUN, GRACE, ORPHAN, PROPAGATION];
-                list.extend(SELECTION);
-                list
+                let mut parameters = vec![DRY_RUN, GRACE_PERIOD, ORPHAN_DEPENDENTS, PROPAGATION_POLICY];
+                parameters.extend(LIST_OPTIONS);
+                parameters
             }
         }
     }
 
     /// HTTP status codes of a successful response.
-    pub(super) fn codes(self) -> &'static [(&'static str, &'static str)] {
+    pub(super) fn success_codes(self) -> &'static [(&'static str, &'static str)] {
         match self {
             Self::Post => &[("200", "OK"), ("201", "Created"), ("202", "Accepted")],
             Self::Put | Self::Patch => &[("200", "OK"), ("201", "Created")],
@@ -127,7 +127,7 @@ pub(super) struct Path {
 
 impl Path {
     /// Names and descriptions of the parameters in the path.
-    pub(super) fn variables(&self) -> Vec<(&'static str, &'static str)> {
+    pub(super) fn path_parameters(&self) -> Vec<(&'static str, &'static str)> {
         [("name", "Name of the object."), ("namespace", "Namespace of the object.")]
             .into_iter()
             .filter(|(name, _)| self.path.contains(&format!("{{{name}}}")))

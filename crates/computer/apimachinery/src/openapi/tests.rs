@@ -5,11 +5,11 @@ use super::*;
 use crate::definition::{Audience, ConnectSubresource, Names, Rules, Scale, Scope, Subresources};
 use crate::schema::{ListType, PatchStrategy};
 
-fn text() -> Arc<Schema> {
+fn string_schema() -> Arc<Schema> {
     Arc::new(Schema { type_: "string".into(), ..Schema::default() })
 }
 
-fn object(component: Option<&str>, description: &str, fields: Vec<(&str, Arc<Schema>)>) -> Schema {
+fn object_schema(component: Option<&str>, description: &str, fields: Vec<(&str, Arc<Schema>)>) -> Schema {
     Schema {
         type_: "object".into(),
         component: component.map(str::to_owned),
@@ -49,9 +49,13 @@ fn definition(gvk: GroupVersionKind, plural: &str, schema: Schema) -> ResourceDe
 }
 
 fn documents() -> OpenApi {
-    let meta =
-        Arc::new(object(Some("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"), "Metadata.", vec![("name", text())]));
-    let container = object(Some("io.k8s.api.core.v1.Container"), "A container.", vec![("name", text())]);
+    let meta = Arc::new(object_schema(
+        Some("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"),
+        "Metadata.",
+        vec![("name", string_schema())],
+    ));
+    let container =
+        object_schema(Some("io.k8s.api.core.v1.Container"), "A container.", vec![("name", string_schema())]);
     let containers = Schema {
         type_: "array".into(),
         items: Some(Arc::new(container)),
@@ -63,14 +67,17 @@ fn documents() -> OpenApi {
     };
     let quantity =
         Schema { type_: "string".into(), component: Some(crate::schema::QUANTITY.into()), ..Schema::default() };
-    let mut spec = object(
+    let mut spec = object_schema(
         Some("io.k8s.api.core.v1.PodSpec"),
         "What the Pod should be.",
         vec![("containers", Arc::new(containers)), ("cpu", Arc::new(quantity))],
     );
     spec.default = Some(json!({}));
-    let pod =
-        object(Some("io.k8s.api.core.v1.Pod"), "A Pod.", vec![("metadata", meta.clone()), ("spec", Arc::new(spec))]);
+    let pod = object_schema(
+        Some("io.k8s.api.core.v1.Pod"),
+        "A Pod.",
+        vec![("metadata", meta.clone()), ("spec", Arc::new(spec))],
+    );
     let mut pods = definition(gvk("", "v1", "Pod"), "pods", pod);
     pods.subresources.status = true;
     let connect = |name: &str, kind: GroupVersionKind, verbs: &[&str]| ConnectSubresource {
@@ -83,35 +90,35 @@ fn documents() -> OpenApi {
         connect("log", gvk("", "v1", "Pod"), &["get"]),
         connect("eviction", gvk("policy", "v1", "Eviction"), &["create"]),
     ];
-    let replicas = object(Some("io.k8s.api.apps.v1.ReplicaSet"), "A ReplicaSet.", vec![("metadata", meta)]);
-    let mut replicas = definition(gvk("apps", "v1", "ReplicaSet"), "replicasets", replicas);
-    replicas.subresources.scale = Some(Scale {
+    let replica_sets = object_schema(Some("io.k8s.api.apps.v1.ReplicaSet"), "A ReplicaSet.", vec![("metadata", meta)]);
+    let mut replica_sets = definition(gvk("apps", "v1", "ReplicaSet"), "replicasets", replica_sets);
+    replica_sets.subresources.scale = Some(Scale {
         spec_replicas: ".spec.replicas".into(),
         status_replicas: ".status.replicas".into(),
         selector: None,
     });
-    let narrowed = Arc::new(object(None, "", vec![("name", text())]));
-    let widget = object(None, "A widget.", vec![("metadata", narrowed), ("spec", text())]);
+    let name_only_metadata = Arc::new(object_schema(None, "", vec![("name", string_schema())]));
+    let widget = object_schema(None, "A widget.", vec![("metadata", name_only_metadata), ("spec", string_schema())]);
     let mut custom = definition(gvk("example.com", "v1", "Widget"), "widgets", widget);
     custom.scope = Scope::Cluster;
-    OpenApi::new(vec![Arc::new(pods), Arc::new(replicas), Arc::new(custom)])
+    OpenApi::new(vec![Arc::new(pods), Arc::new(replica_sets), Arc::new(custom)])
 }
 
-fn v3(path: &str) -> Value {
+fn v3_document(path: &str) -> Value {
     serde_json::from_slice(&documents().v3(path).unwrap().json).unwrap()
 }
 
 /// Asserts that every `$ref` resolves.
-fn check_references(value: &Value, root: &Value) {
+fn assert_references_resolve(value: &Value, root: &Value) {
     match value {
         Value::Object(fields) => {
             if let Some(Value::String(target)) = fields.get("$ref") {
                 let pointer = target.strip_prefix('#').unwrap();
                 assert!(root.pointer(pointer).is_some(), "unresolved reference {target}");
             }
-            fields.values().for_each(|value| check_references(value, root));
+            fields.values().for_each(|value| assert_references_resolve(value, root));
         }
-        Value::Array(items) => items.iter().for_each(|item| check_references(item, root)),
+        Value::Array(items) => items.iter().for_each(|item| assert_references_resolve(item, root)),
         _ => {}
     }
 }
@@ -139,8 +146,8 @@ fn index_urls_include_content_hashes() {
 
 #[test]
 fn shared_types_are_named_once() {
-    let document = v3("api/v1");
-    check_references(&document, &document);
+    let document = v3_document("api/v1");
+    assert_references_resolve(&document, &document);
     let schemas = &document["components"]["schemas"];
     let pod = &schemas["io.k8s.api.core.v1.Pod"];
     assert_eq!(pod["description"], "A Pod.");
@@ -168,7 +175,7 @@ fn shared_types_are_named_once() {
 /// kubectl relies on the kind of the GET operation, the patch media types and `fieldValidation`.
 #[test]
 fn operations_advertise_supported_features() {
-    let document = v3("api/v1");
+    let document = v3_document("api/v1");
     let item = &document["paths"]["/api/v1/namespaces/{namespace}/pods/{name}"];
     assert_eq!(item["get"]["x-kubernetes-group-version-kind"], json!({"group": "", "version": "v1", "kind": "Pod"}));
     assert_eq!(item["get"]["operationId"], "readCoreV1NamespacedPod");
@@ -191,8 +198,8 @@ fn operations_advertise_supported_features() {
         "replaceCoreV1NamespacedPodStatus"
     );
 
-    let document = v3("apis/apps/v1");
-    check_references(&document, &document);
+    let document = v3_document("apis/apps/v1");
+    assert_references_resolve(&document, &document);
     let scale = &document["paths"]["/apis/apps/v1/namespaces/{namespace}/replicasets/{name}/scale"];
     assert_eq!(
         scale["get"]["x-kubernetes-group-version-kind"],
@@ -203,8 +210,8 @@ fn operations_advertise_supported_features() {
 
 #[test]
 fn custom_kinds_are_named_by_their_group() {
-    let document = v3("apis/example.com/v1");
-    check_references(&document, &document);
+    let document = v3_document("apis/example.com/v1");
+    assert_references_resolve(&document, &document);
     let widget = &document["components"]["schemas"]["com.example.v1.Widget"];
     assert_eq!(widget["x-kubernetes-group-version-kind"][0]["kind"], "Widget");
     assert_eq!(
@@ -219,7 +226,7 @@ fn custom_kinds_are_named_by_their_group() {
 #[test]
 fn v2_matches_v3() {
     let document: Value = serde_json::from_slice(&documents().v2().json).unwrap();
-    check_references(&document, &document);
+    assert_references_resolve(&document, &document);
     assert_eq!(document["swagger"], "2.0");
     let pod = &document["definitions"]["io.k8s.api.core.v1.Pod"];
     assert_eq!(pod["properties"]["spec"]["$ref"], "#/definitions/io.k8s.api.core.v1.PodSpec");
@@ -239,16 +246,18 @@ fn explicit_components_take_precedence() {
     let definition = definition(
         gvk("", "v1", "Pod"),
         "pods",
-        object(
+        object_schema(
             Some("io.k8s.api.core.v1.Pod"),
             "",
-            vec![("spec", Arc::new(object(Some("x.Spec"), "how a field is used", vec![])))],
+            vec![("spec", Arc::new(object_schema(Some("x.Spec"), "how a field is used", vec![])))],
         ),
     );
-    let given = BTreeMap::from([("x.Spec".to_owned(), Arc::new(object(Some("x.Spec"), "what the type is", vec![])))]);
-    let document: Value =
-        serde_json::from_slice(&OpenApi::with_components(vec![Arc::new(definition)], given).v3("api/v1").unwrap().json)
-            .unwrap();
+    let explicit =
+        BTreeMap::from([("x.Spec".to_owned(), Arc::new(object_schema(Some("x.Spec"), "what the type is", vec![])))]);
+    let document: Value = serde_json::from_slice(
+        &OpenApi::with_components(vec![Arc::new(definition)], explicit).v3("api/v1").unwrap().json,
+    )
+    .unwrap();
     let schemas = &document["components"]["schemas"];
     assert_eq!(schemas["x.Spec"]["description"], "what the type is");
     assert_eq!(schemas["io.k8s.api.core.v1.Pod"]["properties"]["spec"]["description"], "how a field is used");
@@ -262,7 +271,7 @@ fn built_in_references_resolve_and_operation_ids_are_unique() {
     let index: Value = serde_json::from_slice(&documents.v3_index("")).unwrap();
     for path in index["paths"].as_object().unwrap().keys() {
         let document: Value = serde_json::from_slice(&documents.v3(path).unwrap().json).unwrap();
-        check_references(&document, &document);
+        assert_references_resolve(&document, &document);
         let items = document["paths"].as_object().unwrap().values();
         for operation in items.flat_map(|item| item.as_object().unwrap().values()) {
             if let Some(id) = operation.get("operationId") {
@@ -272,36 +281,36 @@ fn built_in_references_resolve_and_operation_ids_are_unique() {
     }
     assert!(ids.contains("\"patchAppsV1NamespacedDeploymentScale\""));
     let document: Value = serde_json::from_slice(&documents.v2().json).unwrap();
-    check_references(&document, &document);
+    assert_references_resolve(&document, &document);
 }
 
 /// The fields of a protobuf message with this number.
-fn fields(message: &[u8], number: u32) -> Vec<Vec<u8>> {
+fn repeated_field(message: &[u8], number: u32) -> Vec<Vec<u8>> {
     let mut reader = crate::protobuf::wire::Reader::new(message);
-    let mut found = Vec::new();
+    let mut values = Vec::new();
     while let Some((field, payload)) = reader.next_field().unwrap() {
         match payload {
-            crate::protobuf::wire::Payload::Bytes(bytes) if field == number => found.push(bytes.to_vec()),
-            crate::protobuf::wire::Payload::Varint(value) if field == number => found.push(value.to_string().into()),
+            crate::protobuf::wire::Payload::Bytes(bytes) if field == number => values.push(bytes.to_vec()),
+            crate::protobuf::wire::Payload::Varint(value) if field == number => values.push(value.to_string().into()),
             _ => {}
         }
     }
-    found
+    values
 }
 
 /// Follows a path of field numbers, each of which must occur exactly once.
 fn field_at(message: &[u8], path: &[u32]) -> Vec<u8> {
     path.iter().fold(message.to_vec(), |message, number| {
-        let mut found = fields(&message, *number);
-        assert_eq!(found.len(), 1, "field {number}");
-        found.remove(0)
+        let mut values = repeated_field(&message, *number);
+        assert_eq!(values.len(), 1, "field {number}");
+        values.remove(0)
     })
 }
 
 /// The value of a map's entry.
-fn entry(map: &[u8], entries: u32, name: &str) -> Vec<u8> {
-    let found = fields(map, entries).into_iter().find(|entry| field_at(entry, &[1]) == name.as_bytes());
-    field_at(&found.unwrap_or_else(|| panic!("no {name}")), &[2])
+fn map_entry(map: &[u8], entry_field: u32, name: &str) -> Vec<u8> {
+    let values = repeated_field(map, entry_field).into_iter().find(|entry| field_at(entry, &[1]) == name.as_bytes());
+    field_at(&values.unwrap_or_else(|| panic!("no {name}")), &[2])
 }
 
 #[test]
@@ -309,37 +318,38 @@ fn v2_protobuf_matches_json() {
     let definitions: Vec<_> = crate::builtin::definitions().into_iter().map(Arc::new).collect();
     let documents = OpenApi::with_components(definitions, crate::builtin::components().clone());
     let json: Value = serde_json::from_slice(&documents.v2().json).unwrap();
+    // The field numbers below are those in the tables of `gnostic.rs`.
     let document = documents.v2_protobuf();
     assert_eq!(field_at(&document, &[1]), b"2.0");
     assert_eq!(field_at(&document, &[2, 1]), TITLE.as_bytes());
     let (paths, definitions) = (field_at(&document, &[8]), field_at(&document, &[9]));
-    assert_eq!(fields(&paths, 2).len(), json["paths"].as_object().unwrap().len());
-    assert_eq!(fields(&definitions, 1).len(), json["definitions"].as_object().unwrap().len());
+    assert_eq!(repeated_field(&paths, 2).len(), json["paths"].as_object().unwrap().len());
+    assert_eq!(repeated_field(&definitions, 1).len(), json["definitions"].as_object().unwrap().len());
 
-    let pod = entry(&definitions, 1, "io.k8s.api.core.v1.Pod");
+    let pod = map_entry(&definitions, 1, "io.k8s.api.core.v1.Pod");
     assert_eq!(field_at(&pod, &[22, 1]), b"object");
-    let kinds = entry(&pod, 31, "x-kubernetes-group-version-kind");
+    let kinds = map_entry(&pod, 31, "x-kubernetes-group-version-kind");
     assert_eq!(
         serde_json::from_slice::<Value>(&field_at(&kinds, &[2])).unwrap(),
         json!([gvk_json(&gvk("", "v1", "Pod"))])
     );
     assert_eq!(
-        field_at(&entry(&field_at(&pod, &[25]), 1, "spec"), &[1]),
+        field_at(&map_entry(&field_at(&pod, &[25]), 1, "spec"), &[1]),
         b"#/definitions/io.k8s.api.core.v1.PodSpec",
         "a reference"
     );
-    let spec = entry(&definitions, 1, "io.k8s.api.core.v1.PodSpec");
-    let containers = entry(&field_at(&spec, &[25]), 1, "containers");
+    let spec = map_entry(&definitions, 1, "io.k8s.api.core.v1.PodSpec");
+    let containers = map_entry(&field_at(&spec, &[25]), 1, "containers");
     assert_eq!(field_at(&containers, &[23, 1, 1]), b"#/definitions/io.k8s.api.core.v1.Container", "items");
-    let selector = entry(&field_at(&spec, &[25]), 1, "nodeSelector");
+    let selector = map_entry(&field_at(&spec, &[25]), 1, "nodeSelector");
     assert_eq!(field_at(&selector, &[21, 1, 22, 1]), b"string", "additional properties");
 
-    let patch = field_at(&entry(&paths, 2, "/api/v1/namespaces/{namespace}/pods/{name}"), &[8]);
-    let parameters = fields(&patch, 8);
+    let patch = field_at(&map_entry(&paths, 2, "/api/v1/namespaces/{namespace}/pods/{name}"), &[8]);
+    let parameters = repeated_field(&patch, 8);
     assert_eq!(field_at(&parameters[0], &[1, 1, 3]), b"body");
     let query: Vec<_> = parameters[1..].iter().map(|parameter| field_at(parameter, &[1, 2, 3, 4])).collect();
     assert!(query.contains(&b"fieldValidation".to_vec()));
-    let ok = entry(&field_at(&patch, &[9]), 1, "200");
+    let ok = map_entry(&field_at(&patch, &[9]), 1, "200");
     assert_eq!(field_at(&ok, &[1, 2, 1, 1]), b"#/definitions/io.k8s.api.core.v1.Pod", "response schema");
     assert_eq!(field_at(&document, &[12, 1, 1]), b"BearerToken");
     assert_eq!(field_at(&document, &[13, 1, 2, 2, 2]), b"authorization");

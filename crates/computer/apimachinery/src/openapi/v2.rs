@@ -1,6 +1,6 @@
 //! The OpenAPI v2 document, which covers all group-versions.
 
-use super::components::{Components, REFERENCE, collect_references, reference};
+use super::components::{Components, REFERENCE_PREFIX, collect_references, reference};
 use super::operations::{Operation, Parameter, Path};
 use super::{API_VERSION, TITLE, gvk_json, meta, paths};
 use crate::definition::ResourceDefinition;
@@ -15,17 +15,19 @@ pub(super) fn document<'a>(
     let definitions: Vec<_> = definitions.collect();
     let mut path_items = Map::new();
     for definition in &definitions {
-        for path in paths::paths(components, definition) {
+        for path in paths::build_paths(components, definition) {
             let item = path_item(&path);
             path_items.insert(path.path, item);
         }
     }
     let mut paths = Value::Object(path_items);
-    let mut referenced = vec![meta::WATCH_EVENT.to_owned()];
-    collect_references(&paths, &mut referenced);
-    let mut types = Value::Object(components.closure(referenced.into_iter().collect::<BTreeSet<_>>(), &definitions));
-    downgrade(&mut types, true);
-    downgrade(&mut paths, false);
+    let mut referenced_types = vec![meta::WATCH_EVENT.to_owned()];
+    collect_references(&paths, &mut referenced_types);
+    let mut types = Value::Object(
+        components.render_with_references(referenced_types.into_iter().collect::<BTreeSet<_>>(), &definitions),
+    );
+    convert_to_v2(&mut types, true);
+    convert_to_v2(&mut paths, false);
     json!({
         "swagger": "2.0",
         "info": {"title": TITLE, "version": API_VERSION},
@@ -38,13 +40,13 @@ pub(super) fn document<'a>(
 
 /// Converts v3 schemas to v2: unwraps references, turns `oneOf` into `string` and drops unsupported keywords. If
 /// `keys_are_names` is set, the keys are user-defined names, so a property called `not` is kept.
-fn downgrade(value: &mut Value, keys_are_names: bool) {
+fn convert_to_v2(value: &mut Value, keys_are_names: bool) {
     match value {
-        Value::Object(fields) if keys_are_names => fields.values_mut().for_each(|value| downgrade(value, false)),
+        Value::Object(fields) if keys_are_names => fields.values_mut().for_each(|value| convert_to_v2(value, false)),
         Value::Object(fields) => {
             fields.remove("not");
-            if let Some(Value::Array(all)) = fields.get_mut("allOf") {
-                for schema in std::mem::take(all) {
+            if let Some(Value::Array(subschemas)) = fields.get_mut("allOf") {
+                for schema in std::mem::take(subschemas) {
                     // v2 cannot express the other `allOf` constraints of a custom resource.
                     if let Value::Object(schema) = schema
                         && schema.contains_key("$ref")
@@ -66,13 +68,13 @@ fn downgrade(value: &mut Value, keys_are_names: bool) {
                 fields.remove("nullable");
             }
             if let Some(Value::String(target)) = fields.get_mut("$ref")
-                && let Some(name) = target.strip_prefix(REFERENCE)
+                && let Some(name) = target.strip_prefix(REFERENCE_PREFIX)
             {
                 *target = format!("#/definitions/{name}");
             }
-            fields.iter_mut().for_each(|(name, value)| downgrade(value, name == "properties"));
+            fields.iter_mut().for_each(|(name, value)| convert_to_v2(value, name == "properties"));
         }
-        Value::Array(items) => items.iter_mut().for_each(|item| downgrade(item, false)),
+        Value::Array(items) => items.iter_mut().for_each(|item| convert_to_v2(item, false)),
         _ => {}
     }
 }
@@ -80,11 +82,11 @@ fn downgrade(value: &mut Value, keys_are_names: bool) {
 fn path_item(path: &Path) -> Value {
     let mut item = Map::new();
     let mut parameters: Vec<Value> = path
-        .variables()
+        .path_parameters()
         .into_iter()
         .map(|(name, description)| json!({"name": name, "in": "path", "description": description, "required": true, "type": "string", "uniqueItems": true}))
         .collect();
-    parameters.extend(path.parameters.iter().map(query));
+    parameters.extend(path.parameters.iter().map(query_parameter));
     item.insert("parameters".into(), parameters.into());
     for operation in &path.operations {
         item.insert(operation.method.into(), operation_json(operation));
@@ -92,7 +94,7 @@ fn path_item(path: &Path) -> Value {
     Value::Object(item)
 }
 
-fn query((name, type_, description): &Parameter) -> Value {
+fn query_parameter((name, type_, description): &Parameter) -> Value {
     json!({"name": name, "in": "query", "description": description, "type": type_, "uniqueItems": true})
 }
 
@@ -100,7 +102,7 @@ fn operation_json(operation: &Operation) -> Value {
     let response = operation.response.as_deref().map_or_else(|| json!({"type": "string"}), reference);
     let mut responses: Map<String, Value> = operation
         .action
-        .codes()
+        .success_codes()
         .iter()
         .map(|(code, description)| ((*code).to_owned(), json!({"description": description, "schema": response})))
         .collect();
@@ -115,7 +117,7 @@ fn operation_json(operation: &Operation) -> Value {
         parameters.push(parameter);
         consumes.clone_from(&body.consumes);
     }
-    parameters.extend(operation.action.parameters().iter().map(query));
+    parameters.extend(operation.action.parameters().iter().map(query_parameter));
     let mut value = json!({
         "tags": [operation.tag],
         "description": operation.description,

@@ -11,16 +11,17 @@ use std::sync::Arc;
 pub(super) fn document(components: &Components, definitions: &[Arc<ResourceDefinition>]) -> Value {
     let mut path_items = Map::new();
     for definition in definitions {
-        for path in paths::paths(components, definition) {
+        for path in paths::build_paths(components, definition) {
             let item = path_item(&path);
             path_items.insert(path.path, item);
         }
     }
     let paths = Value::Object(path_items);
-    let mut referenced = vec![meta::WATCH_EVENT.to_owned()];
-    collect_references(&paths, &mut referenced);
+    let mut referenced_types = vec![meta::WATCH_EVENT.to_owned()];
+    collect_references(&paths, &mut referenced_types);
     let definitions: Vec<_> = definitions.iter().collect();
-    let schemas = components.closure(referenced.into_iter().collect::<BTreeSet<_>>(), &definitions);
+    let schemas =
+        components.render_with_references(referenced_types.into_iter().collect::<BTreeSet<_>>(), &definitions);
     json!({
         "openapi": "3.0.0",
         "info": {"title": TITLE, "version": API_VERSION},
@@ -35,13 +36,13 @@ pub(super) fn document(components: &Components, definitions: &[Arc<ResourceDefin
 fn path_item(path: &Path) -> Value {
     let mut item = Map::new();
     let mut parameters: Vec<Value> = path
-        .variables()
+        .path_parameters()
         .into_iter()
         .map(|(name, description)| {
             json!({"name": name, "in": "path", "description": description, "required": true, "schema": {"type": "string", "uniqueItems": true}})
         })
         .collect();
-    parameters.extend(path.parameters.iter().map(query));
+    parameters.extend(path.parameters.iter().map(query_parameter));
     item.insert("parameters".into(), parameters.into());
     for operation in &path.operations {
         item.insert(operation.method.into(), operation_json(operation));
@@ -49,17 +50,17 @@ fn path_item(path: &Path) -> Value {
     Value::Object(item)
 }
 
-fn query((name, type_, description): &Parameter) -> Value {
+fn query_parameter((name, type_, description): &Parameter) -> Value {
     json!({"name": name, "in": "query", "description": description, "schema": {"type": type_, "uniqueItems": true}})
 }
 
 fn operation_json(operation: &Operation) -> Value {
     let response = operation.response.as_deref().map_or_else(|| json!({"type": "string"}), reference);
     let content: Map<String, Value> =
-        operation.produces.iter().map(|media| ((*media).to_owned(), json!({"schema": response}))).collect();
+        operation.produces.iter().map(|media_type| ((*media_type).to_owned(), json!({"schema": response}))).collect();
     let mut responses: Map<String, Value> = operation
         .action
-        .codes()
+        .success_codes()
         .iter()
         .map(|(code, description)| ((*code).to_owned(), json!({"description": description, "content": content})))
         .collect();
@@ -72,14 +73,14 @@ fn operation_json(operation: &Operation) -> Value {
         "x-kubernetes-action": operation.action.name(),
         "x-kubernetes-group-version-kind": gvk_json(&operation.gvk),
     });
-    let parameters: Vec<Value> = operation.action.parameters().iter().map(query).collect();
+    let parameters: Vec<Value> = operation.action.parameters().iter().map(query_parameter).collect();
     if !parameters.is_empty() {
         value["parameters"] = parameters.into();
     }
     if let Some(body) = &operation.body {
         let schema = reference(&body.component);
         let content: Map<String, Value> =
-            body.consumes.iter().map(|media| ((*media).to_owned(), json!({"schema": schema}))).collect();
+            body.consumes.iter().map(|media_type| ((*media_type).to_owned(), json!({"schema": schema}))).collect();
         value["requestBody"] = json!({ "content": content });
         if body.required {
             value["requestBody"]["required"] = true.into();

@@ -18,7 +18,7 @@ use std::collections::HashMap;
 use std::rc::Rc;
 
 /// Aliases may expand to this multiple of the input size, or to `MIN_ALIAS_BUDGET_BYTES` if that is larger.
-const MAX_GROWTH: usize = 4;
+const MAX_ALIAS_EXPANSION_FACTOR: usize = 4;
 const MIN_ALIAS_BUDGET_BYTES: usize = 64 << 10;
 
 /// Converts the first YAML document to JSON. Duplicate keys are preserved so that the JSON parser can report them.
@@ -31,17 +31,17 @@ pub fn to_json(bytes: &[u8]) -> Result<String, String> {
     let mut reader = Reader {
         events: Parser::new_from_str(text),
         anchors: HashMap::new(),
-        alias_budget: text.len().saturating_mul(MAX_GROWTH).max(MIN_ALIAS_BUDGET_BYTES),
+        alias_budget_bytes: text.len().saturating_mul(MAX_ALIAS_EXPANSION_FACTOR).max(MIN_ALIAS_BUDGET_BYTES),
     };
     let node = loop {
         match reader.next()? {
             Event::StreamStart | Event::DocumentStart(_) => {}
             Event::StreamEnd | Event::DocumentEnd => break Rc::new(Node::Scalar("null".into())),
-            event => break reader.node(event, 0)?,
+            event => break reader.parse_node(event, 0)?,
         }
     };
     let mut json = String::with_capacity(text.len());
-    node.write(&mut json);
+    node.write_json(&mut json);
     Ok(json)
 }
 
@@ -54,14 +54,14 @@ enum Node {
 }
 
 impl Node {
-    fn write(&self, json: &mut String) {
+    fn write_json(&self, json: &mut String) {
         match self {
             Self::Scalar(text) => json.push_str(text),
             Self::Sequence(items) => {
                 json.push('[');
                 for (index, item) in items.iter().enumerate() {
                     json.push_str(if index == 0 { "" } else { "," });
-                    item.write(json);
+                    item.write_json(json);
                 }
                 json.push(']');
             }
@@ -71,7 +71,7 @@ impl Node {
                     json.push_str(if index == 0 { "" } else { "," });
                     json.push_str(key);
                     json.push(':');
-                    value.write(json);
+                    value.write_json(json);
                 }
                 json.push('}');
             }
@@ -80,7 +80,8 @@ impl Node {
 
     /// Returns the JSON size in bytes and the nesting depth.
     fn measure(&self) -> (usize, usize) {
-        let sum = |children: &mut dyn Iterator<Item = (usize, &Rc<Node>)>| {
+        let measure_children = |children: &mut dyn Iterator<Item = (usize, &Rc<Node>)>| {
+            // A collection adds two brackets, one comma per child and one level of nesting.
             children.fold((2, 1), |(size, depth), (key, child)| {
                 let (child_size, child_depth) = child.measure();
                 (size + key + child_size + 1, depth.max(child_depth + 1))
@@ -88,8 +89,8 @@ impl Node {
         };
         match self {
             Self::Scalar(text) => (text.len(), 0),
-            Self::Sequence(items) => sum(&mut items.iter().map(|item| (0, item))),
-            Self::Mapping(fields) => sum(&mut fields.iter().map(|(key, value)| (key.len() + 1, value))),
+            Self::Sequence(items) => measure_children(&mut items.iter().map(|item| (0, item))),
+            Self::Mapping(fields) => measure_children(&mut fields.iter().map(|(key, value)| (key.len() + 1, value))),
         }
     }
 }
@@ -105,7 +106,7 @@ struct Reader<'a> {
     events: Parser<'a, StrInput<'a>>,
     anchors: HashMap<usize, Anchored>,
     /// Bytes that aliases may still add.
-    alias_budget: usize,
+    alias_budget_bytes: usize,
 }
 
 impl<'a> Reader<'a> {
@@ -118,72 +119,74 @@ impl<'a> Reader<'a> {
     }
 
     /// Parses the node that starts with `event`.
-    fn node(&mut self, event: Event<'a>, depth: usize) -> Result<Rc<Node>, String> {
+    fn parse_node(&mut self, event: Event<'a>, depth: usize) -> Result<Rc<Node>, String> {
         let (anchor, node) = match event {
             Event::Alias(anchor) => {
-                let repeated = self.anchors.get(&anchor).ok_or("an alias refers to its own enclosing anchor")?;
-                if depth + repeated.depth > MAX_DEPTH {
+                let anchored = self.anchors.get(&anchor).ok_or("an alias refers to its own enclosing anchor")?;
+                if depth + anchored.depth > MAX_DEPTH {
                     return Err("exceeded max depth".into());
                 }
-                self.alias_budget =
-                    self.alias_budget.checked_sub(repeated.size).ok_or("document contains excessive aliasing")?;
-                return Ok(repeated.node.clone());
+                self.alias_budget_bytes =
+                    self.alias_budget_bytes.checked_sub(anchored.size).ok_or("document contains excessive aliasing")?;
+                return Ok(anchored.node.clone());
             }
-            Event::Scalar(text, style, anchor, tag) => (anchor, Node::Scalar(scalar(&text, style, tag.as_deref())?)),
+            Event::Scalar(text, style, anchor, tag) => {
+                (anchor, Node::Scalar(scalar_to_json(&text, style, tag.as_deref())?))
+            }
             _ if depth >= MAX_DEPTH => return Err("exceeded max depth".into()),
             Event::SequenceStart(anchor, _) => {
                 let mut items = Vec::new();
                 loop {
                     match self.next()? {
                         Event::SequenceEnd => break,
-                        event => items.push(self.node(event, depth + 1)?),
+                        event => items.push(self.parse_node(event, depth + 1)?),
                     }
                 }
                 (anchor, Node::Sequence(items))
             }
-            Event::MappingStart(anchor, _) => (anchor, Node::Mapping(self.fields(depth + 1)?)),
+            Event::MappingStart(anchor, _) => (anchor, Node::Mapping(self.parse_mapping(depth + 1)?)),
             _ => return Err("did not find expected node content".into()),
         };
         let node = Rc::new(node);
         if anchor > 0 {
             let (size, depth) = node.measure();
             // Nested anchors are measured repeatedly, so charge for that work.
-            self.alias_budget =
-                self.alias_budget.checked_sub(size / 8).ok_or("document contains excessive aliasing")?;
+            self.alias_budget_bytes =
+                self.alias_budget_bytes.checked_sub(size / 8).ok_or("document contains excessive aliasing")?;
             self.anchors.insert(anchor, Anchored { node: node.clone(), size, depth });
         }
         Ok(node)
     }
 
-    fn fields(&mut self, depth: usize) -> Result<Vec<(String, Rc<Node>)>, String> {
-        let (mut fields, mut merged) = (Vec::new(), Vec::new());
+    fn parse_mapping(&mut self, depth: usize) -> Result<Vec<(String, Rc<Node>)>, String> {
+        let (mut fields, mut merge_sources) = (Vec::new(), Vec::new());
         loop {
             let key = match self.next()? {
                 Event::MappingEnd => break,
                 event => event,
             };
-            let merges = matches!(&key, Event::Scalar(text, ScalarStyle::Plain, _, None) if text == "<<");
-            let key = match &*self.node(key, depth)? {
+            let is_merge_key = matches!(&key, Event::Scalar(text, ScalarStyle::Plain, _, None) if text == "<<");
+            let key = match &*self.parse_node(key, depth)? {
                 Node::Scalar(text) if text.starts_with('"') => text.to_string(),
                 Node::Scalar(text) => serde_json::Value::from(text.as_ref()).to_string(),
                 Node::Sequence(_) | Node::Mapping(_) => return Err("a key is not a scalar".into()),
             };
             let event = self.next()?;
-            let value = self.node(event, depth)?;
-            if merges { merged.push(value) } else { fields.push((key, value)) }
+            let value = self.parse_node(event, depth)?;
+            if is_merge_key { merge_sources.push(value) } else { fields.push((key, value)) }
         }
-        if !merged.is_empty() {
-            merge(&mut fields, &merged)?;
+        if !merge_sources.is_empty() {
+            apply_merge_keys(&mut fields, &merge_sources)?;
         }
         Ok(fields)
     }
 }
 
 /// Applies `<<` merge keys. Existing fields take precedence.
-fn merge(fields: &mut Vec<(String, Rc<Node>)>, merged: &[Rc<Node>]) -> Result<(), String> {
+fn apply_merge_keys(fields: &mut Vec<(String, Rc<Node>)>, merge_sources: &[Rc<Node>]) -> Result<(), String> {
     let mut seen: std::collections::HashSet<String> = fields.iter().map(|(key, _)| key.clone()).collect();
     let mut sources: Vec<&Rc<Node>> = Vec::new();
-    for value in merged {
+    for value in merge_sources {
         match &**value {
             Node::Sequence(items) => sources.extend(items),
             _ => sources.push(value),
@@ -199,19 +202,19 @@ fn merge(fields: &mut Vec<(String, Rc<Node>)>, merged: &[Rc<Node>]) -> Result<()
 }
 
 /// The JSON text of a scalar.
-fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Cow<'static, str>, String> {
+fn scalar_to_json(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Cow<'static, str>, String> {
     let string = || Cow::Owned(serde_json::Value::from(text).to_string());
     let tag = tag.filter(|tag| tag.is_yaml_core_schema()).map(|tag| tag.suffix.as_str());
     let resolved = match tag {
         Some("str" | "binary") => None,
         None if style != ScalarStyle::Plain => None,
-        _ => plain(text)?,
+        _ => resolve_plain_scalar(text)?,
     };
     Ok(resolved.unwrap_or_else(string))
 }
 
 /// Resolves a plain scalar to JSON, or returns `None` if it is a string.
-fn plain(text: &str) -> Result<Option<Cow<'static, str>>, String> {
+fn resolve_plain_scalar(text: &str) -> Result<Option<Cow<'static, str>>, String> {
     Ok(Some(match text {
         "" | "~" | "null" | "Null" | "NULL" => "null".into(),
         "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => "true".into(),
@@ -221,39 +224,39 @@ fn plain(text: &str) -> Result<Option<Cow<'static, str>>, String> {
                 return Err(format!("json: unsupported value: {text}"));
             }
             number if number.starts_with(|first: char| first.is_ascii_digit() || first == '.') => {
-                return Ok(self::number(text));
+                return Ok(parse_number(text));
             }
             _ => return Ok(None),
         },
     }))
 }
 
-fn number(text: &str) -> Option<Cow<'static, str>> {
-    let plain = text.replace('_', "");
-    let (sign, digits) = match plain.strip_prefix('-') {
+fn parse_number(text: &str) -> Option<Cow<'static, str>> {
+    let without_underscores = text.replace('_', "");
+    let (sign, digits) = match without_underscores.strip_prefix('-') {
         Some(digits) => ("-", digits),
-        None => ("", plain.strip_prefix('+').unwrap_or(&plain)),
+        None => ("", without_underscores.strip_prefix('+').unwrap_or(&without_underscores)),
     };
-    let radix = |prefixes: [&str; 2], radix| {
+    let parse_prefixed = |prefixes: [&str; 2], radix| {
         let digits = prefixes.iter().find_map(|prefix| digits.strip_prefix(prefix))?;
         (!digits.starts_with(['+', '-'])).then(|| u64::from_str_radix(digits, radix).ok()).flatten()
     };
-    let whole = (radix(["0x", "0X"], 16))
-        .or_else(|| radix(["0o", "0O"], 8))
-        .or_else(|| radix(["0b", "0B"], 2))
-        .or_else(|| if digits.len() > 1 { radix(["0", "0"], 8) } else { None })
+    let integer = (parse_prefixed(["0x", "0X"], 16))
+        .or_else(|| parse_prefixed(["0o", "0O"], 8))
+        .or_else(|| parse_prefixed(["0b", "0B"], 2))
+        .or_else(|| if digits.len() > 1 { parse_prefixed(["0", "0"], 8) } else { None })
         .or_else(|| digits.bytes().all(|digit| digit.is_ascii_digit()).then(|| digits.parse().ok()).flatten());
-    if let Some(whole) = whole {
-        return Some(if whole == 0 { "0".into() } else { format!("{sign}{whole}").into() });
+    if let Some(integer) = integer {
+        return Some(if integer == 0 { "0".into() } else { format!("{sign}{integer}").into() });
     }
     // Go accepts no other characters in a number.
     if !digits.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'.' | b'e' | b'E' | b'+' | b'-')) {
         return None;
     }
-    let value: f64 = plain.parse().ok().filter(|value: &f64| value.is_finite())?;
+    let value: f64 = without_underscores.parse().ok().filter(|value: &f64| value.is_finite())?;
     // A whole number is written without a fraction, as Go writes it.
-    let whole = value.fract() == 0.0 && value.abs() < 1e21;
-    Some(if whole { format!("{value:.0}").into() } else { serde_json::Value::from(value).to_string().into() })
+    let is_integer = value.fract() == 0.0 && value.abs() < 1e21;
+    Some(if is_integer { format!("{value:.0}").into() } else { serde_json::Value::from(value).to_string().into() })
 }
 
 fn format_scan_error(error: &ScanError) -> String {

@@ -8,7 +8,7 @@ use crate::status::ApiError;
 use serde_json::{Map, Value};
 use std::collections::{HashMap, HashSet};
 
-const DIRECTIVE: &str = "$patch";
+const PATCH_DIRECTIVE: &str = "$patch";
 const RETAIN_KEYS: &str = "$retainKeys";
 const DELETE_PRIMITIVES: &str = "$deleteFromPrimitiveList/";
 const ELEMENT_ORDER: &str = "$setElementOrder/";
@@ -33,7 +33,7 @@ fn merge_object(
     patch: &Map<String, Value>,
     schema: &Schema,
 ) -> Result<Map<String, Value>, ApiError> {
-    match patch.get(DIRECTIVE).map(|directive| directive.as_str().unwrap_or_default()) {
+    match patch.get(PATCH_DIRECTIVE).map(|directive| directive.as_str().unwrap_or_default()) {
         None | Some("merge") => {}
         Some("delete") => return Ok(Map::new()),
         Some("replace") => return merge_fields(Map::new(), patch, schema),
@@ -51,7 +51,7 @@ fn merge_fields(
         retain_keys(&mut merged, patch, retain)?;
     }
     for (name, value) in patch {
-        if name == DIRECTIVE || name == RETAIN_KEYS || name.starts_with(DELETE_PRIMITIVES) {
+        if name == PATCH_DIRECTIVE || name == RETAIN_KEYS || name.starts_with(DELETE_PRIMITIVES) {
             continue;
         }
         if let Some(field) = name.strip_prefix(ELEMENT_ORDER) {
@@ -67,8 +67,8 @@ fn merge_fields(
                 merged.remove(name);
             }
             Value::Object(value) => {
-                let unknown = Schema::default();
-                let schema = schema.field(name).unwrap_or(&unknown);
+                let empty_schema = Schema::default();
+                let schema = schema.field(name).unwrap_or(&empty_schema);
                 let original = match merged.remove(name) {
                     Some(Value::Object(original)) if !schema.patch_strategy.replace => original,
                     _ => Map::new(),
@@ -99,20 +99,20 @@ fn merge_fields(
 }
 
 fn retain_keys(merged: &mut Map<String, Value>, patch: &Map<String, Value>, retain: &Value) -> Result<(), ApiError> {
-    let bad = || ApiError::bad_request("invalid patch format of retainKeys");
-    let retain = retain.as_array().ok_or_else(bad)?;
-    let retained = |name: &str| retain.iter().any(|key| key.as_str() == Some(name));
-    let stray = |(name, value): (&String, &Value)| {
+    let format_error = || ApiError::bad_request("invalid patch format of retainKeys");
+    let retain = retain.as_array().ok_or_else(format_error)?;
+    let is_retained = |name: &str| retain.iter().any(|key| key.as_str() == Some(name));
+    let is_unlisted = |(name, value): (&String, &Value)| {
         !value.is_null()
             && name != RETAIN_KEYS
             && !name.starts_with(DELETE_PRIMITIVES)
             && !name.starts_with(ELEMENT_ORDER)
-            && !retained(name)
+            && !is_retained(name)
     };
-    if patch.iter().any(stray) {
-        return Err(bad());
+    if patch.iter().any(is_unlisted) {
+        return Err(format_error());
     }
-    merged.retain(|name, _| retained(name));
+    merged.retain(|name, _| is_retained(name));
     Ok(())
 }
 
@@ -123,9 +123,9 @@ fn merge_list_field(
     order: Option<&[Value]>,
     schema: &Schema,
 ) -> Result<(), ApiError> {
-    let unknown = Schema::default();
-    let field = schema.field(name).unwrap_or(&unknown);
-    let items = field.items.as_deref().unwrap_or(&unknown);
+    let empty_schema = Schema::default();
+    let field = schema.field(name).unwrap_or(&empty_schema);
+    let items = field.items.as_deref().unwrap_or(&empty_schema);
     let original = match merged.remove(name) {
         Some(Value::Array(items)) => items,
         // Ignore an order directive for a missing list.
@@ -159,14 +159,14 @@ fn merge_list(
     if !original.iter().chain(patch).any(Value::is_object) {
         let mut seen = HashSet::new();
         let merged = original.iter().chain(patch).filter(|item| seen.insert(*item)).cloned().collect();
-        check_order(patch, order, Identity::Whole)?;
-        return Ok(arrange(merged, order.unwrap_or(patch), &original, Identity::Whole));
+        check_order(patch, order, ItemIdentity::ByValue)?;
+        return Ok(apply_order(merged, order.unwrap_or(patch), &original, ItemIdentity::ByValue));
     }
     let merge_key = merge_key.ok_or_else(|| unprocessable("cannot merge lists without a merge key"))?;
     if original.iter().chain(patch).any(|item| !item.is_object()) {
         return Err(unprocessable("list element types are not identical"));
     }
-    let directives = ListDirectives::read(patch, merge_key)?;
+    let directives = ListDirectives::parse(patch, merge_key)?;
     if directives.replace {
         return list_from_patch(patch, schema);
     }
@@ -192,20 +192,22 @@ fn merge_list(
             *slot = Value::Object(merge_object(base, fields, schema)?);
         }
     }
-    let identity = Identity::Field(merge_key);
+    let identity = ItemIdentity::ByKey(merge_key);
     let listed: Vec<Value> =
         patch.iter().filter(|item| !is_deletion(item) && item.get(merge_key).is_some()).cloned().collect();
     check_order(&listed, order, identity)?;
-    Ok(arrange(merged, order.unwrap_or(&listed), &original, identity))
+    Ok(apply_order(merged, order.unwrap_or(&listed), &original, identity))
 }
 
 fn is_deletion(item: &Value) -> bool {
-    item.get(DIRECTIVE).is_some_and(|directive| directive == "delete")
+    item.get(PATCH_DIRECTIVE).is_some_and(|directive| directive == "delete")
 }
 
 /// Whether `item` is exactly `{"$patch": "replace"}`.
 fn is_replacement(item: &Value) -> bool {
-    item.as_object().is_some_and(|fields| fields.len() == 1 && fields.get(DIRECTIVE).is_some_and(|of| of == "replace"))
+    item.as_object().is_some_and(|fields| {
+        fields.len() == 1 && fields.get(PATCH_DIRECTIVE).is_some_and(|directive| directive == "replace")
+    })
 }
 
 /// The parsed items of a list patch.
@@ -219,85 +221,87 @@ struct ListDirectives<'a> {
 }
 
 impl<'a> ListDirectives<'a> {
-    fn read(patch: &'a [Value], merge_key: &str) -> Result<Self, ApiError> {
-        let mut read = Self { replace: false, deleted: HashSet::new(), merged: Vec::new() };
+    fn parse(patch: &'a [Value], merge_key: &str) -> Result<Self, ApiError> {
+        let mut directives = Self { replace: false, deleted: HashSet::new(), merged: Vec::new() };
         for item in patch {
             let Value::Object(fields) = item else { continue };
-            let directive = fields.get(DIRECTIVE).map(|directive| directive.as_str().unwrap_or_default());
+            let directive = fields.get(PATCH_DIRECTIVE).map(|directive| directive.as_str().unwrap_or_default());
             if is_replacement(item) {
-                read.replace = true;
+                directives.replace = true;
                 continue;
             }
-            let no_key = || unprocessable(format!("map: {item} does not contain declared merge key: {merge_key}"));
-            let key = fields.get(merge_key).ok_or_else(no_key)?;
+            let missing_key_error =
+                || unprocessable(format!("map: {item} does not contain declared merge key: {merge_key}"));
+            let key = fields.get(merge_key).ok_or_else(missing_key_error)?;
             match directive {
                 Some("delete") => {
-                    read.deleted.insert(key);
+                    directives.deleted.insert(key);
                 }
-                None | Some("merge" | "replace") => read.merged.push((key, fields)),
+                None | Some("merge" | "replace") => directives.merged.push((key, fields)),
                 Some(other) => return Err(bad_directive(other, fields)),
             }
         }
-        Ok(read)
+        Ok(directives)
     }
 }
 
 /// How list items are identified.
 #[derive(Clone, Copy)]
-enum Identity<'k> {
+enum ItemIdentity<'k> {
     /// By value, for scalars.
-    Whole,
+    ByValue,
     /// By merge key.
-    Field(&'k str),
+    ByKey(&'k str),
 }
 
-impl Identity<'_> {
-    fn of<'v>(&self, item: &'v Value) -> &'v Value {
+impl ItemIdentity<'_> {
+    fn key_of<'v>(&self, item: &'v Value) -> &'v Value {
         match self {
-            Self::Whole => item,
-            Self::Field(name) => item.get(name).unwrap_or(&Value::Null),
+            Self::ByValue => item,
+            Self::ByKey(name) => item.get(name).unwrap_or(&Value::Null),
         }
     }
 }
 
 /// Maps each key to the index of its first occurrence.
-fn ranks<'a>(list: &'a [Value], identity: Identity<'_>) -> HashMap<&'a Value, usize> {
-    let mut ranks = HashMap::new();
-    for (rank, item) in list.iter().enumerate() {
-        ranks.entry(identity.of(item)).or_insert(rank);
+fn positions_by_key<'a>(list: &'a [Value], identity: ItemIdentity<'_>) -> HashMap<&'a Value, usize> {
+    let mut positions = HashMap::new();
+    for (position, item) in list.iter().enumerate() {
+        positions.entry(identity.key_of(item)).or_insert(position);
     }
-    ranks
+    positions
 }
 
 /// Sorts the items listed in `order`. Every other item is placed before the first listed item that followed it in
 /// `original`.
-fn arrange(merged: Vec<Value>, order: &[Value], original: &[Value], identity: Identity<'_>) -> Vec<Value> {
-    let (order, original) = (ranks(order, identity), ranks(original, identity));
-    let position = |item: &Value| original.get(identity.of(item)).copied();
-    let (mut listed, mut others): (Vec<_>, Vec<_>) =
-        merged.into_iter().partition(|item| order.contains_key(identity.of(item)));
-    listed.sort_by_key(|item| order.get(identity.of(item)).copied());
-    others.sort_by_key(|item| position(item).unwrap_or(usize::MAX));
-    let mut arranged = Vec::with_capacity(listed.len() + others.len());
-    let mut others = others.into_iter().peekable();
+fn apply_order(merged: Vec<Value>, order: &[Value], original: &[Value], identity: ItemIdentity<'_>) -> Vec<Value> {
+    let (order, original) = (positions_by_key(order, identity), positions_by_key(original, identity));
+    let position = |item: &Value| original.get(identity.key_of(item)).copied();
+    let (mut listed, mut unlisted): (Vec<_>, Vec<_>) =
+        merged.into_iter().partition(|item| order.contains_key(identity.key_of(item)));
+    listed.sort_by_key(|item| order.get(identity.key_of(item)).copied());
+    unlisted.sort_by_key(|item| position(item).unwrap_or(usize::MAX));
+    let mut arranged = Vec::with_capacity(listed.len() + unlisted.len());
+    let mut unlisted = unlisted.into_iter().peekable();
     for item in listed {
         if let Some(listed_position) = position(&item) {
-            while let Some(other) = others.next_if(|other| position(other).is_some_and(|other| other < listed_position))
+            while let Some(other) =
+                unlisted.next_if(|other| position(other).is_some_and(|other| other < listed_position))
             {
                 arranged.push(other);
             }
         }
         arranged.push(item);
     }
-    arranged.extend(others);
+    arranged.extend(unlisted);
     arranged
 }
 
 /// `$setElementOrder` must list every item of the patch.
-fn check_order(patch: &[Value], order: Option<&[Value]>, identity: Identity<'_>) -> Result<(), ApiError> {
+fn check_order(patch: &[Value], order: Option<&[Value]>, identity: ItemIdentity<'_>) -> Result<(), ApiError> {
     let Some(order) = order else { return Ok(()) };
-    let listed = ranks(order, identity);
-    if patch.iter().all(|item| listed.contains_key(identity.of(item))) {
+    let listed = positions_by_key(order, identity);
+    if patch.iter().all(|item| listed.contains_key(identity.key_of(item))) {
         return Ok(());
     }
     let (patch, order) = (Value::Array(patch.to_vec()), Value::Array(order.to_vec()));

@@ -6,12 +6,12 @@ use crate::schema::{PatchStrategy, Schema};
 use proptest::prelude::*;
 use std::sync::Arc;
 
-fn object(fields: Vec<(&str, Schema)>) -> Schema {
+fn object_schema(fields: Vec<(&str, Schema)>) -> Schema {
     let properties = fields.into_iter().map(|(name, schema)| (name.to_owned(), Arc::new(schema))).collect();
     Schema { type_: "object".into(), properties, ..Schema::default() }
 }
 
-fn merging(items: Schema, key: Option<&str>) -> Schema {
+fn merge_list_schema(items: Schema, key: Option<&str>) -> Schema {
     Schema {
         type_: "array".into(),
         items: Some(Arc::new(items)),
@@ -21,20 +21,21 @@ fn merging(items: Schema, key: Option<&str>) -> Schema {
     }
 }
 
-fn pod() -> Schema {
-    let text = || Schema { type_: "string".into(), ..Schema::default() };
-    let env = merging(object(vec![("name", text()), ("value", text())]), Some("name"));
-    let container = object(vec![("name", text()), ("image", text()), ("env", env)]);
-    object(vec![
-        ("containers", merging(container, Some("name"))),
-        ("finalizers", merging(text(), None)),
-        ("args", Schema { type_: "array".into(), items: Some(Arc::new(text())), ..Schema::default() }),
-        ("strategy", object(vec![("type", text())])),
+fn pod_schema() -> Schema {
+    let string_schema = || Schema { type_: "string".into(), ..Schema::default() };
+    let env =
+        merge_list_schema(object_schema(vec![("name", string_schema()), ("value", string_schema())]), Some("name"));
+    let container = object_schema(vec![("name", string_schema()), ("image", string_schema()), ("env", env)]);
+    object_schema(vec![
+        ("containers", merge_list_schema(container, Some("name"))),
+        ("finalizers", merge_list_schema(string_schema(), None)),
+        ("args", Schema { type_: "array".into(), items: Some(Arc::new(string_schema())), ..Schema::default() }),
+        ("strategy", object_schema(vec![("type", string_schema())])),
     ])
 }
 
-fn merged(doc: Value, patch: Value) -> Value {
-    strategic_merge(&doc, &patch, &pod()).unwrap()
+fn apply_strategic(doc: Value, patch: Value) -> Value {
+    strategic_merge(&doc, &patch, &pod_schema()).unwrap()
 }
 
 fn names(list: &Value) -> Vec<&str> {
@@ -47,10 +48,11 @@ fn cause(error: &ApiError) -> &str {
 
 #[test]
 fn replace_strategy_replaces_the_object() {
-    let text = || Schema { type_: "string".into(), ..Schema::default() };
+    let string_schema = || Schema { type_: "string".into(), ..Schema::default() };
     let replaced = PatchStrategy { replace: true, ..PatchStrategy::default() };
-    let selector = Schema { patch_strategy: replaced, ..object(vec![("a", text()), ("b", text())]) };
-    let schema = object(vec![("selector", selector), ("other", object(vec![]))]);
+    let selector =
+        Schema { patch_strategy: replaced, ..object_schema(vec![("a", string_schema()), ("b", string_schema())]) };
+    let schema = object_schema(vec![("selector", selector), ("other", object_schema(vec![]))]);
     let doc = json!({"selector": {"a": "1"}, "other": {"a": "1"}});
     let patch = json!({"selector": {"b": "2"}, "other": {"b": "2"}});
     let merged = strategic_merge(&doc, &patch, &schema).unwrap();
@@ -65,7 +67,7 @@ fn merges_lists_by_key_at_every_level() {
         "containers": [{"name": "a", "image": "2", "env": [{"name": "y", "value": "2"}, {"name": "x", "value": "1"}]}, {"name": "b"}, {"name": "c"}],
         "args": ["2"], "kept": 1
     });
-    let got = merged(doc, patch);
+    let got = apply_strategic(doc, patch);
     assert_eq!(got["containers"][0], want["containers"][0]);
     // Patched items come first, as upstream.
     assert_eq!(names(&got["containers"]), ["a", "c", "b"]);
@@ -75,40 +77,48 @@ fn merges_lists_by_key_at_every_level() {
 #[test]
 fn new_list_keeps_duplicate_keys() {
     // Duplicate keys occur in practice, such as port 53 over TCP and UDP.
-    let twice = json!([{"name": "a", "value": "1"}, {"name": "a", "value": "2"}]);
+    let duplicate_keys = json!([{"name": "a", "value": "1"}, {"name": "a", "value": "2"}]);
     let container = |env: Value| json!({"containers": [{"name": "c", "env": env}]});
     for (doc, patch) in [
-        (json!({}), container(twice.clone())),
-        (json!({"containers": [{"name": "b"}]}), container(twice.clone())),
-        (json!({"containers": [{"name": "c"}]}), container(twice.clone())),
-        (container(json!([{"name": "z"}])), container(json!([{"$patch": "replace"}, twice[0], twice[1]]))),
+        (json!({}), container(duplicate_keys.clone())),
+        (json!({"containers": [{"name": "b"}]}), container(duplicate_keys.clone())),
+        (json!({"containers": [{"name": "c"}]}), container(duplicate_keys.clone())),
+        (
+            container(json!([{"name": "z"}])),
+            container(json!([{"$patch": "replace"}, duplicate_keys[0], duplicate_keys[1]])),
+        ),
     ] {
-        let merged = merged(doc, patch);
-        assert_eq!(merged["containers"][0]["env"], twice);
+        let merged = apply_strategic(doc, patch);
+        assert_eq!(merged["containers"][0]["env"], duplicate_keys);
     }
-    let deleted = merged(json!({}), json!({"containers": [{"$patch": "delete", "name": "a"}, {"name": "b"}]}));
+    let deleted = apply_strategic(json!({}), json!({"containers": [{"$patch": "delete", "name": "a"}, {"name": "b"}]}));
     assert_eq!(names(&deleted["containers"]), ["b"]);
 }
 
 #[test]
 fn applies_directives() {
     let doc = json!({"containers": [{"name": "a", "image": "1"}, {"name": "b"}], "strategy": {"type": "RollingUpdate", "rollingUpdate": {"x": 1}}});
-    let deleted = merged(doc.clone(), json!({"containers": [{"$patch": "delete", "name": "a"}]}));
+    let deleted = apply_strategic(doc.clone(), json!({"containers": [{"$patch": "delete", "name": "a"}]}));
     assert_eq!(names(&deleted["containers"]), ["b"]);
-    let replaced = merged(doc.clone(), json!({"containers": [{"name": "z"}, {"$patch": "replace"}]}));
+    let replaced = apply_strategic(doc.clone(), json!({"containers": [{"name": "z"}, {"$patch": "replace"}]}));
     assert_eq!(names(&replaced["containers"]), ["z"]);
-    let replaced = merged(doc.clone(), json!({"strategy": {"$patch": "replace", "type": "Recreate"}}));
+    let replaced = apply_strategic(doc.clone(), json!({"strategy": {"$patch": "replace", "type": "Recreate"}}));
     assert_eq!(replaced["strategy"], json!({"type": "Recreate"}));
-    let deleted = merged(doc.clone(), json!({"strategy": {"$patch": "delete"}}));
+    let deleted = apply_strategic(doc.clone(), json!({"strategy": {"$patch": "delete"}}));
     assert_eq!(deleted["strategy"], json!({}));
-    let explicit = merged(doc.clone(), json!({"strategy": {"$patch": "merge", "type": "X"}}));
+    let explicit = apply_strategic(doc.clone(), json!({"strategy": {"$patch": "merge", "type": "X"}}));
     assert_eq!(explicit["strategy"], json!({"type": "X", "rollingUpdate": {"x": 1}}));
-    let retained =
-        merged(doc.clone(), json!({"strategy": {"$retainKeys": ["type"], "type": "Recreate", "rollingUpdate": null}}));
+    let retained = apply_strategic(
+        doc.clone(),
+        json!({"strategy": {"$retainKeys": ["type"], "type": "Recreate", "rollingUpdate": null}}),
+    );
     assert_eq!(retained["strategy"], json!({"type": "Recreate"}));
-    let stray = json!({"strategy": {"$retainKeys": ["type"], "other": 1}});
-    assert_eq!(strategic_merge(&doc, &stray, &pod()).unwrap_err().message, "invalid patch format of retainKeys");
-    let unknown = strategic_merge(&doc, &json!({"strategy": {"$patch": "shred"}}), &pod()).unwrap_err();
+    let unlisted_key = json!({"strategy": {"$retainKeys": ["type"], "other": 1}});
+    assert_eq!(
+        strategic_merge(&doc, &unlisted_key, &pod_schema()).unwrap_err().message,
+        "invalid patch format of retainKeys"
+    );
+    let unknown = strategic_merge(&doc, &json!({"strategy": {"$patch": "shred"}}), &pod_schema()).unwrap_err();
     assert_eq!(unknown.code, 400);
     assert!(unknown.message.starts_with("unknown patch type found: shred"));
 }
@@ -116,9 +126,14 @@ fn applies_directives() {
 #[test]
 fn merges_scalar_lists_as_sets() {
     let doc = json!({"finalizers": ["a", "b", "c"]});
-    assert_eq!(merged(doc.clone(), json!({"finalizers": ["d", "a"]}))["finalizers"], json!(["d", "a", "b", "c"]));
-    let deleted =
-        merged(doc, json!({"$deleteFromPrimitiveList/finalizers": ["b"], "$setElementOrder/finalizers": ["c", "a"]}));
+    assert_eq!(
+        apply_strategic(doc.clone(), json!({"finalizers": ["d", "a"]}))["finalizers"],
+        json!(["d", "a", "b", "c"])
+    );
+    let deleted = apply_strategic(
+        doc,
+        json!({"$deleteFromPrimitiveList/finalizers": ["b"], "$setElementOrder/finalizers": ["c", "a"]}),
+    );
     assert_eq!(deleted["finalizers"], json!(["c", "a"]));
 }
 
@@ -126,18 +141,24 @@ fn merges_scalar_lists_as_sets() {
 fn applies_element_order() {
     let doc = json!({"containers": [{"name": "a"}, {"name": "server"}, {"name": "b"}]});
     let patch = json!({"$setElementOrder/containers": [{"name": "b"}, {"name": "n"}, {"name": "a"}], "containers": [{"name": "n", "image": "1"}]});
-    let got = merged(doc.clone(), patch);
+    let got = apply_strategic(doc.clone(), patch);
     assert_eq!(names(&got["containers"]), ["server", "b", "n", "a"]);
-    let kept = merged(doc.clone(), json!({"$setElementOrder/containers": [{"name": "a"}, {"name": "b"}]}));
-    assert_eq!(names(&kept["containers"]), ["a", "server", "b"]);
-    let wrong = json!({"$setElementOrder/containers": [{"name": "a"}], "containers": [{"name": "n"}]});
-    assert!(strategic_merge(&doc, &wrong, &pod()).unwrap_err().message.starts_with("The order in patch list"));
-    assert_eq!(merged(json!({}), json!({"$setElementOrder/containers": [{"name": "a"}]})), json!({}));
+    let same_order =
+        apply_strategic(doc.clone(), json!({"$setElementOrder/containers": [{"name": "a"}, {"name": "b"}]}));
+    assert_eq!(names(&same_order["containers"]), ["a", "server", "b"]);
+    let incomplete_order = json!({"$setElementOrder/containers": [{"name": "a"}], "containers": [{"name": "n"}]});
+    assert!(
+        strategic_merge(&doc, &incomplete_order, &pod_schema())
+            .unwrap_err()
+            .message
+            .starts_with("The order in patch list")
+    );
+    assert_eq!(apply_strategic(json!({}), json!({"$setElementOrder/containers": [{"name": "a"}]})), json!({}));
 }
 
 #[test]
 fn strips_directives_from_the_result() {
-    let got = merged(
+    let got = apply_strategic(
         json!({}),
         json!({"containers": [{"name": "a", "$patch": "delete"}, {"name": "b", "env": null}], "strategy": {"$retainKeys": ["type"], "type": "R"}, "args": ["1"]}),
     );
@@ -146,8 +167,8 @@ fn strips_directives_from_the_result() {
 
 #[test]
 fn rejects_items_without_merge_key() {
-    let error =
-        strategic_merge(&json!({"containers": []}), &json!({"containers": [{"image": "1"}]}), &pod()).unwrap_err();
+    let error = strategic_merge(&json!({"containers": []}), &json!({"containers": [{"image": "1"}]}), &pod_schema())
+        .unwrap_err();
     assert_eq!(error.code, 422);
     assert!(cause(&error).ends_with("does not contain declared merge key: name"));
 }
@@ -166,7 +187,7 @@ fn merge_patch_follows_the_rfc() {
 }
 
 #[test]
-fn json_patch_operations() {
+fn applies_json_patch_operations() {
     let doc = json!({"a": {"b": [1, 2]}, "c~/d": 1});
     let apply = |patch: Value| json_patch(&doc, patch.to_string().as_bytes());
     assert_eq!(apply(json!([{"op": "add", "path": "/a/b/-", "value": 3}])).unwrap()["a"]["b"], json!([1, 2, 3]));
@@ -174,9 +195,9 @@ fn json_patch_operations() {
     assert_eq!(apply(json!([{"op": "remove", "path": "/a/b/0"}])).unwrap()["a"]["b"], json!([2]));
     assert_eq!(apply(json!([{"op": "replace", "path": "/c~0~1d", "value": 2}])).unwrap()["c~/d"], 2);
     assert_eq!(apply(json!([{"op": "replace", "path": "/x", "value": 2}])).unwrap()["x"], 2);
-    for (operation, left) in [("add", json!([1, 2, 9])), ("replace", json!([1, 9])), ("remove", json!([1]))] {
+    for (operation, expected) in [("add", json!([1, 2, 9])), ("replace", json!([1, 9])), ("remove", json!([1]))] {
         let last = json!([{"op": operation, "path": "/a/b/-1", "value": 9}]);
-        assert_eq!(apply(last).unwrap()["a"]["b"], left, "{operation}");
+        assert_eq!(apply(last).unwrap()["a"]["b"], expected, "{operation}");
     }
     assert_eq!(
         apply(json!([{"op": "move", "from": "/a/b", "path": "/e"}])).unwrap(),
@@ -187,7 +208,7 @@ fn json_patch_operations() {
         apply(json!([{"op": "test", "path": "/a/b/0", "value": 1.0}, {"op": "test", "path": "/none", "value": null}]))
             .is_ok()
     );
-    for (bad, expected) in [
+    for (patch, expected) in [
         (json!([{"op": "test", "path": "/a/b/0", "value": 2}]), "testing value /a/b/0 failed: test failed"),
         (
             json!([{"op": "remove", "path": "/x"}]),
@@ -212,7 +233,7 @@ fn json_patch_operations() {
         ),
         (json!([{"op": "eat", "path": "/x"}]), "Unexpected kind: eat"),
     ] {
-        let error = apply(bad).unwrap_err();
+        let error = apply(patch).unwrap_err();
         assert_eq!(
             (error.code, error.message.as_str()),
             (422, "the server rejected our request due to an error in our request")
@@ -227,19 +248,19 @@ fn json_patch_operations() {
 
 #[test]
 fn json_patch_is_bounded() {
-    let many = vec![json!({"op": "test", "path": "/x", "value": null}); 10_001];
-    let error = json_patch(&json!({}), Value::Array(many).to_string().as_bytes()).unwrap_err();
+    let too_many_operations = vec![json!({"op": "test", "path": "/x", "value": null}); 10_001];
+    let error = json_patch(&json!({}), Value::Array(too_many_operations).to_string().as_bytes()).unwrap_err();
     assert_eq!((error.code, error.reason.as_str()), (413, "RequestEntityTooLarge"));
     // Each copy nests the document once more and doubles it.
-    let nest = vec![json!({"op": "copy", "from": "/a", "path": "/a/b"}); 5_000];
-    let error = json_patch(&json!({"a": {}}), Value::Array(nest).to_string().as_bytes()).unwrap_err();
+    let nesting_copies = vec![json!({"op": "copy", "from": "/a", "path": "/a/b"}); 5_000];
+    let error = json_patch(&json!({"a": {}}), Value::Array(nesting_copies).to_string().as_bytes()).unwrap_err();
     assert_eq!(cause(&error), "the patched object exceeds max depth");
-    let double = vec![json!({"op": "copy", "from": "/a", "path": "/a/-"}); 60];
-    let error = json_patch(&json!({"a": ["x"]}), Value::Array(double).to_string().as_bytes()).unwrap_err();
+    let doubling_copies = vec![json!({"op": "copy", "from": "/a", "path": "/a/-"}); 60];
+    let error = json_patch(&json!({"a": ["x"]}), Value::Array(doubling_copies).to_string().as_bytes()).unwrap_err();
     assert!(cause(&error).starts_with("Unable to complete the copy"), "{error:?}");
 }
 
-fn tree() -> impl Strategy<Value = Value> {
+fn arbitrary_json() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Null),
         any::<bool>().prop_map(Value::Bool),
@@ -267,12 +288,12 @@ fn tree() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn strategic_merge_never_panics(doc in tree(), patch in tree()) {
-        let _ = strategic_merge(&doc, &patch, &pod());
+    fn strategic_merge_never_panics(doc in arbitrary_json(), patch in arbitrary_json()) {
+        let _ = strategic_merge(&doc, &patch, &pod_schema());
     }
 
     #[test]
-    fn merge_patch_is_idempotent(doc in tree(), patch in tree()) {
+    fn merge_patch_is_idempotent(doc in arbitrary_json(), patch in arbitrary_json()) {
         if let Ok(once) = merge_patch(&doc, &patch) {
             prop_assert_eq!(merge_patch(&once, &patch).unwrap(), once);
         }
@@ -281,20 +302,20 @@ proptest! {
     #[test]
     fn strategic_merge_of_containers_is_idempotent_and_loses_none(old in proptest::collection::btree_set("[a-e]", 0..5), new in proptest::collection::btree_set("[a-g]", 0..5)) {
         let list = |names: &std::collections::BTreeSet<String>| json!({"containers": names.iter().map(|n| json!({"name": n})).collect::<Vec<_>>()});
-        let once = merged(list(&old), list(&new));
-        let mut have: Vec<&str> = names(&once["containers"]);
-        prop_assert_eq!(&merged(once.clone(), list(&new)), &once);
-        have.sort_unstable();
-        prop_assert_eq!(have, old.union(&new).map(String::as_str).collect::<Vec<_>>());
+        let once = apply_strategic(list(&old), list(&new));
+        let mut actual: Vec<&str> = names(&once["containers"]);
+        prop_assert_eq!(&apply_strategic(once.clone(), list(&new)), &once);
+        actual.sort_unstable();
+        prop_assert_eq!(actual, old.union(&new).map(String::as_str).collect::<Vec<_>>());
     }
 
     #[test]
-    fn json_patch_never_panics(doc in tree(), op in "(add|remove|replace|move|copy|test)", from in "(/[ab0-2-]){0,3}", path in "(/[ab0-2-]){0,3}", value in tree()) {
+    fn json_patch_never_panics(doc in arbitrary_json(), op in "(add|remove|replace|move|copy|test)", from in "(/[ab0-2-]){0,3}", path in "(/[ab0-2-]){0,3}", value in arbitrary_json()) {
         let _ = json_patch(&doc, json!([{"op": op, "from": from, "path": path, "value": value}]).to_string().as_bytes());
     }
 
     #[test]
-    fn json_patch_test_succeeds_after_add(doc in tree(), path in "(/[ab]){1,2}", value in tree()) {
+    fn json_patch_test_succeeds_after_add(doc in arbitrary_json(), path in "(/[ab]){1,2}", value in arbitrary_json()) {
         let add = json!([{"op": "add", "path": path, "value": value}]).to_string();
         if let Ok(added) = json_patch(&doc, add.as_bytes()) {
             let test = json!([{"op": "test", "path": path, "value": value}]).to_string();

@@ -1,6 +1,6 @@
 //! Encodes JSON objects as protobuf. Unset fields are omitted, and clients decode them as zero.
 
-use super::table::{Field, Fields, Shape, Type, message_fields, message_of};
+use super::table::{Cardinality, Field, Fields, Type, message_fields, message_for_kind};
 use super::wire::{put_bytes, put_double, put_nested, put_number};
 use super::{Error, MAGIC, malformed};
 use crate::schema::decode_bytes;
@@ -9,7 +9,7 @@ use serde_json::Value;
 /// Whether the kind has a protobuf encoding.
 #[must_use]
 pub fn is_known(api_version: &str, kind: &str) -> bool {
-    message_of(api_version, kind).is_ok()
+    message_for_kind(api_version, kind).is_ok()
 }
 
 /// Encodes a built-in object or list, including the envelope.
@@ -17,10 +17,10 @@ pub fn is_known(api_version: &str, kind: &str) -> bool {
 /// # Errors
 /// Fails if the kind is unknown or a field has the wrong type.
 pub fn encode(object: &Value) -> Result<Vec<u8>, Error> {
-    let (api_version, kind) = (text(object, "apiVersion"), text(object, "kind"));
+    let (api_version, kind) = (str_field(object, "apiVersion"), str_field(object, "kind"));
     let mut raw = Vec::new();
-    message(&mut raw, message_of(api_version, kind)?.1, object)?;
-    Ok(in_envelope(api_version, kind, &raw))
+    put_message(&mut raw, message_for_kind(api_version, kind)?.1, object)?;
+    Ok(wrap_in_envelope(api_version, kind, &raw))
 }
 
 /// Encodes a length-prefixed watch event of a type such as `ADDED`.
@@ -42,7 +42,7 @@ pub fn encode_event(event_type: &str, object: &Value) -> Result<Vec<u8>, Error> 
 pub struct List<'a> {
     api_version: &'a str,
     kind: &'a str,
-    item: &'static Fields,
+    item_fields: &'static Fields,
     raw: Vec<u8>,
 }
 
@@ -52,11 +52,11 @@ impl<'a> List<'a> {
     /// # Errors
     /// As [`encode`].
     pub fn new(api_version: &'a str, kind: &'a str, metadata: &Value) -> Result<Self, Error> {
-        let unknown = || Error::UnknownType(format!("{api_version} {kind}"));
-        let item = message_of(api_version, kind.strip_suffix("List").ok_or_else(unknown)?)?.1;
+        let unknown_type_error = || Error::UnknownType(format!("{api_version} {kind}"));
+        let item_fields = message_for_kind(api_version, kind.strip_suffix("List").ok_or_else(unknown_type_error)?)?.1;
         let mut raw = Vec::new();
-        put(&mut raw, 1, Type::Message("meta.v1.ListMeta"), metadata)?;
-        Ok(Self { api_version, kind, item, raw })
+        put_value(&mut raw, 1, Type::Message("meta.v1.ListMeta"), metadata)?;
+        Ok(Self { api_version, kind, item_fields, raw })
     }
 
     /// Adds an object.
@@ -64,17 +64,17 @@ impl<'a> List<'a> {
     /// # Errors
     /// As [`encode`].
     pub fn push(&mut self, object: &Value) -> Result<(), Error> {
-        put_nested(&mut self.raw, 2, |out| message(out, self.item, object))
+        put_nested(&mut self.raw, 2, |out| put_message(out, self.item_fields, object))
     }
 
     /// Returns the encoded list, including the envelope.
     #[must_use]
     pub fn finish(self) -> Vec<u8> {
-        in_envelope(self.api_version, self.kind, &self.raw)
+        wrap_in_envelope(self.api_version, self.kind, &self.raw)
     }
 }
 
-fn in_envelope(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
+fn wrap_in_envelope(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(MAGIC.len() + api_version.len() + kind.len() + raw.len() + 32);
     out.extend_from_slice(MAGIC);
     put_nested(&mut out, 1, |out| {
@@ -89,16 +89,16 @@ fn in_envelope(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes `object` as a message with the given fields.
-fn message(out: &mut Vec<u8>, fields: &Fields, object: &Value) -> Result<(), Error> {
+fn put_message(out: &mut Vec<u8>, fields: &Fields, object: &Value) -> Result<(), Error> {
     for (number, field) in fields {
         match field.name {
-            "." => put(out, *number, field.type_, object)?,
-            "=" => match (field.shape, field.type_, object) {
+            "." => put_value(out, *number, field.type_, object)?,
+            "=" => match (field.cardinality, field.type_, object) {
                 // `JSONSchemaPropsOrBool.allows` is true when a schema is present.
-                (Shape::One, Type::Bool, Value::Object(_)) => put_number(out, *number, 1),
-                (Shape::One, Type::Bool, Value::Bool(_))
-                | (Shape::One, Type::Message(_), Value::Object(_))
-                | (Shape::List, _, Value::Array(_)) => put_field(out, *number, field, object)?,
+                (Cardinality::Single, Type::Bool, Value::Object(_)) => put_number(out, *number, 1),
+                (Cardinality::Single, Type::Bool, Value::Bool(_))
+                | (Cardinality::Single, Type::Message(_), Value::Object(_))
+                | (Cardinality::List, _, Value::Array(_)) => put_field(out, *number, field, object)?,
                 _ => {}
             },
             name => match object.get(name) {
@@ -111,13 +111,15 @@ fn message(out: &mut Vec<u8>, fields: &Fields, object: &Value) -> Result<(), Err
 }
 
 fn put_field(out: &mut Vec<u8>, number: u32, field: &Field, value: &Value) -> Result<(), Error> {
-    match (field.shape, value) {
-        (Shape::One, value) => put(out, number, field.type_, value),
-        (Shape::List, Value::Array(items)) => items.iter().try_for_each(|item| put(out, number, field.type_, item)),
-        (Shape::Map, Value::Object(entries)) => entries.iter().try_for_each(|(key, value)| {
+    match (field.cardinality, value) {
+        (Cardinality::Single, value) => put_value(out, number, field.type_, value),
+        (Cardinality::List, Value::Array(items)) => {
+            items.iter().try_for_each(|item| put_value(out, number, field.type_, item))
+        }
+        (Cardinality::Map, Value::Object(entries)) => entries.iter().try_for_each(|(key, value)| {
             put_nested(out, number, |out| {
                 put_bytes(out, 1, key.as_bytes());
-                put(out, 2, field.type_, value)
+                put_value(out, 2, field.type_, value)
             })
         }),
         _ => Err(malformed(format!("{} has the wrong type", field.name))),
@@ -125,20 +127,20 @@ fn put_field(out: &mut Vec<u8>, number: u32, field: &Field, value: &Value) -> Re
 }
 
 /// Writes a single value.
-fn put(out: &mut Vec<u8>, number: u32, type_: Type, value: &Value) -> Result<(), Error> {
-    let mistyped = || malformed(format!("{value} is not of the type {type_:?}"));
+fn put_value(out: &mut Vec<u8>, number: u32, type_: Type, value: &Value) -> Result<(), Error> {
+    let type_error = || malformed(format!("{value} is not of the type {type_:?}"));
     match (type_, value) {
         // A null list item or map value is encoded as empty to preserve the entry.
         (_, Value::Null) => put_bytes(out, number, b""),
         (Type::String, Value::String(text)) => put_bytes(out, number, text.as_bytes()),
-        (Type::Int, value) => put_number(out, number, as_integer(value).ok_or_else(mistyped)?.cast_unsigned()),
+        (Type::Int, value) => put_number(out, number, as_integer(value).ok_or_else(type_error)?.cast_unsigned()),
         (Type::Bool, Value::Bool(value)) => put_number(out, number, u64::from(*value)),
-        (Type::Double, Value::Number(value)) => put_double(out, number, value.as_f64().ok_or_else(mistyped)?),
+        (Type::Double, Value::Number(value)) => put_double(out, number, value.as_f64().ok_or_else(type_error)?),
         (Type::Bytes, Value::String(text)) => {
-            put_bytes(out, number, &decode_bytes(text).ok_or_else(mistyped)?);
+            put_bytes(out, number, &decode_bytes(text).ok_or_else(type_error)?);
         }
         (Type::Time | Type::MicroTime, Value::String(text)) => {
-            let (seconds, nanoseconds) = since_epoch(text).ok_or_else(mistyped)?;
+            let (seconds, nanoseconds) = since_epoch(text).ok_or_else(type_error)?;
             put_nested(out, number, |out| {
                 put_number(out, 1, seconds.cast_unsigned());
                 put_number(out, 2, if type_ == Type::MicroTime { nanoseconds / 1000 * 1000 } else { 0 });
@@ -150,7 +152,7 @@ fn put(out: &mut Vec<u8>, number: u32, type_: Type, value: &Value) -> Result<(),
         }
         (Type::IntOrString, value) => {
             let text = value.as_str();
-            let int = if text.is_some() { 0 } else { as_integer(value).ok_or_else(mistyped)? };
+            let int = if text.is_some() { 0 } else { as_integer(value).ok_or_else(type_error)? };
             put_nested(out, number, |out| {
                 put_number(out, 1, u64::from(text.is_some()));
                 put_number(out, 2, int.cast_unsigned());
@@ -158,31 +160,31 @@ fn put(out: &mut Vec<u8>, number: u32, type_: Type, value: &Value) -> Result<(),
             });
         }
         (Type::Strings, Value::Array(items)) => {
-            put_nested(out, number, |out| items.iter().try_for_each(|item| put(out, 1, Type::String, item)))?;
+            put_nested(out, number, |out| items.iter().try_for_each(|item| put_value(out, 1, Type::String, item)))?;
         }
         (Type::Message(name), value) => {
             let fields = message_fields(name)?;
-            put_nested(out, number, |out| message(out, fields, value))?;
+            put_nested(out, number, |out| put_message(out, fields, value))?;
         }
-        _ => return Err(mistyped()),
+        _ => return Err(type_error()),
     }
     Ok(())
 }
 
 /// Accepts integers and integral floats such as `1.0`.
 fn as_integer(value: &Value) -> Option<i64> {
-    let fraction = || value.as_f64().filter(|number| number.fract() == 0.0 && number.abs() < 1e15);
-    value.as_i64().or_else(|| fraction().map(|number| number as i64))
+    let integral_float = || value.as_f64().filter(|number| number.fract() == 0.0 && number.abs() < 1e15);
+    value.as_i64().or_else(|| integral_float().map(|number| number as i64))
 }
 
 /// Returns Unix seconds and subsecond nanoseconds.
 fn since_epoch(text: &str) -> Option<(i64, u64)> {
     let time = crate::time::utc(text)?;
-    let second = time.with().subsec_nanosecond(0).build().ok()?;
-    let since = second.duration_since(jiff::civil::date(1970, 1, 1).at(0, 0, 0, 0));
-    Some((since.as_secs(), u64::try_from(time.subsec_nanosecond()).ok()?))
+    let whole_seconds = time.with().subsec_nanosecond(0).build().ok()?;
+    let elapsed = whole_seconds.duration_since(jiff::civil::date(1970, 1, 1).at(0, 0, 0, 0));
+    Some((elapsed.as_secs(), u64::try_from(time.subsec_nanosecond()).ok()?))
 }
 
-fn text<'a>(object: &'a Value, field: &str) -> &'a str {
+fn str_field<'a>(object: &'a Value, field: &str) -> &'a str {
     object[field].as_str().unwrap_or_default()
 }

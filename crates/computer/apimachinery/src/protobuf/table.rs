@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::OnceLock;
 
-const TABLE: &str = include_str!("messages.txt");
+const DESCRIPTOR_TEXT: &str = include_str!("messages.txt");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Type {
@@ -27,8 +27,8 @@ pub(super) enum Type {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Shape {
-    One,
+pub(super) enum Cardinality {
+    Single,
     List,
     Map,
 }
@@ -37,7 +37,7 @@ pub(super) enum Shape {
 pub(super) struct Field {
     pub(super) name: &'static str,
     pub(super) type_: Type,
-    pub(super) shape: Shape,
+    pub(super) cardinality: Cardinality,
     pub(super) keeps_zero: bool,
 }
 
@@ -46,43 +46,43 @@ pub(super) type Fields = BTreeMap<u32, Field>;
 
 /// Returns the message name and fields of a kind. The package is the first label of the API group, except for
 /// `DeleteOptions` (sent in any group) and `Status`, which are in `meta`.
-pub(super) fn message_of(api_version: &str, kind: &str) -> Result<(&'static str, &'static Fields), Error> {
+pub(super) fn message_for_kind(api_version: &str, kind: &str) -> Result<(&'static str, &'static Fields), Error> {
     let (group, version) = api_version.split_once('/').unwrap_or(("core", api_version));
     let name = match (api_version, kind) {
         (_, "DeleteOptions") | ("v1", "Status") => format!("meta.v1.{kind}"),
         _ => format!("{}.{version}.{kind}", group.split('.').next().unwrap_or_default()),
     };
-    let found = table().get_key_value(name.as_str()).map(|(name, fields)| (name.as_ref(), fields));
-    found.ok_or_else(|| Error::UnknownType(format!("{api_version} {kind}")))
+    let descriptor = descriptors().get_key_value(name.as_str()).map(|(name, fields)| (name.as_ref(), fields));
+    descriptor.ok_or_else(|| Error::UnknownType(format!("{api_version} {kind}")))
 }
 
 pub(super) fn message_fields(name: &str) -> Result<&'static Fields, Error> {
-    table().get(name).ok_or_else(|| Error::UnknownType(name.to_owned()))
+    descriptors().get(name).ok_or_else(|| Error::UnknownType(name.to_owned()))
 }
 
 /// Returns the message name for an OpenAPI component: its last three segments.
 pub(super) fn message_name(component: &str) -> &str {
-    component.rmatch_indices('.').nth(2).map_or(component, |(at, _)| &component[at + 1..])
+    component.rmatch_indices('.').nth(2).map_or(component, |(dot, _)| &component[dot + 1..])
 }
 
 /// Whether Go's `omitempty` omits `field` when it has this value. `component` is the OpenAPI name of the enclosing
 /// type.
 pub(crate) fn is_omitted(component: &str, field: &str, value: &Value) -> bool {
-    let found = table().get(message_name(component)).and_then(|fields| field_of(fields, field));
-    found.is_some_and(|field| {
+    let descriptor = descriptors().get(message_name(component)).and_then(|fields| find_field(fields, field));
+    descriptor.is_some_and(|field| {
         !field.keeps_zero
-            && match field.shape {
-                Shape::One => is_zero(field.type_, value),
-                Shape::List => value.as_array().is_some_and(Vec::is_empty),
-                Shape::Map => value.as_object().is_some_and(Map::is_empty),
+            && match field.cardinality {
+                Cardinality::Single => is_zero(field.type_, value),
+                Cardinality::List => value.as_array().is_some_and(Vec::is_empty),
+                Cardinality::Map => value.as_object().is_some_and(Map::is_empty),
             }
     })
 }
 
 /// Looks up a field by JSON name, including inlined messages.
-fn field_of(fields: &'static Fields, name: &str) -> Option<&'static Field> {
+fn find_field(fields: &'static Fields, name: &str) -> Option<&'static Field> {
     fields.values().find_map(|field| match (field.name, field.type_) {
-        (".", Type::Message(inner)) => field_of(table().get(inner)?, name),
+        (".", Type::Message(inner)) => find_field(descriptors().get(inner)?, name),
         (field_name, _) => (field_name == name).then_some(field),
     })
 }
@@ -99,48 +99,49 @@ pub(super) fn is_zero(type_: Type, value: &Value) -> bool {
 }
 
 /// Every message by name.
-pub(super) fn table() -> &'static HashMap<Cow<'static, str>, Fields> {
+pub(super) fn descriptors() -> &'static HashMap<Cow<'static, str>, Fields> {
     static MESSAGES: OnceLock<HashMap<Cow<'static, str>, Fields>> = OnceLock::new();
     MESSAGES.get_or_init(|| {
         let mut messages: HashMap<Cow<'static, str>, Fields> = HashMap::new();
-        let (mut current, mut listed) = (None, Vec::new());
-        for line in TABLE.lines() {
-            match (line.strip_prefix("  "), current) {
+        let (mut current_message, mut listable_kinds) = (None, Vec::new());
+        for line in DESCRIPTOR_TEXT.lines() {
+            match (line.strip_prefix("  "), current_message) {
                 (Some(line), Some(message)) => {
                     if let Some((number, field)) = parse_field(line) {
                         if field.type_ == Type::Message("meta.v1.ObjectMeta") && number == 1 {
-                            listed.push(message);
+                            listable_kinds.push(message);
                         }
                         messages.entry(Cow::Borrowed(message)).or_default().insert(number, field);
                     }
                 }
                 _ => {
                     messages.entry(Cow::Borrowed(line)).or_default();
-                    current = Some(line);
+                    current_message = Some(line);
                 }
             }
         }
-        messages.extend(listed.into_iter().map(|item| (format!("{item}List").into(), list_of(item))));
+        messages.extend(listable_kinds.into_iter().map(|item| (format!("{item}List").into(), list_descriptor(item))));
         messages
     })
 }
 
 /// Builds the descriptor of a list kind; all have the same layout.
-fn list_of(item: &'static str) -> Fields {
-    let field = |name, type_, shape| Field { name, type_: Type::Message(type_), shape, keeps_zero: false };
-    [(1, field("metadata", "meta.v1.ListMeta", Shape::One)), (2, field("items", item, Shape::List))].into()
+fn list_descriptor(item: &'static str) -> Fields {
+    let field = |name, type_, cardinality| Field { name, type_: Type::Message(type_), cardinality, keeps_zero: false };
+    [(1, field("metadata", "meta.v1.ListMeta", Cardinality::Single)), (2, field("items", item, Cardinality::List))]
+        .into()
 }
 
 fn parse_field(line: &'static str) -> Option<(u32, Field)> {
     let mut words = line.split(' ');
-    let (number, name, code) = (words.next()?.parse().ok()?, words.next()?, words.next()?);
-    let (code, keeps_zero) = code.strip_suffix('!').map_or((code, false), |code| (code, true));
-    let (shape, code) = match (code.strip_prefix("[]"), code.strip_prefix("{}")) {
-        (Some(code), _) => (Shape::List, code),
-        (_, Some(code)) => (Shape::Map, code),
-        _ => (Shape::One, code),
+    let (number, name, type_name) = (words.next()?.parse().ok()?, words.next()?, words.next()?);
+    let (type_name, keeps_zero) = type_name.strip_suffix('!').map_or((type_name, false), |type_name| (type_name, true));
+    let (cardinality, type_name) = match (type_name.strip_prefix("[]"), type_name.strip_prefix("{}")) {
+        (Some(type_name), _) => (Cardinality::List, type_name),
+        (_, Some(type_name)) => (Cardinality::Map, type_name),
+        _ => (Cardinality::Single, type_name),
     };
-    let type_ = match code {
+    let type_ = match type_name {
         "string" => Type::String,
         "int" => Type::Int,
         "bool" => Type::Bool,
@@ -154,5 +155,5 @@ fn parse_field(line: &'static str) -> Option<(u32, Field)> {
         "strings" => Type::Strings,
         message => Type::Message(message),
     };
-    Some((number, Field { name, type_, shape, keeps_zero }))
+    Some((number, Field { name, type_, cardinality, keeps_zero }))
 }

@@ -23,16 +23,17 @@ impl<'a> Reader<'a> {
     pub(crate) fn next_field(&mut self) -> Result<Option<(u32, Payload<'a>)>, &'static str> {
         let Some(tag) = self.next_varint()? else { return Ok(None) };
         let number = u32::try_from(tag >> 3).map_err(|_| "a field number is out of range")?;
+        // The low three bits of a tag are the wire type: varint (0), 64-bit (1), length-delimited (2) or 32-bit (5).
         let payload = match tag & 7 {
             0 => Payload::Varint(self.next_varint()?.ok_or("unexpected end of input")?),
-            1 => Payload::Fixed64(u64::from_le_bytes(self.array()?)),
+            1 => Payload::Fixed64(u64::from_le_bytes(self.take_array()?)),
             2 => {
                 let length = self.next_varint()?.ok_or("unexpected end of input")?;
                 let length = usize::try_from(length).map_err(|_| "a length is out of range")?;
                 Payload::Bytes(self.take(length)?)
             }
             5 => {
-                self.array::<4>()?;
+                self.take_array::<4>()?;
                 Payload::Fixed32
             }
             _ => return Err("unknown wire type"),
@@ -47,7 +48,7 @@ impl<'a> Reader<'a> {
         }
         let mut number = 0;
         for shift in (0..70).step_by(7) {
-            let [byte] = self.array()?;
+            let [byte] = self.take_array()?;
             number |= u64::from(byte & 0x7f).checked_shl(shift).unwrap_or(0);
             if byte & 0x80 == 0 {
                 return Ok(Some(number));
@@ -62,7 +63,7 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], &'static str> {
+    fn take_array<const N: usize>(&mut self) -> Result<[u8; N], &'static str> {
         let (taken, rest) = self.rest.split_first_chunk::<N>().ok_or("unexpected end of input")?;
         self.rest = rest;
         Ok(*taken)
@@ -104,7 +105,7 @@ pub(crate) fn put_nested<R>(out: &mut Vec<u8>, field: u32, write: impl FnOnce(&m
     // Append the length now that it is known, then rotate it in front of the content.
     let end = out.len();
     put_varint(out, (end - start) as u64);
-    let length = out.len() - end;
-    out[start..].rotate_right(length);
+    let prefix_len = out.len() - end;
+    out[start..].rotate_right(prefix_len);
     result
 }

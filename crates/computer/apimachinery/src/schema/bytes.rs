@@ -11,11 +11,11 @@ const LENIENT: GeneralPurpose =
 /// Decodes base64, or returns `None` if it is invalid. Line breaks are skipped because YAML block scalars end with one.
 #[must_use]
 pub fn decode_bytes(text: &str) -> Option<Vec<u8>> {
-    let digits: Vec<u8> = text.bytes().filter(|byte| !matches!(byte, b'\r' | b'\n')).collect();
-    LENIENT.decode(digits).ok()
+    let encoded: Vec<u8> = text.bytes().filter(|byte| !matches!(byte, b'\r' | b'\n')).collect();
+    LENIENT.decode(encoded).ok()
 }
 
 /// Re-encodes base64 without line breaks or trailing bits.
-pub(super) fn canonical(text: &str) -> Option<String> {
+pub(super) fn canonical_base64(text: &str) -> Option<String> {
     decode_bytes(text).map(|bytes| STANDARD.encode(bytes))
 }

@@ -1,7 +1,7 @@
 //! Value constraints such as bounds, patterns and `anyOf`. Only custom resource schemas use them.
 
 use super::rules::Rule;
-use super::validate::{MAX_ERRORS, invalid, join, required};
+use super::validate::{MAX_ERRORS, invalid_error, join_path, required_error};
 use super::{Schema, object_meta};
 use crate::re2;
 use crate::status::{FieldError, FieldErrorKind};
@@ -110,15 +110,15 @@ impl Constraints {
     pub(super) fn check(&self, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
         match value {
             Value::Number(_) => self.check_number(value, path, errors),
-            Value::String(text) => self.check_text(value, text, path, errors),
+            Value::String(text) => self.check_string(value, text, path, errors),
             Value::Array(items) => self.check_items(value, items, path, errors),
             Value::Object(fields) => {
                 let count = fields.len();
-                if below(count, self.min_properties) {
+                if is_below_min(count, self.min_properties) {
                     let min = self.min_properties.unwrap_or_default();
                     errors.push(body_error(path, value, &format!("should have at least {min} properties")));
                 }
-                if above(count, self.max_properties) {
+                if is_above_max(count, self.max_properties) {
                     errors.push(too_many(path, count, self.max_properties.unwrap_or_default()));
                 }
                 if self.embedded_resource {
@@ -127,7 +127,7 @@ impl Constraints {
             }
             _ => {}
         }
-        self.check_alternatives(value, path, errors);
+        self.check_combinators(value, path, errors);
     }
 
     fn check_number(&self, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
@@ -145,20 +145,20 @@ impl Constraints {
             errors.push(body_error(path, value, &format!("should be {relation} {max}")));
         }
         if let Some(factor) = self.multiple_of.filter(|factor| *factor > 0.0) {
-            let times = number / factor;
-            if (times - times.round()).abs() > 1e-9 * times.abs().max(1.0) {
+            let quotient = number / factor;
+            if (quotient - quotient.round()).abs() > 1e-9 * quotient.abs().max(1.0) {
                 errors.push(body_error(path, value, &format!("should be a multiple of {factor}")));
             }
         }
     }
 
-    fn check_text(&self, value: &Value, text: &str, path: &str, errors: &mut Vec<FieldError>) {
+    fn check_string(&self, value: &Value, text: &str, path: &str, errors: &mut Vec<FieldError>) {
         let length = text.chars().count();
-        if below(length, self.min_length) {
+        if is_below_min(length, self.min_length) {
             let min = self.min_length.unwrap_or_default();
             errors.push(body_error(path, value, &format!("should be at least {min} chars long")));
         }
-        if above(length, self.max_length) {
+        if is_above_max(length, self.max_length) {
             let max = self.max_length.unwrap_or_default();
             errors.push(FieldError {
                 kind: FieldErrorKind::TooLong,
@@ -173,36 +173,37 @@ impl Constraints {
     }
 
     fn check_items(&self, value: &Value, items: &[Value], path: &str, errors: &mut Vec<FieldError>) {
-        if below(items.len(), self.min_items) {
+        if is_below_min(items.len(), self.min_items) {
             let min = self.min_items.unwrap_or_default();
             errors.push(body_error(path, value, &format!("should have at least {min} items")));
         }
-        if above(items.len(), self.max_items) {
+        if is_above_max(items.len(), self.max_items) {
             errors.push(too_many(path, items.len(), self.max_items.unwrap_or_default()));
         }
         if self.unique_items {
             let mut seen = HashSet::new();
             if !items.iter().all(|item| seen.insert(item.to_string())) {
-                errors.push(invalid(path, value, format!("{path} in body shouldn't contain duplicates")));
+                errors.push(invalid_error(path, value, format!("{path} in body shouldn't contain duplicates")));
             }
         }
     }
 
-    fn check_alternatives(&self, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    fn check_combinators(&self, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
         let is_valid = |schema: &Schema| {
-            let mut found = Vec::new();
-            schema.validate_node(value, None, &mut path.to_owned(), &mut found);
-            found.is_empty()
+            let mut schema_errors = Vec::new();
+            schema.validate_node(value, None, &mut path.to_owned(), &mut schema_errors);
+            schema_errors.is_empty()
         };
-        let before = errors.len();
+        let initial_error_count = errors.len();
         for schema in &self.all_of {
             if errors.len() < MAX_ERRORS {
                 schema.validate_node(value, None, &mut path.to_owned(), errors);
             }
         }
-        let all_valid = errors.len() == before;
+        let all_valid = errors.len() == initial_error_count;
         // Upstream puts the path in the message and leaves the field unset.
-        let mut report = |message: String| errors.push(invalid("<nil>", &"".into(), format!("{path:?} {message}")));
+        let mut report =
+            |message: String| errors.push(invalid_error("<nil>", &"".into(), format!("{path:?} {message}")));
         if !all_valid {
             report("must validate all the schemas (allOf)".into());
         }
@@ -213,8 +214,10 @@ impl Constraints {
             match self.one_of.iter().filter(|schema| is_valid(schema)).count() {
                 1 => {}
                 0 => report("must validate one and only one schema (oneOf). Found none valid".into()),
-                many => {
-                    report(format!("must validate one and only one schema (oneOf). Found {many} valid alternatives"));
+                valid_count => {
+                    report(format!(
+                        "must validate one and only one schema (oneOf). Found {valid_count} valid alternatives"
+                    ));
                 }
             }
         }
@@ -227,43 +230,49 @@ impl Constraints {
 /// Validates the `apiVersion`, `kind` and `metadata` of an embedded resource.
 fn check_embedded(fields: &Map<String, Value>, path: &str, errors: &mut Vec<FieldError>) {
     for name in ["apiVersion", "kind"] {
-        let at = join(path, name);
+        let field_path = join_path(path, name);
         match fields.get(name) {
-            None => errors.push(required(at)),
-            Some(value) if !value.is_string() => errors.push(invalid(&at, value, "must be a string".into())),
-            Some(value) if value == "" => errors.push(invalid(&at, value, "must not be empty".into())),
+            None => errors.push(required_error(field_path)),
+            Some(value) if !value.is_string() => {
+                errors.push(invalid_error(&field_path, value, "must be a string".into()))
+            }
+            Some(value) if value == "" => errors.push(invalid_error(&field_path, value, "must not be empty".into())),
             Some(Value::String(text)) if name == "kind" => {
                 let report = |message| format!("may have mixed case, but should otherwise match: {message}");
                 let violations = dns1035_label(&text.to_lowercase()).into_iter().map(report);
-                errors.extend(violations.map(|message| invalid(&at, &text.as_str().into(), message)));
+                errors.extend(violations.map(|message| invalid_error(&field_path, &text.as_str().into(), message)));
             }
             Some(Value::String(text)) if text.matches('/').count() > 1 => {
-                errors.push(invalid(&at, &text.as_str().into(), format!("unexpected GroupVersion string: {text}")));
+                errors.push(invalid_error(
+                    &field_path,
+                    &text.as_str().into(),
+                    format!("unexpected GroupVersion string: {text}"),
+                ));
             }
             Some(_) => {}
         }
     }
     let Some(metadata) = fields.get("metadata") else { return };
     if let Some(message) = object_meta().unmarshal_error(metadata, "") {
-        return errors.push(invalid(&join(path, "metadata"), metadata, message));
+        return errors.push(invalid_error(&join_path(path, "metadata"), metadata, message));
     }
-    let has = |name: &str| metadata[name].as_str().is_some_and(|text| !text.is_empty());
-    let violations = validate_object_meta(metadata, has("namespace"), path_segment);
+    let has_field = |name: &str| metadata[name].as_str().is_some_and(|text| !text.is_empty());
+    let violations = validate_object_meta(metadata, has_field("namespace"), path_segment);
     // An embedded resource does not need a name.
-    let violations = violations.into_iter().filter(|error| has("name") || error.field != "metadata.name");
-    errors.extend(violations.map(|error| FieldError { field: join(path, &error.field), ..error }));
+    let violations = violations.into_iter().filter(|error| has_field("name") || error.field != "metadata.name");
+    errors.extend(violations.map(|error| FieldError { field: join_path(path, &error.field), ..error }));
 }
 
-fn below(count: usize, min: Option<u64>) -> bool {
+fn is_below_min(count: usize, min: Option<u64>) -> bool {
     min.is_some_and(|min| (count as u64) < min)
 }
 
-fn above(count: usize, max: Option<u64>) -> bool {
+fn is_above_max(count: usize, max: Option<u64>) -> bool {
     max.is_some_and(|max| (count as u64) > max)
 }
 
 fn body_error(path: &str, value: &Value, detail: &str) -> FieldError {
-    invalid(path, value, format!("{path} in body {detail}"))
+    invalid_error(path, value, format!("{path} in body {detail}"))
 }
 
 fn too_many(path: &str, count: usize, max: u64) -> FieldError {

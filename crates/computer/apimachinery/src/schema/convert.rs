@@ -31,11 +31,11 @@ impl Converter {
     #[must_use]
     pub fn finish(mut self) -> Components {
         let definitions = self.generator.take_definitions(false);
-        let mut conversion = Conversion { definitions: &definitions, done: BTreeMap::new() };
+        let mut conversion = Conversion { definitions: &definitions, converted: BTreeMap::new() };
         for name in definitions.keys() {
-            conversion.component(name);
+            conversion.convert_component(name);
         }
-        conversion.done
+        conversion.converted
     }
 }
 
@@ -52,15 +52,15 @@ pub(super) fn machinery_components() -> &'static Components {
 
 struct Conversion<'a> {
     definitions: &'a Map<String, Value>,
-    done: Components,
+    converted: Components,
 }
 
 impl Conversion<'_> {
     /// Returns the schema of a type. An unknown type or a recursive reference yields a free-form placeholder; the
     /// latter keeps its component name.
-    fn component(&mut self, name: &str) -> Arc<Schema> {
-        if let Some(done) = self.done.get(name) {
-            return done.clone();
+    fn convert_component(&mut self, name: &str) -> Arc<Schema> {
+        if let Some(converted) = self.converted.get(name) {
+            return converted.clone();
         }
         let mut placeholder = Schema { preserve_unknown_fields: true, ..Schema::default() };
         let Some(definition) = self.definitions.get(name) else {
@@ -68,8 +68,8 @@ impl Conversion<'_> {
         };
         let component = name.starts_with("io.k8s.").then(|| name.to_owned());
         placeholder.component.clone_from(&component);
-        self.done.insert(name.to_owned(), Arc::new(placeholder));
-        let mut schema = self.node(name, definition);
+        self.converted.insert(name.to_owned(), Arc::new(placeholder));
+        let mut schema = self.convert_node(name, definition);
         schema.component = component;
         // An object without declared fields is free-form.
         if schema.type_ == "object" && schema.properties.is_empty() && schema.additional_properties.is_none() {
@@ -81,14 +81,14 @@ impl Conversion<'_> {
         }
         markers::apply(name, ".", &mut schema);
         let schema = Arc::new(schema);
-        self.done.insert(name.to_owned(), schema.clone());
+        self.converted.insert(name.to_owned(), schema.clone());
         schema
     }
 
-    fn node(&mut self, component: &str, json: &Value) -> Schema {
+    fn convert_node(&mut self, component: &str, json: &Value) -> Schema {
         let description = json.get("description").and_then(Value::as_str);
-        if let Some(name) = reference(json) {
-            let mut schema = (*self.component(&name)).clone();
+        if let Some(name) = referenced_type(json) {
+            let mut schema = (*self.convert_component(&name)).clone();
             if let Some(description) = description {
                 description.clone_into(&mut schema.description);
             }
@@ -102,10 +102,10 @@ impl Conversion<'_> {
             description: description.unwrap_or_default().to_owned(),
             type_,
 
-            format: text(json, "format"),
+            format: string_field(json, "format"),
             int_or_string: json.get("x-kubernetes-int-or-string") == Some(&Value::Bool(true)),
             preserve_unknown_fields: json.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(true)),
-            required: strings(json.get("required")),
+            required: string_list(json.get("required")),
             default: json.get("default").cloned(),
             enum_: json.get("enum").and_then(Value::as_array).cloned().unwrap_or_default(),
             ..Schema::default()
@@ -118,13 +118,13 @@ impl Conversion<'_> {
             }
         }
         if let Some(items) = json.get("items") {
-            schema.items = Some(Arc::new(self.node(component, items)));
+            schema.items = Some(Arc::new(self.convert_node(component, items)));
         }
         if let Some(values) = json.get("additionalProperties").filter(|values| values.is_object()) {
-            schema.additional_properties = Some(Arc::new(self.node(component, values)));
+            schema.additional_properties = Some(Arc::new(self.convert_node(component, values)));
         }
         for (field, json) in json.get("properties").and_then(Value::as_object).into_iter().flatten() {
-            let mut property = self.node(component, json);
+            let mut property = self.convert_node(component, json);
             markers::apply(component, field, &mut property);
             schema.properties.insert(field.clone(), Arc::new(property));
         }
@@ -133,12 +133,12 @@ impl Conversion<'_> {
 }
 
 /// Returns the name of the referenced type, looking through nullable wrappers.
-fn reference(json: &Value) -> Option<String> {
-    let direct = json.get("$ref").or_else(|| {
+fn referenced_type(json: &Value) -> Option<String> {
+    let target = json.get("$ref").or_else(|| {
         let alternatives = ["anyOf", "allOf"].iter().find_map(|key| json.get(key))?.as_array()?;
         alternatives.iter().find_map(|alternative| alternative.get("$ref"))
     })?;
-    direct.as_str()?.rsplit('/').next().map(str::to_owned)
+    target.as_str()?.rsplit('/').next().map(str::to_owned)
 }
 
 fn type_of(json: &Value) -> String {
@@ -152,11 +152,11 @@ fn type_of(json: &Value) -> String {
     }
 }
 
-fn text(json: &Value, key: &str) -> String {
+fn string_field(json: &Value, key: &str) -> String {
     json.get(key).and_then(Value::as_str).unwrap_or_default().to_owned()
 }
 
-fn strings(json: Option<&Value>) -> Vec<String> {
+fn string_list(json: Option<&Value>) -> Vec<String> {
     json.and_then(Value::as_array)
         .map(|items| items.iter().filter_map(Value::as_str).map(str::to_owned).collect())
         .unwrap_or_default()

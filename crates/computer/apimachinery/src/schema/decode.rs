@@ -1,6 +1,6 @@
 //! Reports type mismatches in built-in kinds with the messages of Go's JSON decoder.
 
-use super::formats::fits as fits_format;
+use super::formats::matches_format;
 use super::{QUANTITY, Schema};
 use crate::quantity::Quantity;
 use serde_json::Value;
@@ -16,67 +16,68 @@ impl Schema {
     }
 
     /// Like `decode_error`, without the kind and version prefix.
-    pub(super) fn unmarshal_error(&self, value: &Value, owner: &str) -> Option<String> {
-        self.mismatch(value, &mut Location { path: Vec::new(), owner })
+    pub(super) fn unmarshal_error(&self, value: &Value, struct_name: &str) -> Option<String> {
+        self.find_mismatch(value, &mut Location { path: Vec::new(), struct_name })
     }
 
-    fn mismatch<'a>(&'a self, value: &'a Value, location: &mut Location<'a>) -> Option<String> {
+    fn find_mismatch<'a>(&'a self, value: &'a Value, location: &mut Location<'a>) -> Option<String> {
         if value.is_null() {
             return None;
         }
         if let Some(resolved) = self.resolve_recursive(value) {
-            return resolved.mismatch(value, location);
+            return resolved.find_mismatch(value, location);
         }
         if self.component.as_deref() == Some(QUANTITY) {
             return Quantity::from_value(value).err().map(|message| message.to_string());
         }
         if self.int_or_string || self.format == "int-or-string" {
-            let int32 = value.is_i64() && fits_format("int32", value);
-            return (!value.is_string() && !int32)
-                .then(|| format!("json: cannot unmarshal {} into Go value of type int32", go_value(value, true)));
+            let is_int32 = value.is_i64() && matches_format("int32", value);
+            return (!value.is_string() && !is_int32).then(|| {
+                format!("json: cannot unmarshal {} into Go value of type int32", describe_go_value(value, true))
+            });
         }
-        let fits = match self.type_.as_str() {
+        let type_matches = match self.type_.as_str() {
             "object" => value.is_object(),
             "array" => value.is_array(),
             "string" => value.is_string(),
             "boolean" => value.is_boolean(),
-            "integer" => (value.is_i64() || value.is_u64()) && fits_format(&self.format, value),
+            "integer" => (value.is_i64() || value.is_u64()) && matches_format(&self.format, value),
             "number" => value.is_number(),
             _ => true,
         };
-        if !fits {
+        if !type_matches {
             return Some(location.type_error(value, &self.go_type()));
         }
         match value {
             Value::Object(fields) => {
-                let outer = location.owner;
+                let outer_struct = location.struct_name;
                 if let Some(component) = &self.component {
-                    location.owner = short_name(component);
+                    location.struct_name = short_name(component);
                 }
-                let found = fields.iter().find_map(|(name, value)| {
+                let error = fields.iter().find_map(|(name, value)| {
                     let schema = self.field(name)?;
                     // Go's error paths include struct fields but not map keys.
                     let is_struct_field = self.properties.contains_key(name);
                     if is_struct_field {
                         location.path.push(name);
                     }
-                    let found = schema.mismatch(value, location);
+                    let error = schema.find_mismatch(value, location);
                     if is_struct_field {
                         location.path.pop();
                     }
-                    found
+                    error
                 });
-                location.owner = outer;
-                found
+                location.struct_name = outer_struct;
+                error
             }
             Value::Array(items) => {
                 let schema = self.items.as_ref()?;
-                items.iter().find_map(|item| schema.mismatch(item, location))
+                items.iter().find_map(|item| schema.find_mismatch(item, location))
             }
             Value::String(text) if self.format == "byte" => {
-                base64_error(text).map(|at| format!("illegal base64 data at input byte {at}"))
+                base64_error(text).map(|offset| format!("illegal base64 data at input byte {offset}"))
             }
-            Value::String(text) if self.format == "date-time" && !fits_format("date-time", value) => Some(format!(
+            Value::String(text) if self.format == "date-time" && !matches_format("date-time", value) => Some(format!(
                 "parsing time {text:?} as \"2006-01-02T15:04:05Z07:00\": cannot parse {text:?} as \"2006\""
             )),
             _ => None,
@@ -112,25 +113,25 @@ struct Location<'a> {
     /// JSON names of struct fields.
     path: Vec<&'a str>,
     /// Name of the innermost struct.
-    owner: &'a str,
+    struct_name: &'a str,
 }
 
 impl Location<'_> {
     fn type_error(&self, value: &Value, go_type: &str) -> String {
-        let value = go_value(value, numeric_type(go_type));
+        let value = describe_go_value(value, is_numeric_type(go_type));
         if self.path.is_empty() {
             return format!("json: cannot unmarshal {value} into Go value of type {go_type}");
         }
         format!(
             "json: cannot unmarshal {value} into Go struct field {}.{} of type {go_type}",
-            self.owner,
+            self.struct_name,
             self.path.join(".")
         )
     }
 }
 
 /// Describes a value as Go does. A number's value is included only if the target type is `numeric`.
-pub(crate) fn go_value(value: &Value, numeric: bool) -> String {
+pub(crate) fn describe_go_value(value: &Value, numeric: bool) -> String {
     match value {
         Value::Null => "null".into(),
         Value::Bool(_) => "bool".into(),
@@ -142,7 +143,7 @@ pub(crate) fn go_value(value: &Value, numeric: bool) -> String {
     }
 }
 
-fn numeric_type(go_type: &str) -> bool {
+fn is_numeric_type(go_type: &str) -> bool {
     matches!(go_type, "int32" | "int64" | "float64")
 }
 
@@ -152,30 +153,32 @@ fn short_name(component: &str) -> &str {
 
 /// Returns the offset that Go reports for invalid padded base64, or `None` if it is valid. Line breaks are skipped.
 pub(super) fn base64_error(text: &str) -> Option<usize> {
-    let (mut in_quantum, mut padding) = (0_usize, 0_usize);
-    for (at, byte) in text.bytes().enumerate().filter(|(_, byte)| !matches!(byte, b'\r' | b'\n')) {
-        let symbol = byte.is_ascii_alphanumeric() || byte == b'+' || byte == b'/';
-        let good = match padding {
-            0 if symbol => {
-                in_quantum = (in_quantum + 1) % 4;
+    const PADDING_COMPLETE: usize = usize::MAX;
+    // Base64 comes in groups of four characters. Only the last group may end with `=` padding.
+    let (mut group_len, mut padding_left) = (0_usize, 0_usize);
+    for (offset, byte) in text.bytes().enumerate().filter(|(_, byte)| !matches!(byte, b'\r' | b'\n')) {
+        let is_alphabet = byte.is_ascii_alphanumeric() || byte == b'+' || byte == b'/';
+        let is_valid = match padding_left {
+            0 if is_alphabet => {
+                group_len = (group_len + 1) % 4;
                 true
             }
-            0 if byte == b'=' && in_quantum >= 2 => {
-                padding = 4 - in_quantum - 1;
-                in_quantum = if padding == 0 { 4 } else { in_quantum };
-                padding = if padding == 0 { usize::MAX } else { padding };
+            0 if byte == b'=' && group_len >= 2 => {
+                padding_left = 4 - group_len - 1;
+                group_len = if padding_left == 0 { 4 } else { group_len };
+                padding_left = if padding_left == 0 { PADDING_COMPLETE } else { padding_left };
                 true
             }
             1 if byte == b'=' => {
-                padding = usize::MAX;
-                in_quantum = 4;
+                padding_left = PADDING_COMPLETE;
+                group_len = 4;
                 true
             }
             _ => false,
         };
-        if !good {
-            return Some(at);
+        if !is_valid {
+            return Some(offset);
         }
     }
-    (in_quantum % 4 != 0).then_some(text.len().saturating_sub(in_quantum % 4))
+    (group_len % 4 != 0).then_some(text.len().saturating_sub(group_len % 4))
 }

@@ -1,4 +1,4 @@
-//! Structural defaulting.
+//! Applies the `default` values of a schema to an object.
 
 use super::Schema;
 use serde_json::Value;
@@ -11,11 +11,11 @@ impl Schema {
             Value::Object(fields) => {
                 for (name, schema) in &self.properties {
                     let Some(default) = &schema.default else { continue };
-                    let absent = match fields.get(name) {
+                    let is_absent = match fields.get(name) {
                         None => true,
                         Some(value) => value.is_null() && !schema.nullable,
                     };
-                    if absent {
+                    if is_absent {
                         fields.insert(name.clone(), default.clone());
                     }
                 }

@@ -1,6 +1,6 @@
 //! Detects and prunes unknown fields, and normalizes null and empty values.
 
-use super::bytes::canonical;
+use super::bytes::canonical_base64;
 use super::validate::push_field;
 use super::{QUANTITY, Schema, object_meta};
 use crate::protobuf::is_omitted;
@@ -9,10 +9,10 @@ use serde_json::{Map, Value};
 use std::fmt::Write as _;
 
 /// Maximum unknown fields reported per object, as upstream.
-const MAX_UNKNOWN: usize = 100;
+const MAX_UNKNOWN_FIELDS: usize = 100;
 
 /// Required lists that default to empty when omitted, as `(component, field)`.
-const MAY_BE_MISSING: [(&str, &str); 3] = [
+const DEFAULT_EMPTY_LISTS: [(&str, &str); 3] = [
     ("io.k8s.api.batch.v1.PodFailurePolicy", "rules"),
     ("io.k8s.api.core.v1.LimitRangeSpec", "limits"),
     ("io.k8s.api.storage.v1.CSINodeSpec", "drivers"),
@@ -23,41 +23,47 @@ impl Schema {
     /// `spec.containers[0].foo`. At most the first 100.
     #[must_use]
     pub fn unknown_fields(&self, object: &Value) -> Vec<String> {
-        let mut found = Vec::new();
-        self.collect_unknown(object, &mut String::new(), true, &mut found);
-        found
+        let mut unknown_paths = Vec::new();
+        self.collect_unknown(object, &mut String::new(), true, &mut unknown_paths);
+        unknown_paths
     }
 
     /// Like [`Self::unknown_fields`], for a nested value without implicit `apiVersion`, `kind` and `metadata`.
     #[must_use]
     pub fn unknown_fields_of_part(&self, part: &Value) -> Vec<String> {
-        let mut found = Vec::new();
-        self.collect_unknown(part, &mut String::new(), false, &mut found);
-        found
+        let mut unknown_paths = Vec::new();
+        self.collect_unknown(part, &mut String::new(), false, &mut unknown_paths);
+        unknown_paths
     }
 
-    fn collect_unknown(&self, value: &Value, path: &mut String, root: bool, found: &mut Vec<String>) {
-        let root = root || self.is_embedded_resource();
-        if self.is_free_form() && !root {
+    fn collect_unknown(
+        &self,
+        value: &Value,
+        path: &mut String,
+        is_resource_root: bool,
+        unknown_paths: &mut Vec<String>,
+    ) {
+        let is_resource_root = is_resource_root || self.is_embedded_resource();
+        if self.is_free_form() && !is_resource_root {
             if let Some(resolved) = self.resolve_recursive_strict(value) {
-                resolved.collect_unknown(value, path, false, found);
+                resolved.collect_unknown(value, path, false, unknown_paths);
             }
             return;
         }
-        let length = path.len();
+        let parent_len = path.len();
         match value {
             Value::Object(fields) => {
                 for (name, value) in fields {
-                    if found.len() >= MAX_UNKNOWN {
+                    if unknown_paths.len() >= MAX_UNKNOWN_FIELDS {
                         return;
                     }
                     push_field(path, name);
-                    match self.lookup(name, root) {
-                        FieldLookup::Schema(schema) => schema.collect_unknown(value, path, false, found),
+                    match self.lookup(name, is_resource_root) {
+                        FieldLookup::Schema(schema) => schema.collect_unknown(value, path, false, unknown_paths),
                         FieldLookup::FreeForm => {}
-                        FieldLookup::Unknown => found.push(path.clone()),
+                        FieldLookup::Unknown => unknown_paths.push(path.clone()),
                     }
-                    path.truncate(length);
+                    path.truncate(parent_len);
                 }
             }
             Value::Array(items) => {
@@ -65,8 +71,8 @@ impl Schema {
                 for (index, item) in items.iter().enumerate() {
                     // Writing to a String cannot fail.
                     let _ = write!(path, "[{index}]");
-                    schema.collect_unknown(item, path, false, found);
-                    path.truncate(length);
+                    schema.collect_unknown(item, path, false, unknown_paths);
+                    path.truncate(parent_len);
                 }
             }
             _ => {}
@@ -78,16 +84,16 @@ impl Schema {
         self.prune_node(object, true);
     }
 
-    fn prune_node(&self, value: &mut Value, root: bool) {
-        let root = root || self.is_embedded_resource();
-        if self.is_free_form() && !root {
+    fn prune_node(&self, value: &mut Value, is_resource_root: bool) {
+        let is_resource_root = is_resource_root || self.is_embedded_resource();
+        if self.is_free_form() && !is_resource_root {
             if let Some(resolved) = self.resolve_recursive(value) {
                 resolved.prune_node(value, false);
             }
             return;
         }
         match value {
-            Value::Object(fields) => fields.retain(|name, value| match self.lookup(name, root) {
+            Value::Object(fields) => fields.retain(|name, value| match self.lookup(name, is_resource_root) {
                 FieldLookup::Schema(schema) => {
                     schema.prune_node(value, false);
                     true
@@ -107,49 +113,50 @@ impl Schema {
     /// Normalizes a built-in object as a round trip through Go would: drops nulls and `omitempty` zero values, converts
     /// times to UTC and removes line breaks from base64. Free-form fields are left unchanged.
     pub fn normalise(&self, object: &mut Value) {
-        self.decode(object, false);
+        self.normalise_node(object, false);
     }
 
     /// Like [`Self::normalise`], but keeps zero values, because an apply configuration uses them to overwrite live
     /// values.
     pub fn normalise_apply_config(&self, object: &mut Value) {
-        self.decode(object, true);
+        self.normalise_node(object, true);
     }
 
-    fn decode(&self, object: &mut Value, keep_zero: bool) {
+    fn normalise_node(&self, object: &mut Value, keep_zero: bool) {
         if self.is_free_form() {
             if let Some(resolved) = self.resolve_recursive(object) {
-                resolved.decode(object, keep_zero);
+                resolved.normalise_node(object, keep_zero);
             }
             return;
         }
         match object {
-            Value::Object(fields) => self.decode_fields(fields, keep_zero),
+            Value::Object(fields) => self.normalise_fields(fields, keep_zero),
             Value::Array(items) => {
                 if let Some(schema) = &self.items {
-                    items.iter_mut().for_each(|item| schema.decode_element(item, keep_zero));
+                    items.iter_mut().for_each(|item| schema.normalise_element(item, keep_zero));
                 }
             }
             Value::String(text) if self.format == "date-time" => {
-                let microseconds = self.component.as_deref().is_some_and(|component| component.ends_with(".MicroTime"));
-                if let Some(time) = in_utc(text, microseconds) {
+                let has_microseconds =
+                    self.component.as_deref().is_some_and(|component| component.ends_with(".MicroTime"));
+                if let Some(time) = normalise_time(text, has_microseconds) {
                     *text = time;
                 }
             }
             Value::String(text) if self.format == "byte" => {
-                if let Some(plain) = canonical(text) {
-                    *text = plain;
+                if let Some(canonical) = canonical_base64(text) {
+                    *text = canonical;
                 }
             }
             _ => {}
         }
     }
 
-    fn decode_fields(&self, fields: &mut Map<String, Value>, keep_zero: bool) {
+    fn normalise_fields(&self, fields: &mut Map<String, Value>, keep_zero: bool) {
         if self.properties.is_empty()
             && let Some(values) = &self.additional_properties
         {
-            fields.values_mut().for_each(|value| values.decode_element(value, keep_zero));
+            fields.values_mut().for_each(|value| values.normalise_element(value, keep_zero));
             return;
         }
         fields.retain(|name, value| {
@@ -157,20 +164,20 @@ impl Schema {
                 return false;
             }
             if let Some(schema) = self.field(name) {
-                schema.decode(value, keep_zero);
+                schema.normalise_node(value, keep_zero);
             }
-            keep_zero || !is_zero(value) || !self.omits(name, value)
+            keep_zero || !is_zero(value) || !self.is_omitted_by_go(name, value)
         });
         let component = self.component.as_deref().filter(|_| !keep_zero).unwrap_or_default();
-        for (_, name) in MAY_BE_MISSING.iter().filter(|(owner, _)| *owner == component) {
+        for (_, name) in DEFAULT_EMPTY_LISTS.iter().filter(|(owner, _)| *owner == component) {
             fields.entry(*name).or_insert_with(|| Value::Array(Vec::new()));
         }
     }
 
     /// Normalizes a list item or map value. Go decodes null there as the zero value.
-    fn decode_element(&self, value: &mut Value, keep_zero: bool) {
+    fn normalise_element(&self, value: &mut Value, keep_zero: bool) {
         if !value.is_null() {
-            return self.decode(value, keep_zero);
+            return self.normalise_node(value, keep_zero);
         }
         *value = match self.type_.as_str() {
             _ if self.component.as_deref() == Some(QUANTITY) => "0".into(),
@@ -185,7 +192,7 @@ impl Schema {
 
     /// Whether Go omits the field when it has this value. If it were stored, a Go client's read-modify-write would drop
     /// it, triggering a rollout or an immutability error.
-    fn omits(&self, name: &str, value: &Value) -> bool {
+    fn is_omitted_by_go(&self, name: &str, value: &Value) -> bool {
         let omitted = self.component.as_deref().is_some_and(|component| is_omitted(component, name, value));
         omitted && !self.required.iter().any(|required| required == name)
     }
@@ -193,44 +200,46 @@ impl Schema {
     /// Drops nulls from a custom resource's fields unless they are nullable or have a default. Normalizes metadata as
     /// for built-in kinds.
     pub fn drop_nulls(&self, object: &mut Value) {
-        self.drop_nulls_of(object, true);
+        self.drop_nulls_in_node(object, true);
     }
 
-    fn drop_nulls_of(&self, value: &mut Value, root: bool) {
-        let root = root || self.is_embedded_resource();
+    fn drop_nulls_in_node(&self, value: &mut Value, is_resource_root: bool) {
+        let is_resource_root = is_resource_root || self.is_embedded_resource();
         match value {
             Value::Object(fields) => fields.retain(|name, value| {
-                if root && name == "metadata" {
+                if is_resource_root && name == "metadata" {
                     object_meta().normalise(value);
                     return !value.is_null();
                 }
                 let Some(schema) = self.field(name) else { return true };
                 if value.is_null() {
                     // Preserve values allowed by `additionalProperties: true`.
-                    let free = schema.is_free_form() && !self.properties.contains_key(name);
-                    return schema.nullable || schema.default.is_some() || free;
+                    let is_free_form_entry = schema.is_free_form() && !self.properties.contains_key(name);
+                    return schema.nullable || schema.default.is_some() || is_free_form_entry;
                 }
-                schema.drop_nulls_of(value, false);
+                schema.drop_nulls_in_node(value, false);
                 true
             }),
             Value::Array(items) => {
                 if let Some(schema) = &self.items {
-                    items.iter_mut().for_each(|item| schema.drop_nulls_of(item, false));
+                    items.iter_mut().for_each(|item| schema.drop_nulls_in_node(item, false));
                 }
             }
             _ => {}
         }
     }
 
-    fn lookup(&self, name: &str, root: bool) -> FieldLookup<'_> {
+    fn lookup(&self, name: &str, is_resource_root: bool) -> FieldLookup<'_> {
         match self.field(name) {
             // A custom resource's schema can only restrict `name` and `generateName`.
-            schema if root && name == "metadata" && schema.is_none_or(|schema| schema.component.is_none()) => {
+            schema
+                if is_resource_root && name == "metadata" && schema.is_none_or(|schema| schema.component.is_none()) =>
+            {
                 FieldLookup::Schema(object_meta())
             }
             Some(schema) => FieldLookup::Schema(schema),
             None if self.preserve_unknown_fields || self.is_free_form() => FieldLookup::FreeForm,
-            None if root && matches!(name, "apiVersion" | "kind") => FieldLookup::FreeForm,
+            None if is_resource_root && matches!(name, "apiVersion" | "kind") => FieldLookup::FreeForm,
             None => FieldLookup::Unknown,
         }
     }
@@ -246,8 +255,8 @@ enum FieldLookup<'a> {
 /// invalid.
 ///
 /// Clamps to the maximum [`jiff::Timestamp`]; a later time would make typed clients fail to decode the entire list.
-fn in_utc(text: &str, microseconds: bool) -> Option<String> {
-    let (max, format) = if microseconds {
+fn normalise_time(text: &str, has_microseconds: bool) -> Option<String> {
+    let (max, format) = if has_microseconds {
         ("9999-12-30T22:00:00.000000Z", "%Y-%m-%dT%H:%M:%S%.6fZ")
     } else {
         ("9999-12-30T22:00:00Z", "%Y-%m-%dT%H:%M:%SZ")
@@ -268,13 +277,5 @@ fn is_zero(value: &Value) -> bool {
         Value::String(text) => text.is_empty(),
         Value::Array(items) => items.is_empty(),
         Value::Object(fields) => fields.is_empty(),
-    }
-}
-
-impl Schema {
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `normalise_apply_config`")]
-    pub fn normalise_wanted(&self, object: &mut Value) {
-        self.normalise_apply_config(object)
     }
 }

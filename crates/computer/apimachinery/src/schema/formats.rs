@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::LazyLock;
 
 /// The supported string formats.
-const KNOWN: [&str; 27] = [
+const KNOWN_FORMATS: [&str; 27] = [
     "bsonobjectid",
     "byte",
     "cidr",
@@ -39,7 +39,7 @@ const KNOWN: [&str; 27] = [
 ];
 
 /// Valid issuer prefixes and lengths of credit card numbers.
-static CARD: LazyLock<Pattern> = LazyLock::new(|| {
+static CREDIT_CARD_PATTERN: LazyLock<Pattern> = LazyLock::new(|| {
     let pattern = "^(?:4[0-9]{12}(?:[0-9]{3})?|5[1-5][0-9]{14}|6(?:011|5[0-9][0-9])[0-9]{12}|3[47][0-9]{13}\
                    |3(?:0[0-5]|[68][0-9])[0-9]{11}|(?:2131|1800|35[0-9]{3})[0-9]{11})$";
     Pattern::new(pattern)
@@ -47,33 +47,34 @@ static CARD: LazyLock<Pattern> = LazyLock::new(|| {
 
 /// Whether `format` is a supported string format.
 pub(crate) fn is_known(format: &str) -> bool {
-    KNOWN.contains(&format)
+    KNOWN_FORMATS.contains(&format)
 }
 
 /// Whether `value` matches `format`. An unknown format accepts every value.
-pub(super) fn fits(format: &str, value: &Value) -> bool {
+pub(super) fn matches_format(format: &str, value: &Value) -> bool {
     match (format, value) {
         ("int32", Value::Number(number)) => {
             number.as_i64().is_some_and(|number| i32::try_from(number).is_ok()) || number.is_f64()
         }
         ("int64", Value::Number(number)) => !number.is_u64() || number.is_i64(),
-        (_, Value::String(text)) => fits_text(format, text),
+        (_, Value::String(text)) => string_matches_format(format, text),
         _ => true,
     }
 }
 
-fn fits_text(format: &str, text: &str) -> bool {
+fn string_matches_format(format: &str, text: &str) -> bool {
     match format {
         "date-time" | "datetime" => crate::time::utc(text).is_some(),
         "date" => text.len() == 10 && text.parse::<jiff::civil::Date>().is_ok(),
         "duration" => is_duration(text),
         "byte" => super::decode::base64_error(text).is_none(),
-        "ipv4" => text.contains('.') && address(text).is_some(),
-        "ipv6" => text.contains(':') && address(text).is_some(),
-        "cidr" => text.split_once('/').is_some_and(|(ip, bits)| {
-            let Some(address) = address(ip) else { return false };
+        "ipv4" => text.contains('.') && parse_ip(text).is_some(),
+        "ipv6" => text.contains(':') && parse_ip(text).is_some(),
+        "cidr" => text.split_once('/').is_some_and(|(ip, prefix_length)| {
+            let Some(address) = parse_ip(ip) else { return false };
             let max = if address.is_ipv4() { 32 } else { 128 };
-            bits.bytes().all(|byte| byte.is_ascii_digit()) && bits.parse::<u8>().is_ok_and(|bits| bits <= max)
+            prefix_length.bytes().all(|byte| byte.is_ascii_digit())
+                && prefix_length.parse::<u8>().is_ok_and(|prefix_length| prefix_length <= max)
         }),
         "mac" => is_mac(text),
         "uuid" => is_uuid(text, None),
@@ -94,14 +95,14 @@ fn fits_text(format: &str, text: &str) -> bool {
         "bsonobjectid" => text.len() == 24 && is_hex(text),
         "ssn" => {
             text.len() == 11
-                && text.bytes().enumerate().all(|(at, byte)| match at {
+                && text.bytes().enumerate().all(|(index, byte)| match index {
                     3 | 6 => matches!(byte, b'-' | b' '),
                     _ => byte.is_ascii_digit(),
                 })
         }
         "creditcard" => {
             let digits: String = text.chars().filter(char::is_ascii_digit).collect();
-            CARD.is_match(&digits) && luhn(&digits).is_multiple_of(10)
+            CREDIT_CARD_PATTERN.is_match(&digits) && luhn_checksum(&digits).is_multiple_of(10)
         }
         "isbn" => is_isbn(text, 10) || is_isbn(text, 13),
         "isbn10" => is_isbn(text, 10),
@@ -117,17 +118,17 @@ fn is_hex(text: &str) -> bool {
 }
 
 fn is_uuid(text: &str, version: Option<char>) -> bool {
-    let plain: String = text.chars().filter(|letter| *letter != '-').collect();
-    plain.len() == 32 && is_hex(&plain) && version.is_none_or(|version| plain.chars().nth(12) == Some(version))
+    let stripped: String = text.chars().filter(|c| *c != '-').collect();
+    stripped.len() == 32 && is_hex(&stripped) && version.is_none_or(|version| stripped.chars().nth(12) == Some(version))
 }
 
 /// Parses an IP address, allowing leading zeros as upstream does for backward compatibility.
-fn address(text: &str) -> Option<IpAddr> {
-    let plain = |part: &str| match part.trim_start_matches('0') {
+fn parse_ip(text: &str) -> Option<IpAddr> {
+    let strip_leading_zeros = |part: &str| match part.trim_start_matches('0') {
         "" if !part.is_empty() => "0".to_owned(),
         rest => rest.to_owned(),
     };
-    let lenient = || text.split('.').map(plain).collect::<Vec<_>>().join(".").parse().ok();
+    let lenient = || text.split('.').map(strip_leading_zeros).collect::<Vec<_>>().join(".").parse().ok();
     text.parse().ok().or_else(lenient)
 }
 
@@ -145,34 +146,36 @@ fn is_uri(text: &str) -> bool {
         scheme.starts_with(|first: char| first.is_ascii_alphabetic())
             && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
     };
-    let escapes = |text: &str| {
+    let has_valid_escapes = |text: &str| {
         let mut parts = text.split('%').skip(1);
         parts.all(|part| part.get(..2).is_some_and(is_hex))
     };
-    if text.contains(|letter: char| letter.is_ascii_control()) {
+    if text.contains(|c: char| c.is_ascii_control()) {
         return false;
     }
     let Some((_, rest)) = text.split_once(':').filter(|(scheme, _)| is_scheme(scheme)) else {
-        return text == "*" || text.starts_with('/') && escapes(text);
+        return text == "*" || text.starts_with('/') && has_valid_escapes(text);
     };
     let Some(rest) = rest.strip_prefix("//") else { return true };
     let host = rest.split(['/', '?', '#']).next().and_then(|host| host.rsplit('@').next()).unwrap_or_default();
     let port = host.rsplit_once(':').map_or("", |(_, port)| port);
     let is_port = port.ends_with(']') || port.bytes().all(|byte| byte.is_ascii_digit());
-    is_port && !host.contains([' ', '\\', '^', '`', '{', '|', '}']) && escapes(rest)
+    is_port && !host.contains([' ', '\\', '^', '`', '{', '|', '}']) && has_valid_escapes(rest)
 }
 
 /// Dot-separated labels. The top-level domain must not be numeric, which excludes IP addresses.
 fn is_hostname(text: &str) -> bool {
     let is_label = |label: &str| {
-        let is_letter = |letter: char| letter == '-' || letter.is_alphanumeric();
+        let is_allowed_char = |c: char| c == '-' || c.is_alphanumeric();
         (1..=63).contains(&label.len())
             && !label.starts_with('-')
             && !label.ends_with('-')
-            && label.chars().all(is_letter)
+            && label.chars().all(is_allowed_char)
     };
-    let is_domain = |last: &str| last.len() > 1 && !last.bytes().all(|byte| byte.is_ascii_digit());
-    text.len() <= 255 && text.split('.').all(is_label) && text.rsplit_once('.').is_none_or(|(_, last)| is_domain(last))
+    let is_top_level_domain = |last: &str| last.len() > 1 && !last.bytes().all(|byte| byte.is_ascii_digit());
+    text.len() <= 255
+        && text.split('.').all(is_label)
+        && text.rsplit_once('.').is_none_or(|(_, last)| is_top_level_domain(last))
 }
 
 /// `a@b.c` or `Name <a@b.c>`.
@@ -181,28 +184,27 @@ fn is_email(text: &str) -> bool {
         Some(named) => named.rsplit_once('<').map_or("", |(_, address)| address),
         None => text,
     };
-    let is_letter =
-        |letter: char| !letter.is_ascii() || letter.is_ascii_alphanumeric() || "!#$%&'*+-/=?^_`{|}~".contains(letter);
-    let is_dotted = |text: &str| text.split('.').all(|atom| !atom.is_empty() && atom.chars().all(is_letter));
+    let is_allowed_char = |c: char| !c.is_ascii() || c.is_ascii_alphanumeric() || "!#$%&'*+-/=?^_`{|}~".contains(c);
+    let is_dotted = |text: &str| text.split('.').all(|atom| !atom.is_empty() && atom.chars().all(is_allowed_char));
     let is_quoted = |text: &str| text.len() > 1 && text.starts_with('"') && text.ends_with('"');
     address.rsplit_once('@').is_some_and(|(name, host)| (is_dotted(name) || is_quoted(name)) && is_dotted(host))
 }
 
 /// Computes the Luhn checksum.
-fn luhn(digits: &str) -> u32 {
+fn luhn_checksum(digits: &str) -> u32 {
     let digits = digits.chars().rev().filter_map(|digit| digit.to_digit(10)).enumerate();
-    digits.map(|(at, digit)| if at.is_multiple_of(2) { digit } else { digit * 2 % 10 + digit / 5 }).sum()
+    digits.map(|(index, digit)| if index.is_multiple_of(2) { digit } else { digit * 2 % 10 + digit / 5 }).sum()
 }
 
 /// Verifies the length and check digit of an ISBN.
 fn is_isbn(text: &str, length: usize) -> bool {
-    let plain: Vec<char> = text.chars().filter(|letter| *letter != '-' && !letter.is_whitespace()).collect();
-    let value = |(at, letter): (usize, &char)| match letter {
-        'X' if length == 10 && at == 9 => Some(10),
+    let stripped: Vec<char> = text.chars().filter(|c| *c != '-' && !c.is_whitespace()).collect();
+    let value = |(index, c): (usize, &char)| match c {
+        'X' if length == 10 && index == 9 => Some(10),
         digit => digit.to_digit(10),
     };
-    let digits: Vec<u32> = plain.iter().enumerate().filter_map(value).collect();
-    if plain.len() != length || digits.len() != length {
+    let digits: Vec<u32> = stripped.iter().enumerate().filter_map(value).collect();
+    if stripped.len() != length || digits.len() != length {
         return false;
     }
     if length == 10 {
@@ -214,19 +216,19 @@ fn is_isbn(text: &str, length: usize) -> bool {
 
 /// Whether the text contains a number with a time unit, as in `1h30m`, `2 days` or `PT1H`.
 fn is_duration(text: &str) -> bool {
-    const LONG: [&str; 8] = ["nano", "micro", "milli", "sec", "min", "hour", "day", "week"];
-    const SHORT: [&str; 12] = ["ns", "us", "µs", "μs", "ms", "s", "m", "h", "hr", "d", "w", "wk"];
+    const UNIT_PREFIXES: [&str; 8] = ["nano", "micro", "milli", "sec", "min", "hour", "day", "week"];
+    const UNIT_ABBREVIATIONS: [&str; 12] = ["ns", "us", "µs", "μs", "ms", "s", "m", "h", "hr", "d", "w", "wk"];
     if text.strip_prefix(['-', '+']).unwrap_or(text) == "0" {
         return true;
     }
-    let is_digit = |letter: char| letter.is_ascii_digit();
+    let is_digit = |c: char| c.is_ascii_digit();
     let mut rest = text;
-    while let Some(at) = rest.find(is_digit) {
-        let after = rest[at..].trim_start_matches(is_digit).trim_start();
-        let end = after.find(|letter: char| !letter.is_alphabetic()).unwrap_or(after.len());
+    while let Some(index) = rest.find(is_digit) {
+        let after = rest[index..].trim_start_matches(is_digit).trim_start();
+        let end = after.find(|c: char| !c.is_alphabetic()).unwrap_or(after.len());
         let (unit, tail) = after.split_at(end);
         let unit = unit.to_lowercase();
-        if SHORT.contains(&unit.as_str()) || LONG.iter().any(|long| unit.starts_with(long)) {
+        if UNIT_ABBREVIATIONS.contains(&unit.as_str()) || UNIT_PREFIXES.iter().any(|prefix| unit.starts_with(prefix)) {
             return true;
         }
         rest = tail;
@@ -236,7 +238,7 @@ fn is_duration(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::fits_text;
+    use super::string_matches_format;
 
     /// Expected results match upstream, except for hostnames that upstream rejects because of a dash.
     #[test]
@@ -291,11 +293,11 @@ mod tests {
             ("hexcolor", &["#fff", "fff"], &["#ffff"]),
             ("uuid4", &["025b0d74-00a2-4048-bf57-227c5111bb34"], &["025b0d74-00a2-5048-bf57-227c5111bb34"]),
         ];
-        for (format, good, bad) in cases {
+        for (format, valid, invalid) in cases {
             assert!(super::is_known(format));
-            let accepted = |text: &&str| fits_text(format, text);
-            assert_eq!(good.iter().copied().filter(|text| !accepted(text)).collect::<Vec<_>>(), [""; 0], "{format}");
-            assert_eq!(bad.iter().copied().filter(accepted).collect::<Vec<_>>(), [""; 0], "{format}");
+            let accepted = |text: &&str| string_matches_format(format, text);
+            assert_eq!(valid.iter().copied().filter(|text| !accepted(text)).collect::<Vec<_>>(), [""; 0], "{format}");
+            assert_eq!(invalid.iter().copied().filter(accepted).collect::<Vec<_>>(), [""; 0], "{format}");
         }
     }
 }

@@ -8,16 +8,16 @@ use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
-const TABLE: &str = include_str!("markers.txt");
+const MARKER_TEXT: &str = include_str!("markers.txt");
 
-type Fields = HashMap<&'static str, &'static str>;
+type MarkersByField = HashMap<&'static str, &'static str>;
 
-fn table() -> &'static HashMap<&'static str, Fields> {
-    static MARKERS: OnceLock<HashMap<&'static str, Fields>> = OnceLock::new();
+fn markers_by_component() -> &'static HashMap<&'static str, MarkersByField> {
+    static MARKERS: OnceLock<HashMap<&'static str, MarkersByField>> = OnceLock::new();
     MARKERS.get_or_init(|| {
         let mut components = HashMap::new();
-        let mut current: Option<&mut Fields> = None;
-        for line in TABLE.lines() {
+        let mut current: Option<&mut MarkersByField> = None;
+        for line in MARKER_TEXT.lines() {
             match (line.strip_prefix("  "), current.as_mut()) {
                 (Some(field), Some(fields)) => {
                     if let Some((name, markers)) = field.split_once(' ') {
@@ -33,7 +33,7 @@ fn table() -> &'static HashMap<&'static str, Fields> {
 
 /// Applies the markers of `field` in `component` to `schema`.
 pub(super) fn apply(component: &str, field: &str, schema: &mut Schema) {
-    let Some(markers) = table().get(component).and_then(|fields| fields.get(field)) else {
+    let Some(markers) = markers_by_component().get(component).and_then(|fields| fields.get(field)) else {
         return;
     };
     for (name, value) in markers.split(' ').filter_map(|marker| marker.split_once('=')) {

@@ -43,11 +43,3 @@ impl<'a> OldItems<'a> {
         }
     }
 }
-
-impl Schema {
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `old_items`")]
-    pub fn items_before<'a>(&'a self, items: &[Value], old: Option<&'a Value>) -> OldItems<'a> {
-        self.old_items(items, old)
-    }
-}

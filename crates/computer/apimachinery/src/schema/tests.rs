@@ -4,48 +4,48 @@
 use super::*;
 use serde_json::json;
 
-fn leaf(type_: &str) -> Arc<Schema> {
+fn scalar_schema(type_: &str) -> Arc<Schema> {
     Arc::new(Schema { type_: type_.into(), ..Schema::default() })
 }
 
-fn object(fields: Vec<(&str, Arc<Schema>)>) -> Schema {
+fn object_schema(fields: Vec<(&str, Arc<Schema>)>) -> Schema {
     let properties = fields.into_iter().map(|(name, schema)| (name.to_owned(), schema)).collect();
     Schema { type_: "object".into(), properties, ..Schema::default() }
 }
 
-fn list(items: Schema) -> Schema {
+fn list_schema(items: Schema) -> Schema {
     Schema { type_: "array".into(), items: Some(Arc::new(items)), ..Schema::default() }
 }
 
-fn map(values: &Arc<Schema>) -> Schema {
+fn map_schema(values: &Arc<Schema>) -> Schema {
     Schema { type_: "object".into(), additional_properties: Some(values.clone()), ..Schema::default() }
 }
 
 /// A schema that resembles a Deployment.
-fn deployment() -> Schema {
+fn deployment_schema() -> Schema {
     let int32 = Arc::new(Schema {
         type_: "integer".into(),
         format: "int32".into(),
         default: Some(json!(1)),
         ..Schema::default()
     });
-    let mut container = object(vec![("name", leaf("string")), ("tty", leaf("boolean"))]);
+    let mut container = object_schema(vec![("name", scalar_schema("string")), ("tty", scalar_schema("boolean"))]);
     container.component = Some("io.k8s.api.core.v1.Container".into());
     container.required = vec!["name".into()];
-    let mut containers = list(container);
+    let mut containers = list_schema(container);
     containers.list_type = Some(ListType::Map);
     containers.list_map_keys = vec!["name".into()];
-    let mut set = list((*leaf("string")).clone());
+    let mut set = list_schema((*scalar_schema("string")).clone());
     set.list_type = Some(ListType::Set);
     let policy = Schema { type_: "string".into(), enum_: vec![json!("Always"), json!("Never")], ..Schema::default() };
     let quantity = Arc::new(Schema { type_: "string".into(), component: Some(QUANTITY.into()), ..Schema::default() });
-    let mut spec = object(vec![
+    let mut spec = object_schema(vec![
         ("replicas", int32),
         ("containers", Arc::new(containers)),
         ("set", Arc::new(set)),
         ("policy", Arc::new(policy)),
-        ("limits", Arc::new(map(&quantity))),
-        ("nodeSelector", Arc::new(map(&leaf("string")))),
+        ("limits", Arc::new(map_schema(&quantity))),
+        ("nodeSelector", Arc::new(map_schema(&scalar_schema("string")))),
         ("port", Arc::new(Schema { int_or_string: true, ..Schema::default() })),
         ("data", Arc::new(Schema { type_: "string".into(), format: "byte".into(), ..Schema::default() })),
         ("free", Arc::new(Schema { type_: "object".into(), preserve_unknown_fields: true, ..Schema::default() })),
@@ -56,8 +56,14 @@ fn deployment() -> Schema {
         ),
     ]);
     spec.component = Some("io.k8s.api.apps.v1.DeploymentSpec".into());
-    object(vec![
-        ("metadata", Arc::new(object(vec![("name", leaf("string")), ("labels", Arc::new(map(&leaf("string"))))]))),
+    object_schema(vec![
+        (
+            "metadata",
+            Arc::new(object_schema(vec![
+                ("name", scalar_schema("string")),
+                ("labels", Arc::new(map_schema(&scalar_schema("string")))),
+            ])),
+        ),
         ("spec", Arc::new(spec)),
     ])
 }
@@ -69,9 +75,9 @@ fn reports_and_prunes_unknown_fields() {
         "metadata": {"name": "a", "labels": {"any": "thing"}, "foo": 1},
         "spec": {"containers": [{"name": "a"}, {"name": "b", "foo": 1}], "free": {"any": {"thing": null}}, "nodeSelector": {"x": "y"}}
     });
-    assert_eq!(deployment().unknown_fields(&value), ["extra", "metadata.foo", "spec.containers[1].foo"]);
-    deployment().prune(&mut value);
-    assert_eq!(deployment().unknown_fields(&value), Vec::<String>::new());
+    assert_eq!(deployment_schema().unknown_fields(&value), ["extra", "metadata.foo", "spec.containers[1].foo"]);
+    deployment_schema().prune(&mut value);
+    assert_eq!(deployment_schema().unknown_fields(&value), Vec::<String>::new());
     assert_eq!(value["spec"]["free"], json!({"any": {"thing": null}}));
     assert_eq!(value["kind"], "Deployment");
     assert_eq!(value["metadata"]["labels"]["any"], "thing");
@@ -82,7 +88,7 @@ fn reports_and_prunes_unknown_fields() {
 fn drops_nulls_except_in_free_form_fields() {
     let mut value = json!({"metadata": null, "spec": {"replicas": null, "containers": [{"name": "a", "tty": null}, null],
         "nodeSelector": {"x": null}, "free": {"any": null}, "limits": {"cpu": null}, "set": [null]}});
-    deployment().normalise(&mut value);
+    deployment_schema().normalise(&mut value);
     assert_eq!(
         value,
         json!({"spec": {"containers": [{"name": "a"}, {}], "nodeSelector": {"x": ""}, "free": {"any": null},
@@ -92,39 +98,39 @@ fn drops_nulls_except_in_free_form_fields() {
 
 #[test]
 fn writes_times_in_utc() {
-    let normal = |text: &str| {
+    let normalised = |text: &str| {
         let mut value = json!({"spec": {"when": text}});
-        deployment().normalise(&mut value);
+        deployment_schema().normalise(&mut value);
         value["spec"]["when"].as_str().unwrap().to_owned()
     };
-    assert_eq!(normal("2026-01-02T03:04:05.678+01:00"), "2026-01-02T02:04:05Z");
-    assert_eq!(normal("2026-01-02T03:04:05Z"), "2026-01-02T03:04:05Z");
+    assert_eq!(normalised("2026-01-02T03:04:05.678+01:00"), "2026-01-02T02:04:05Z");
+    assert_eq!(normalised("2026-01-02T03:04:05Z"), "2026-01-02T03:04:05Z");
     // The maximum RFC 3339 time is commonly used to mean "never".
     for never in ["9999-12-31T23:59:59.5Z", "9999-12-31T23:59:59Z"] {
-        assert_eq!(normal(never), "9999-12-30T22:00:00Z", "{never}");
-        assert!(normal(never).parse::<jiff::Timestamp>().is_ok());
+        assert_eq!(normalised(never), "9999-12-30T22:00:00Z", "{never}");
+        assert!(normalised(never).parse::<jiff::Timestamp>().is_ok());
     }
-    assert!(deployment().validate(&json!({"spec": {"when": "9999-12-31T23:59:59Z"}})).is_empty());
-    assert_eq!(normal("noon"), "noon", "validation rejects it later");
+    assert!(deployment_schema().validate(&json!({"spec": {"when": "9999-12-31T23:59:59Z"}})).is_empty());
+    assert_eq!(normalised("noon"), "noon", "validation rejects it later");
 }
 
 #[test]
 fn sets_defaults() {
     let mut value = json!({"spec": {"replicas": null, "maybe": null}});
-    deployment().apply_defaults(&mut value);
+    deployment_schema().apply_defaults(&mut value);
     assert_eq!(value, json!({"spec": {"replicas": 1, "maybe": null}}));
     let mut value = json!({"spec": {}});
-    deployment().apply_defaults(&mut value);
+    deployment_schema().apply_defaults(&mut value);
     assert_eq!(value, json!({"spec": {"replicas": 1, "maybe": "x"}}));
     let mut value = json!({});
-    deployment().apply_defaults(&mut value);
+    deployment_schema().apply_defaults(&mut value);
     assert_eq!(value, json!({}));
 }
 
 #[test]
 fn validation_errors_match_upstream() {
     let messages = |spec: Value| -> Vec<String> {
-        deployment().validate(&json!({ "spec": spec })).iter().map(ToString::to_string).collect()
+        deployment_schema().validate(&json!({ "spec": spec })).iter().map(ToString::to_string).collect()
     };
     assert_eq!(
         messages(
@@ -164,7 +170,7 @@ fn validation_errors_match_upstream() {
 }
 
 /// A custom resource schema with an embedded resource.
-fn custom() -> Schema {
+fn custom_resource_schema() -> Schema {
     Schema::from_props(&json!({"type": "object", "properties": {
         "metadata": {"type": "object", "properties": {"name": {"type": "string", "maxLength": 5}}},
         "spec": {"type": "object", "properties": {
@@ -193,8 +199,8 @@ fn custom_resource_keeps_only_allowed_nulls() {
         },
         "template": {"metadata": {"creationTimestamp": null}, "spec": null},
     });
-    custom().drop_nulls(&mut value);
-    custom().apply_defaults(&mut value);
+    custom_resource_schema().drop_nulls(&mut value);
+    custom_resource_schema().apply_defaults(&mut value);
     assert_eq!(
         value,
         json!({
@@ -214,14 +220,14 @@ fn metadata_always_uses_the_object_meta_schema() {
         "apiVersion": "example.com/v1", "kind": "Shirt", "metadata": {"name": "a", "labels": {"a": "b"}, "foo": 1},
         "template": {"apiVersion": "v1", "kind": "Pod", "metadata": {"bar": 1}, "spec": {"any": "thing"}},
     });
-    assert_eq!(custom().unknown_fields(&value), ["metadata.foo", "template.metadata.bar"]);
-    custom().prune(&mut value);
+    assert_eq!(custom_resource_schema().unknown_fields(&value), ["metadata.foo", "template.metadata.bar"]);
+    custom_resource_schema().prune(&mut value);
     assert_eq!(value["metadata"], json!({"name": "a", "labels": {"a": "b"}}));
     assert_eq!(value["template"]["metadata"], json!({}));
     assert_eq!(value["template"]["spec"], json!({"any": "thing"}));
-    assert_eq!(custom().validate(&value), []);
+    assert_eq!(custom_resource_schema().validate(&value), []);
     value["template"] = json!({"kind": "", "metadata": {"labels": {"a": 1}}});
-    let messages: Vec<String> = custom().validate(&value).iter().map(ToString::to_string).collect();
+    let messages: Vec<String> = custom_resource_schema().validate(&value).iter().map(ToString::to_string).collect();
     assert_eq!(
         messages,
         [
@@ -233,7 +239,7 @@ fn metadata_always_uses_the_object_meta_schema() {
     );
     value["template"] =
         json!({"apiVersion": "a/b/c", "kind": "P d", "metadata": {"labels": {"a b": "c"}, "name": "/"}});
-    let messages: Vec<String> = custom().validate(&value).iter().map(ToString::to_string).collect();
+    let messages: Vec<String> = custom_resource_schema().validate(&value).iter().map(ToString::to_string).collect();
     let expected = [
         r#"template.apiVersion: Invalid value: "a/b/c": unexpected GroupVersion string: a/b/c"#,
         r#"template.kind: Invalid value: "P d": may have mixed case, but should otherwise match: a DNS-1035 label"#,
@@ -249,14 +255,14 @@ fn metadata_always_uses_the_object_meta_schema() {
 /// After a schema is tightened, existing invalid values are accepted but new ones are not.
 #[test]
 fn ratcheting_accepts_unchanged_values() {
-    let short = json!({"type": "string", "maxLength": 2});
-    let list = |type_: &str| json!({"type": "array", "items": short, "x-kubernetes-list-type": type_});
+    let short_string = json!({"type": "string", "maxLength": 2});
+    let list = |type_: &str| json!({"type": "array", "items": short_string, "x-kubernetes-list-type": type_});
     let schema = Schema::from_props(&json!({"type": "object", "required": ["new"], "properties": {
-        "one": short, "plain": {"type": "array", "items": short}, "whole": list("atomic"), "set": list("set"),
-        "map": {"type": "object", "required": ["c"], "additionalProperties": short},
+        "one": short_string, "plain": {"type": "array", "items": short_string}, "whole": list("atomic"), "set": list("set"),
+        "map": {"type": "object", "required": ["c"], "additionalProperties": short_string},
         "keyed": {
             "type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"],
-            "items": {"type": "object", "properties": {"k": {"type": "string"}, "v": short}},
+            "items": {"type": "object", "properties": {"k": {"type": "string"}, "v": short_string}},
         },
     }}));
     let old = json!({
@@ -264,7 +270,7 @@ fn ratcheting_accepts_unchanged_values() {
         "map": {"a": "long"}, "keyed": [{"k": "a", "v": "long"}, {"k": "b", "v": "long"}],
     });
     assert!(!schema.validate(&old).is_empty());
-    for (field, value, rejected) in [
+    for (field, value, rejected_fields) in [
         ("other", json!(1), vec![]),
         ("one", json!("longer"), vec!["one"]),
         ("plain", json!(["long", "c"]), vec!["plain[0]"]),
@@ -279,9 +285,9 @@ fn ratcheting_accepts_unchanged_values() {
     ] {
         let mut new = old.clone();
         new[field] = value;
-        let found: Vec<String> =
+        let errors: Vec<String> =
             schema.validate_update(&new, Some(&old)).into_iter().map(|error| error.field).collect();
-        assert_eq!(found, rejected, "{new}");
+        assert_eq!(errors, rejected_fields, "{new}");
     }
 }
 
@@ -306,8 +312,8 @@ fn combinator_errors_match_upstream() {
         ),
     ] {
         let schema = json!({"type": "object", "properties": {"spec": {"type": "object", key: alternatives}}});
-        let found = Schema::from_props(&schema).validate(&json!({"spec": value}));
-        let messages: Vec<String> = found.iter().map(ToString::to_string).collect();
+        let errors = Schema::from_props(&schema).validate(&json!({"spec": value}));
+        let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
         let last = format!("<nil>: Invalid value: \"\": \"spec\" {}", expected[expected.len() - 1]);
         assert!(messages.len() == expected.len() && messages[0].ends_with(expected[0]), "{messages:?}");
         assert_eq!(messages[messages.len() - 1], last);
@@ -317,7 +323,7 @@ fn combinator_errors_match_upstream() {
 #[test]
 fn patterns_use_re2_syntax() {
     let long = "a".repeat(63);
-    for (pattern, fits, fails) in [
+    for (pattern, matching, non_matching) in [
         (r"^[\w.-]{1,63}$", long.as_str(), "é"),
         (r"^\d+$", "12", "٣"),
         (r"^a{b$", "a{b", "ab"),
@@ -328,15 +334,15 @@ fn patterns_use_re2_syntax() {
     ] {
         let pattern = Pattern::new(pattern);
         assert!(pattern.is_valid(), "{}", pattern.as_str());
-        assert!(pattern.is_match(fits), "{} {fits}", pattern.as_str());
-        assert!(!pattern.is_match(fails), "{} {fails}", pattern.as_str());
+        assert!(pattern.is_match(matching), "{} {matching}", pattern.as_str());
+        assert!(!pattern.is_match(non_matching), "{} {non_matching}", pattern.as_str());
     }
     assert!(!Pattern::new("(").is_valid());
 }
 
 #[test]
 fn decode_errors_match_go() {
-    let messages = |spec: Value| deployment().decode_error(&json!({ "spec": spec }), "Deployment", "v1");
+    let messages = |spec: Value| deployment_schema().decode_error(&json!({ "spec": spec }), "Deployment", "v1");
     let decode_failure =
         |message: &str| Some(format!("Deployment in version \"v1\" cannot be handled as a Deployment: {message}"));
     assert_eq!(
@@ -390,28 +396,28 @@ fn decode_errors_match_go() {
 
 #[test]
 fn writes_base64_as_one_line() {
-    let normal = |text: &str| {
+    let normalised = |text: &str| {
         let mut value = json!({"spec": {"data": text}});
-        deployment().normalise(&mut value);
+        deployment_schema().normalise(&mut value);
         value["spec"]["data"].as_str().unwrap().to_owned()
     };
-    for (given, expected) in
+    for (input, expected) in
         [("YWJj", "YWJj"), ("YWJj\n", "YWJj"), ("YW\r\nJj\r\n", "YWJj"), ("YR==", "YQ=="), ("", "")]
     {
-        assert_eq!(normal(given), expected, "{given:?}");
+        assert_eq!(normalised(input), expected, "{input:?}");
     }
-    assert_eq!(normal("!"), "!", "validation rejects it later");
+    assert_eq!(normalised("!"), "!", "validation rejects it later");
 }
 
 #[test]
 fn reports_offset_of_invalid_base64() {
-    for good in ["", "YQ==", "YWI=", "YWJj", "YW\nJj", "YWJjYQ=="] {
-        assert_eq!(decode::base64_error(good), None, "{good}");
+    for valid in ["", "YQ==", "YWI=", "YWJj", "YW\nJj", "YWJjYQ=="] {
+        assert_eq!(decode::base64_error(valid), None, "{valid}");
     }
-    for (bad, at) in
+    for (invalid, offset) in
         [("YQ", 0), ("Y", 0), ("YWJjYQ", 4), ("YQ=", 1), ("=", 0), ("Y===", 1), ("YQ==YQ==", 4), ("a b", 1)]
     {
-        assert_eq!(decode::base64_error(bad), Some(at), "{bad}");
+        assert_eq!(decode::base64_error(invalid), Some(offset), "{invalid}");
     }
 }
 

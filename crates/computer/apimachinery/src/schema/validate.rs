@@ -58,34 +58,34 @@ impl Schema {
         if let Some(constraints) = &self.constraints {
             constraints.check(value, path, errors);
         }
-        let length = path.len();
+        let parent_len = path.len();
         match value {
             Value::Object(fields) => {
                 for name in self.required.iter().filter(|name| !fields.contains_key(*name)) {
-                    errors.push(required(join(path, name)));
+                    errors.push(required_error(join_path(path, name)));
                 }
                 for (name, value) in fields {
                     if let Some(schema) = self.field(name) {
                         push_field(path, name);
                         schema.validate_node(value, old.and_then(|old| old.get(name)), path, errors);
-                        path.truncate(length);
+                        path.truncate(parent_len);
                     }
                 }
             }
             Value::Array(items) => {
                 // Ratcheting: allow duplicates if the old list already had some.
-                let mut before = Vec::new();
-                self.check_unique(old.and_then(Value::as_array).map_or(&[], Vec::as_slice), path, &mut before);
-                if before.is_empty() {
+                let mut old_duplicates = Vec::new();
+                self.check_unique(old.and_then(Value::as_array).map_or(&[], Vec::as_slice), path, &mut old_duplicates);
+                if old_duplicates.is_empty() {
                     self.check_unique(items, path, errors);
                 }
                 if let Some(schema) = &self.items {
-                    let before = self.old_items(items, old);
+                    let old_items = self.old_items(items, old);
                     for (index, item) in items.iter().enumerate() {
                         // Writing to a String cannot fail.
                         let _ = write!(path, "[{index}]");
-                        schema.validate_node(item, before.of(index, item), path, errors);
-                        path.truncate(length);
+                        schema.validate_node(item, old_items.of(index, item), path, errors);
+                        path.truncate(parent_len);
                     }
                 }
             }
@@ -96,7 +96,7 @@ impl Schema {
     fn check_type(&self, value: &Value, path: &str, errors: &mut Vec<FieldError>) -> bool {
         if self.component.as_deref() == Some(QUANTITY) {
             if let Err(message) = Quantity::from_value(value) {
-                errors.push(invalid(path, value, message.to_string()));
+                errors.push(invalid_error(path, value, message.to_string()));
             }
             return true;
         }
@@ -107,7 +107,7 @@ impl Schema {
             }
             return true;
         }
-        let fits = match self.type_.as_str() {
+        let type_matches = match self.type_.as_str() {
             "" => true,
             "object" => value.is_object(),
             "array" => value.is_array(),
@@ -117,11 +117,11 @@ impl Schema {
             "number" => value.is_number(),
             _ => true,
         };
-        if !fits {
+        if !type_matches {
             errors.push(type_error(path, &self.type_, type_name(value).into()));
             return false;
         }
-        if !formats::fits(&self.format, value) {
+        if !formats::matches_format(&self.format, value) {
             errors.push(type_error(path, &self.format, value.clone()));
             return false;
         }
@@ -129,7 +129,8 @@ impl Schema {
     }
 
     fn check_unique(&self, items: &[Value], path: &str, errors: &mut Vec<FieldError>) {
-        if self.repeats {
+        let allows_duplicates = self.repeats;
+        if allows_duplicates {
             return;
         }
         let mut seen = BTreeSet::new();
@@ -177,16 +178,16 @@ pub(super) fn type_name(value: &Value) -> &'static str {
     }
 }
 
-fn type_error(path: &str, expected: &str, found: Value) -> FieldError {
-    let detail = format!("{path} in body must be of type {expected}: {found}");
-    FieldError { kind: FieldErrorKind::TypeInvalid, field: path.to_owned(), value: Some(found), detail }
+fn type_error(path: &str, expected: &str, actual: Value) -> FieldError {
+    let detail = format!("{path} in body must be of type {expected}: {actual}");
+    FieldError { kind: FieldErrorKind::TypeInvalid, field: path.to_owned(), value: Some(actual), detail }
 }
 
-pub(super) fn invalid(path: &str, value: &Value, detail: String) -> FieldError {
+pub(super) fn invalid_error(path: &str, value: &Value, detail: String) -> FieldError {
     FieldError { kind: FieldErrorKind::Invalid, field: path.to_owned(), value: Some(value.clone()), detail }
 }
 
-pub(super) fn required(field: String) -> FieldError {
+pub(super) fn required_error(field: String) -> FieldError {
     FieldError { kind: FieldErrorKind::Required, field, value: None, detail: String::new() }
 }
 
@@ -198,7 +199,7 @@ pub(super) fn push_field(path: &mut String, name: &str) {
     path.push_str(name);
 }
 
-pub(super) fn join(path: &str, name: &str) -> String {
+pub(super) fn join_path(path: &str, name: &str) -> String {
     let mut field = path.to_owned();
     push_field(&mut field, name);
     field

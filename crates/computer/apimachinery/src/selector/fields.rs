@@ -27,7 +27,7 @@ impl FieldSelector {
     /// Returns 400 with the upstream message for invalid syntax.
     pub fn parse(text: &str) -> Result<Self, ApiError> {
         let terms = split_terms(text).into_iter().filter(|term| !term.is_empty());
-        let requirements = terms.map(requirement).collect::<Result<_, _>>().map_err(ApiError::bad_request)?;
+        let requirements = terms.map(parse_requirement).collect::<Result<_, _>>().map_err(ApiError::bad_request)?;
         Ok(Self { requirements })
     }
 
@@ -45,13 +45,16 @@ impl FieldSelector {
 
     /// The paths that the selector reads.
     pub fn fields(&self) -> impl Iterator<Item = &str> {
-        self.requirements.iter().map(|r| r.path.as_str())
+        self.requirements.iter().map(|requirement| requirement.path.as_str())
     }
 
     /// Returns the value that `path` must equal, if any, for use in index lookups.
     #[must_use]
     pub fn exact(&self, path: &str) -> Option<&str> {
-        self.requirements.iter().find(|r| r.equal && r.path == path).map(|r| r.value.as_str())
+        self.requirements
+            .iter()
+            .find(|requirement| requirement.equal && requirement.path == path)
+            .map(|requirement| requirement.value.as_str())
     }
 
     /// Rejects paths other than `metadata.name`, `metadata.namespace` and `selectable`.
@@ -69,23 +72,25 @@ impl FieldSelector {
         }
     }
 
-    /// Whether an object whose fields `field` returns satisfies every requirement. An absent field
-    /// is the empty string.
-    pub fn matches(&self, mut field: impl FnMut(&str) -> Option<String>) -> bool {
-        self.requirements.iter().all(|r| (field(&r.path).unwrap_or_default() == r.value) == r.equal)
+    /// Whether an object satisfies every requirement. `read_field` returns the object's value at a path; an absent
+    /// field counts as the empty string.
+    pub fn matches(&self, mut read_field: impl FnMut(&str) -> Option<String>) -> bool {
+        self.requirements.iter().all(|requirement| {
+            (read_field(&requirement.path).unwrap_or_default() == requirement.value) == requirement.equal
+        })
     }
 }
 
 /// Splits at commas that are not escaped.
 fn split_terms(text: &str) -> Vec<&str> {
     let (mut terms, mut start, mut escaped) = (Vec::new(), 0, false);
-    for (at, c) in text.char_indices() {
+    for (offset, c) in text.char_indices() {
         match c {
             _ if escaped => escaped = false,
             '\\' => escaped = true,
             ',' => {
-                terms.push(&text[start..at]);
-                start = at + 1;
+                terms.push(&text[start..offset]);
+                start = offset + 1;
             }
             _ => {}
         }
@@ -94,10 +99,10 @@ fn split_terms(text: &str) -> Vec<&str> {
     terms
 }
 
-fn requirement(term: &str) -> Result<FieldRequirement, String> {
-    let bad = || format!("invalid selector: '{term}'; can't understand '{term}'");
+fn parse_requirement(term: &str) -> Result<FieldRequirement, String> {
+    let syntax_error = || format!("invalid selector: '{term}'; can't understand '{term}'");
     let mut escaped = false;
-    let at = term.char_indices().find_map(|(at, c)| match c {
+    let offset = term.char_indices().find_map(|(offset, c)| match c {
         _ if escaped => {
             escaped = false;
             None
@@ -106,14 +111,14 @@ fn requirement(term: &str) -> Result<FieldRequirement, String> {
             escaped = true;
             None
         }
-        '=' => Some(at),
-        '!' if term[at..].starts_with("!=") => Some(at),
+        '=' => Some(offset),
+        '!' if term[offset..].starts_with("!=") => Some(offset),
         _ => None,
     });
-    let (path, operator) = term.split_at(at.ok_or_else(bad)?);
+    let (path, operator) = term.split_at(offset.ok_or_else(syntax_error)?);
     let (equal, value) = match operator.strip_prefix("!=") {
         Some(value) => (false, value),
-        None => (true, operator.strip_prefix("==").or_else(|| operator.strip_prefix('=')).ok_or_else(bad)?),
+        None => (true, operator.strip_prefix("==").or_else(|| operator.strip_prefix('=')).ok_or_else(syntax_error)?),
     };
     Ok(FieldRequirement { path: path.to_owned(), equal, value: unescape(value)? })
 }

@@ -71,18 +71,18 @@ impl Requirement {
     #[must_use]
     pub fn matches<L: Labels + ?Sized>(&self, labels: &L) -> bool {
         let label = labels.label(&self.key);
-        let one_of = |value: &str| self.values.iter().any(|v| v == value);
-        let order = |value: &str| {
-            let (have, want) = (value.parse::<i64>().ok()?, self.values.first()?.parse::<i64>().ok()?);
-            Some(have.cmp(&want))
+        let is_listed = |value: &str| self.values.iter().any(|v| v == value);
+        let compare_to_bound = |value: &str| {
+            let (actual, bound) = (value.parse::<i64>().ok()?, self.values.first()?.parse::<i64>().ok()?);
+            Some(actual.cmp(&bound))
         };
         match self.operator {
-            Operator::In => label.is_some_and(one_of),
-            Operator::NotIn => !label.is_some_and(one_of),
+            Operator::In => label.is_some_and(is_listed),
+            Operator::NotIn => !label.is_some_and(is_listed),
             Operator::Exists => label.is_some(),
             Operator::DoesNotExist => label.is_none(),
-            Operator::GreaterThan => label.and_then(order).is_some_and(std::cmp::Ordering::is_gt),
-            Operator::LessThan => label.and_then(order).is_some_and(std::cmp::Ordering::is_lt),
+            Operator::GreaterThan => label.and_then(compare_to_bound).is_some_and(std::cmp::Ordering::is_gt),
+            Operator::LessThan => label.and_then(compare_to_bound).is_some_and(std::cmp::Ordering::is_lt),
         }
     }
 }
@@ -125,7 +125,8 @@ impl LabelSelector {
             match lexer.peek() {
                 Token::Identifier(_) | Token::DoesNotExist => {
                     requirements.push(
-                        requirement(&mut lexer).map_err(|message| format!("unable to parse requirement: {message}"))?,
+                        parse_requirement(&mut lexer)
+                            .map_err(|message| format!("unable to parse requirement: {message}"))?,
                     );
                     match lexer.next() {
                         Token::End => return Ok(sorted(requirements)),
@@ -218,16 +219,16 @@ impl Requirement {
     /// Returns the upstream message for an invalid key or value.
     pub fn new(key: &str, operator: Operator, values: Vec<String>) -> Result<Self, String> {
         check_key("key", key)?;
-        let given = format!("[{}]", values.iter().map(|v| format!("{v:?}")).collect::<Vec<_>>().join(","));
+        let formatted_values = format!("[{}]", values.iter().map(|v| format!("{v:?}")).collect::<Vec<_>>().join(","));
         match operator {
             Operator::In | Operator::NotIn if values.is_empty() => {
                 return Err(format!(
-                    "values: Invalid value: {given}: for 'in', 'notin' operators, values set can't be empty"
+                    "values: Invalid value: {formatted_values}: for 'in', 'notin' operators, values set can't be empty"
                 ));
             }
             Operator::Exists | Operator::DoesNotExist if !values.is_empty() => {
                 return Err(format!(
-                    "values: Invalid value: {given}: values set must be empty for exists and does not exist"
+                    "values: Invalid value: {formatted_values}: values set must be empty for exists and does not exist"
                 ));
             }
             Operator::GreaterThan | Operator::LessThan => match &values[..] {
@@ -239,7 +240,7 @@ impl Requirement {
                 }
                 _ => {
                     return Err(format!(
-                        "values: Invalid value: {given}: for 'Gt', 'Lt' operators, exactly one value is required"
+                        "values: Invalid value: {formatted_values}: for 'Gt', 'Lt' operators, exactly one value is required"
                     ));
                 }
             },
@@ -266,9 +267,9 @@ fn sorted(mut requirements: Vec<Requirement>) -> Vec<Requirement> {
     requirements
 }
 
-fn requirement(lexer: &mut Lexer<'_>) -> Result<Requirement, String> {
-    let absent = matches!(lexer.peek(), Token::DoesNotExist);
-    if absent {
+fn parse_requirement(lexer: &mut Lexer<'_>) -> Result<Requirement, String> {
+    let is_negated = matches!(lexer.peek(), Token::DoesNotExist);
+    if is_negated {
         lexer.next();
     }
     let key = match lexer.next() {
@@ -276,14 +277,14 @@ fn requirement(lexer: &mut Lexer<'_>) -> Result<Requirement, String> {
         other => return Err(format!("found '{}', expected: identifier", other.text())),
     };
     check_key("<nil>", key)?;
-    if absent {
+    if is_negated {
         return Requirement::new(key, Operator::DoesNotExist, Vec::new());
     }
     if matches!(lexer.peek(), Token::End | Token::Comma) {
         return Requirement::new(key, Operator::Exists, Vec::new());
     }
     // After the key, `in` and the like are operators; as a value they are text.
-    let (operator, set) = match lexer.next() {
+    let (operator, takes_value_set) = match lexer.next() {
         Token::Identifier("in") => (Operator::In, true),
         Token::Identifier("notin") => (Operator::NotIn, true),
         Token::Equals => (Operator::In, false),
@@ -292,11 +293,11 @@ fn requirement(lexer: &mut Lexer<'_>) -> Result<Requirement, String> {
         Token::Identifier("lt") | Token::LessThan => (Operator::LessThan, false),
         other => return Err(format!("found '{}', expected: in, notin, =, ==, !=, gt, lt", other.text())),
     };
-    let values = if set { set_values(lexer)? } else { vec![single_value(lexer)?] };
+    let values = if takes_value_set { parse_value_set(lexer)? } else { vec![parse_single_value(lexer)?] };
     Requirement::new(key, operator, values)
 }
 
-fn single_value(lexer: &mut Lexer<'_>) -> Result<String, String> {
+fn parse_single_value(lexer: &mut Lexer<'_>) -> Result<String, String> {
     match lexer.peek() {
         // `a=` and `a=,b` compare with the empty string.
         Token::End | Token::Comma => Ok(String::new()),
@@ -307,9 +308,9 @@ fn single_value(lexer: &mut Lexer<'_>) -> Result<String, String> {
     }
 }
 
-fn set_values(lexer: &mut Lexer<'_>) -> Result<Vec<String>, String> {
+fn parse_value_set(lexer: &mut Lexer<'_>) -> Result<Vec<String>, String> {
     match lexer.next() {
-        Token::Open => {}
+        Token::OpenParen => {}
         other => return Err(format!("found '{}' expected: '('", other.text())),
     }
     let mut values = Vec::new();
@@ -319,7 +320,7 @@ fn set_values(lexer: &mut Lexer<'_>) -> Result<Vec<String>, String> {
         match lexer.next() {
             Token::Identifier(value) if pending.is_none() => pending = Some(value.to_owned()),
             Token::Comma => values.push(pending.take().unwrap_or_default()),
-            Token::Close => {
+            Token::CloseParen => {
                 values.push(pending.take().unwrap_or_default());
                 return Ok(values);
             }

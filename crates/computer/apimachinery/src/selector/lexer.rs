@@ -4,8 +4,8 @@
 pub(super) enum Token<'a> {
     /// A key, a value or a word operator.
     Identifier(&'a str),
-    Open,
-    Close,
+    OpenParen,
+    CloseParen,
     Comma,
     /// `!` before a key.
     DoesNotExist,
@@ -24,8 +24,8 @@ impl<'a> Token<'a> {
     pub(super) fn text(self) -> &'a str {
         match self {
             Self::Identifier(text) | Self::Error(text) => text,
-            Self::Open => "(",
-            Self::Close => ")",
+            Self::OpenParen => "(",
+            Self::CloseParen => ")",
             Self::Comma => ",",
             Self::DoesNotExist => "!",
             Self::Equals => "=",
@@ -70,8 +70,8 @@ impl<'a> Lexer<'a> {
             ("==", Token::Equals),
             ("=", Token::Equals),
             ("!", Token::DoesNotExist),
-            ("(", Token::Open),
-            (")", Token::Close),
+            ("(", Token::OpenParen),
+            (")", Token::CloseParen),
             (",", Token::Comma),
             (">", Token::GreaterThan),
             ("<", Token::LessThan),

@@ -12,7 +12,7 @@ fn labels(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
 
 #[test]
 fn matches_the_whole_grammar() {
-    let have = labels(&[("app", "web"), ("tier", "front"), ("n", "7"), ("empty", "")]);
+    let object_labels = labels(&[("app", "web"), ("tier", "front"), ("n", "7"), ("empty", "")]);
     for (text, want) in [
         ("", true),
         ("app", true),
@@ -40,7 +40,7 @@ fn matches_the_whole_grammar() {
         ("app,tier=front,n in (7)", true),
         ("example.com/x notin (a,b)", true),
     ] {
-        assert_eq!(LabelSelector::parse(text).unwrap().matches(&have), want, "{text}");
+        assert_eq!(LabelSelector::parse(text).unwrap().matches(&object_labels), want, "{text}");
     }
     assert!(LabelSelector::parse("in=in").unwrap().matches(&labels(&[("in", "in")])));
     assert!(LabelSelector::parse("a=b").unwrap().matches(&json!({"a": "b"})));
@@ -87,13 +87,13 @@ fn reads_the_object_form() {
     assert!(!selector.matches(&labels(&[("app", "web"), ("tier", "c")])));
     assert!(LabelSelector::from_object(&json!({})).unwrap().matches(&labels(&[])));
     assert!(!LabelSelector::from_object(&Value::Null).unwrap().matches(&labels(&[])));
-    let bad = json!({"matchExpressions": [{"key": "a", "operator": "Near"}]});
+    let invalid = json!({"matchExpressions": [{"key": "a", "operator": "Near"}]});
     assert_eq!(
-        LabelSelector::from_object(&bad).unwrap_err().message,
+        LabelSelector::from_object(&invalid).unwrap_err().message,
         "\"Near\" is not a valid label selector operator"
     );
-    let bad = json!({"matchExpressions": [{"key": "a", "operator": "In"}]});
-    assert!(LabelSelector::from_object(&bad).unwrap_err().message.contains("values set can't be empty"));
+    let invalid = json!({"matchExpressions": [{"key": "a", "operator": "In"}]});
+    assert!(LabelSelector::from_object(&invalid).unwrap_err().message.contains("values set can't be empty"));
     assert!(!LabelSelector::from_labels(&json!({})).matches(&labels(&[])));
     assert!(LabelSelector::from_labels(&json!({"app": "web"})).matches(&labels(&[("app", "web")])));
 }
@@ -103,13 +103,13 @@ fn selects_by_field() {
     let selector = FieldSelector::parse(r"metadata.name=a\,b\=c\\,spec.nodeName!=n,status.phase==Running").unwrap();
     assert_eq!(selector.fields().collect::<Vec<_>>(), ["metadata.name", "spec.nodeName", "status.phase"]);
     assert_eq!(selector.exact("metadata.name"), Some(r"a,b=c\"));
-    let object = |path: &str| match path {
+    let read_field = |path: &str| match path {
         "metadata.name" => Some(r"a,b=c\".to_owned()),
         "status.phase" => Some("Running".to_owned()),
         _ => None,
     };
-    assert!(selector.matches(object));
-    assert!(!selector.matches(|path| if path == "spec.nodeName" { Some("n".into()) } else { object(path) }));
+    assert!(selector.matches(read_field));
+    assert!(!selector.matches(|path| if path == "spec.nodeName" { Some("n".into()) } else { read_field(path) }));
     assert_eq!(FieldSelector::parse(&selector.to_string()).unwrap(), selector);
     assert!(FieldSelector::parse("").unwrap().is_everything());
     assert!(FieldSelector::parse("spec.nodeName=").unwrap().matches(|_| None));
@@ -141,10 +141,10 @@ proptest! {
 
     #[test]
     fn not_in_is_the_opposite_of_in(value in "[ab]{0,2}", set in proptest::collection::vec("[ab]{0,2}", 1..4)) {
-        let have = labels(&[("k", &value)]);
-        let inside = LabelSelector::parse(&format!("k in ({})", set.join(","))).unwrap();
-        let outside = LabelSelector::parse(&format!("k notin ({})", set.join(","))).unwrap();
-        prop_assert_eq!(inside.matches(&have), set.contains(&value));
-        prop_assert_ne!(inside.matches(&have), outside.matches(&have));
+        let object_labels = labels(&[("k", &value)]);
+        let in_selector = LabelSelector::parse(&format!("k in ({})", set.join(","))).unwrap();
+        let not_in_selector = LabelSelector::parse(&format!("k notin ({})", set.join(","))).unwrap();
+        prop_assert_eq!(in_selector.matches(&object_labels), set.contains(&value));
+        prop_assert_ne!(in_selector.matches(&object_labels), not_in_selector.matches(&object_labels));
     }
 }

@@ -10,8 +10,8 @@ pub fn human_duration(duration: Duration) -> String {
     let seconds = duration.as_secs();
     let (minutes, hours) = (seconds / 60, seconds / 3600);
     let (days, years) = (hours / 24, hours / 24 / 365);
-    let two_units = |major: u64, unit: char, minor: u64, sub: char| {
-        if minor == 0 { format!("{major}{unit}") } else { format!("{major}{unit}{minor}{sub}") }
+    let two_units = |major: u64, major_unit: char, minor: u64, minor_unit: char| {
+        if minor == 0 { format!("{major}{major_unit}") } else { format!("{major}{major_unit}{minor}{minor_unit}") }
     };
     if seconds < 120 {
         format!("{seconds}s")
@@ -37,10 +37,10 @@ pub fn human_duration(duration: Duration) -> String {
 /// The age of an RFC 3339 timestamp, or `<unknown>` for an absent or malformed one.
 #[must_use]
 pub fn translate_timestamp(timestamp: &Value, now: Timestamp) -> String {
-    let Some(then) = timestamp.as_str().and_then(crate::time::timestamp) else {
+    let Some(time) = timestamp.as_str().and_then(crate::time::timestamp) else {
         return "<unknown>".into();
     };
-    let age = now.duration_since(then);
+    let age = now.duration_since(time);
     match Duration::try_from(age) {
         Ok(age) => human_duration(age),
         // Tolerate slight clock skew.

@@ -5,7 +5,7 @@ use serde_json::Value;
 /// Maximum number of steps in a path.
 const MAX_STEPS: usize = 64;
 /// Maximum number of values that one step yields.
-const MAX_FOUND: usize = 10_000;
+const MAX_MATCHES: usize = 10_000;
 
 /// A parsed path: `.spec.replicas`, `.metadata.labels['a.b/c']`, `.metadata.labels.a\.b`,
 /// `.items[0]`, `[-1]`, `[*]`, `.status.conditions[?(@.type=="Ready")].status`; braces around it
@@ -20,7 +20,7 @@ enum Step {
     Field(String),
     Index(i64),
     All,
-    Filter { path: JsonPath, test: Option<(Comparison, Value)> },
+    Filter { path: JsonPath, condition: Option<(Comparison, Value)> },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl JsonPath {
         let inner = text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).unwrap_or(text);
         let inner = inner.strip_prefix('$').unwrap_or(inner);
         let mut parser = Parser { rest: inner };
-        let steps = parser.steps(0).map_err(|message| format!("invalid path {text:?}: {message}"))?;
+        let steps = parser.parse_steps(0).map_err(|message| format!("invalid path {text:?}: {message}"))?;
         if parser.rest.is_empty() {
             Ok(Self { steps })
         } else {
@@ -60,22 +60,22 @@ impl JsonPath {
     /// Every value that the path finds.
     #[must_use]
     pub fn all<'a>(&self, value: &'a Value) -> Vec<&'a Value> {
-        let mut found = vec![value];
+        let mut matches = vec![value];
         for step in &self.steps {
-            found = found.into_iter().flat_map(|value| step.apply(value)).take(MAX_FOUND).collect();
+            matches = matches.into_iter().flat_map(|value| step.apply(value)).take(MAX_MATCHES).collect();
         }
-        found
+        matches
     }
 
     /// Returns the field names if the path has no index, wildcard or filter: `.spec.replicas` gives `["spec",
     /// "replicas"]`.
     #[must_use]
     pub fn fields(&self) -> Option<Vec<&str>> {
-        let name = |step: &'_ Step| match step {
+        let is_field = |step: &'_ Step| match step {
             Step::Field(_) => true,
             Step::Index(_) | Step::All | Step::Filter { .. } => false,
         };
-        self.steps.iter().all(name).then(|| {
+        self.steps.iter().all(is_field).then(|| {
             let names = self
                 .steps
                 .iter()
@@ -96,11 +96,11 @@ impl Step {
             }
             (Self::All, Value::Array(items)) => items.iter().collect(),
             (Self::All, Value::Object(fields)) => fields.values().collect(),
-            (Self::Filter { path, test }, Value::Array(items)) => items
+            (Self::Filter { path, condition }, Value::Array(items)) => items
                 .iter()
-                .filter(|item| match (path.first(item), test) {
-                    (found, None) => found.is_some(),
-                    (Some(found), Some((comparison, operand))) => comparison.holds(found, operand),
+                .filter(|item| match (path.first(item), condition) {
+                    (actual, None) => actual.is_some(),
+                    (Some(actual), Some((comparison, operand))) => comparison.is_satisfied(actual, operand),
                     (None, Some(_)) => false,
                 })
                 .collect(),
@@ -110,8 +110,8 @@ impl Step {
 }
 
 impl Comparison {
-    fn holds(self, found: &Value, operand: &Value) -> bool {
-        let order = match (found, operand) {
+    fn is_satisfied(self, actual: &Value, operand: &Value) -> bool {
+        let order = match (actual, operand) {
             (Value::Number(a), Value::Number(b)) => a.as_f64().partial_cmp(&b.as_f64()),
             (Value::String(a), Value::String(b)) => Some(a.cmp(b)),
             (Value::Bool(a), Value::Bool(b)) => Some(a.cmp(b)),
@@ -133,7 +133,7 @@ struct Parser<'a> {
 }
 
 impl<'a> Parser<'a> {
-    fn take(&mut self, prefix: &str) -> bool {
+    fn eat(&mut self, prefix: &str) -> bool {
         match self.rest.strip_prefix(prefix) {
             Some(rest) => {
                 self.rest = rest;
@@ -143,29 +143,29 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn until(&mut self, end: &str) -> Result<&'a str, String> {
+    fn take_until(&mut self, end: &str) -> Result<&'a str, String> {
         let (inside, rest) = self.rest.split_once(end).ok_or_else(|| format!("missing {end:?}"))?;
         self.rest = rest;
         Ok(inside)
     }
 
-    fn steps(&mut self, nesting: usize) -> Result<Vec<Step>, String> {
+    fn parse_steps(&mut self, filter_depth: usize) -> Result<Vec<Step>, String> {
         let mut steps = Vec::new();
         loop {
             if steps.len() > MAX_STEPS {
                 return Err("too long".into());
             }
-            if self.take(".") {
+            if self.eat(".") {
                 if self.rest.starts_with('.') {
                     return Err("recursive descent is not supported".into());
                 }
-                if self.take("*") {
+                if self.eat("*") {
                     steps.push(Step::All);
-                } else if let Some(name) = self.name() {
+                } else if let Some(name) = self.parse_name() {
                     steps.push(Step::Field(name));
                 }
-            } else if self.take("[") {
-                steps.push(self.bracket(nesting)?);
+            } else if self.eat("[") {
+                steps.push(self.parse_bracket(filter_depth)?);
             } else {
                 return Ok(steps);
             }
@@ -173,15 +173,15 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses a field name. A backslash escapes the next character.
-    fn name(&mut self) -> Option<String> {
+    fn parse_name(&mut self) -> Option<String> {
         let mut name = String::new();
         let mut end = self.rest.len();
         let mut characters = self.rest.char_indices();
-        while let Some((at, c)) = characters.next() {
+        while let Some((offset, c)) = characters.next() {
             match c {
                 '\\' => name.extend(characters.next().map(|(_, c)| c)),
                 '.' | '[' | ']' | ')' | '=' | '!' | '<' | '>' | ' ' => {
-                    end = at;
+                    end = offset;
                     break;
                 }
                 c => name.push(c),
@@ -191,32 +191,32 @@ impl<'a> Parser<'a> {
         (!name.is_empty()).then_some(name)
     }
 
-    fn bracket(&mut self, nesting: usize) -> Result<Step, String> {
-        if self.take("*]") {
+    fn parse_bracket(&mut self, filter_depth: usize) -> Result<Step, String> {
+        if self.eat("*]") {
             return Ok(Step::All);
         }
-        if self.take("?(") {
-            if nesting > 0 {
+        if self.eat("?(") {
+            if filter_depth > 0 {
                 return Err("a filter inside a filter is not supported".into());
             }
-            let step = self.filter()?;
-            return if self.take(")]") { Ok(step) } else { Err("missing \")]\"".into()) };
+            let step = self.parse_filter()?;
+            return if self.eat(")]") { Ok(step) } else { Err("missing \")]\"".into()) };
         }
         for quote in ["'", "\""] {
-            if self.take(quote) {
-                let name = self.until(&format!("{quote}]"))?;
+            if self.eat(quote) {
+                let name = self.take_until(&format!("{quote}]"))?;
                 return Ok(Step::Field(name.replace("\\.", ".")));
             }
         }
-        let index = self.until("]")?;
+        let index = self.take_until("]")?;
         index.parse().map(Step::Index).map_err(|_| format!("{index:?} is not an index"))
     }
 
-    fn filter(&mut self) -> Result<Step, String> {
-        if !self.take("@") {
+    fn parse_filter(&mut self) -> Result<Step, String> {
+        if !self.eat("@") {
             return Err("a filter must start with @".into());
         }
-        let path = JsonPath { steps: self.steps(1)? };
+        let path = JsonPath { steps: self.parse_steps(1)? };
         self.rest = self.rest.trim_start();
         let comparisons = [
             ("==", Comparison::Equal),
@@ -226,13 +226,13 @@ impl<'a> Parser<'a> {
             ("<", Comparison::Less),
             (">", Comparison::Greater),
         ];
-        let Some((_, comparison)) = comparisons.into_iter().find(|(symbol, _)| self.take(symbol)) else {
-            return Ok(Step::Filter { path, test: None });
+        let Some((_, comparison)) = comparisons.into_iter().find(|(symbol, _)| self.eat(symbol)) else {
+            return Ok(Step::Filter { path, condition: None });
         };
         self.rest = self.rest.trim_start();
-        let quote = ["\"", "'"].into_iter().find(|quote| self.take(quote));
+        let quote = ["\"", "'"].into_iter().find(|quote| self.eat(quote));
         let operand = match quote {
-            Some(quote) => self.until(quote)?.into(),
+            Some(quote) => self.take_until(quote)?.into(),
             None => {
                 let end = self.rest.find(')').ok_or("missing \")\"")?;
                 let (literal, rest) = self.rest.split_at(end);
@@ -241,6 +241,6 @@ impl<'a> Parser<'a> {
             }
         };
         self.rest = self.rest.trim_start();
-        Ok(Step::Filter { path, test: Some((comparison, operand)) })
+        Ok(Step::Filter { path, condition: Some((comparison, operand)) })
     }
 }

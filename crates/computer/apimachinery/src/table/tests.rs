@@ -101,8 +101,8 @@ fn finds_by_path() {
         let path = JsonPath::parse(path).unwrap_or_else(|e| panic!("{e}"));
         assert_eq!(json!(path.all(&value)), want, "{path:?}");
     }
-    for bad in ["a.b", ".a[", ".a[x]", ".a[?(@.k==\"y)]", ".a[?(k)]", "..a", ".a[?(@.l[?(@.k)])]"] {
-        assert!(JsonPath::parse(bad).unwrap_err().starts_with(&format!("invalid path {bad:?}: ")), "{bad}");
+    for invalid in ["a.b", ".a[", ".a[x]", ".a[?(@.k==\"y)]", ".a[?(k)]", "..a", ".a[?(@.l[?(@.k)])]"] {
+        assert!(JsonPath::parse(invalid).unwrap_err().starts_with(&format!("invalid path {invalid:?}: ")), "{invalid}");
     }
     assert_eq!(JsonPath::parse(".spec.replicas").unwrap().fields().unwrap(), ["spec", "replicas"]);
     assert_eq!(JsonPath::parse(".spec[0]").unwrap().fields(), None);

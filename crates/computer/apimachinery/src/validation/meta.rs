@@ -6,38 +6,38 @@ use serde_json::Value;
 use std::collections::HashSet;
 
 /// Maximum total size of annotation keys and values, in bytes.
-const ANNOTATIONS_MAX: usize = 256 * 1024;
+const MAX_ANNOTATION_BYTES: usize = 256 * 1024;
 /// Finalizer that orphans an object's dependents.
-const ORPHAN: &str = "orphan";
+const ORPHAN_FINALIZER: &str = "orphan";
 /// Finalizer that blocks deletion until the dependents are deleted.
-const FOREGROUND: &str = "foregroundDeletion";
+const FOREGROUND_FINALIZER: &str = "foregroundDeletion";
 
 /// Validates `metadata`, using `name_rule` for the name. Mistyped fields are treated as absent, because schema
 /// validation reports them.
 #[must_use]
 pub fn validate_object_meta(meta: &Value, namespaced: bool, name_rule: NameRule) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let text = |field: &str| meta.get(field).and_then(Value::as_str).unwrap_or_default();
+    let str_field = |field: &str| meta.get(field).and_then(Value::as_str).unwrap_or_default();
 
-    let generate_name = text("generateName");
+    let generate_name = str_field("generateName");
     if !generate_name.is_empty() {
         // A trailing dash is valid because a random suffix will follow it.
-        let probe = match generate_name.strip_suffix('-') {
+        let sample_name = match generate_name.strip_suffix('-') {
             Some(stem) if !stem.is_empty() => format!("{stem}a"),
             _ => generate_name.to_owned(),
         };
         errors.extend(
-            name_rule(&probe).into_iter().map(|message| invalid("metadata.generateName", generate_name, message)),
+            name_rule(&sample_name).into_iter().map(|message| invalid("metadata.generateName", generate_name, message)),
         );
     }
-    let name = text("name");
+    let name = str_field("name");
     if name.is_empty() {
         errors.push(required("metadata.name", "name or generateName is required"));
     } else {
         errors.extend(name_rule(name).into_iter().map(|message| invalid("metadata.name", name, message)));
     }
 
-    let namespace = text("namespace");
+    let namespace = str_field("namespace");
     match (namespaced, namespace.is_empty()) {
         (true, true) => errors.push(required("metadata.namespace", "")),
         (true, false) => errors.extend(
@@ -65,16 +65,19 @@ pub fn validate_object_meta(meta: &Value, namespaced: bool, name_rule: NameRule)
 /// Requires newly added finalizers to be standard or domain-qualified, since no controller would remove any other.
 #[must_use]
 pub fn validate_new_finalizers(meta: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    let before: HashSet<&Value> = old.map(finalizers).unwrap_or_default().iter().collect();
-    let added = finalizers(meta).iter().enumerate().filter(|(_, finalizer)| !before.contains(*finalizer));
-    let named = added.filter_map(|(i, finalizer)| Some((format!("metadata.finalizers[{i}]"), finalizer.as_str()?)));
-    named.flat_map(|(field, name)| known_finalizer(name).map(|message| invalid(&field, name, message))).collect()
+    let old_finalizers: HashSet<&Value> = old.map(finalizers).unwrap_or_default().iter().collect();
+    let added = finalizers(meta).iter().enumerate().filter(|(_, finalizer)| !old_finalizers.contains(*finalizer));
+    let with_paths =
+        added.filter_map(|(i, finalizer)| Some((format!("metadata.finalizers[{i}]"), finalizer.as_str()?)));
+    with_paths
+        .flat_map(|(field, name)| finalizer_name_error(name).map(|message| invalid(&field, name, message)))
+        .collect()
 }
 
 /// Returns an error message unless the finalizer is standard or domain-qualified.
 #[must_use]
-pub fn known_finalizer(name: &str) -> Option<String> {
-    let known = name.contains('/') || matches!(name, "kubernetes" | ORPHAN | FOREGROUND);
+pub fn finalizer_name_error(name: &str) -> Option<String> {
+    let known = name.contains('/') || matches!(name, "kubernetes" | ORPHAN_FINALIZER | FOREGROUND_FINALIZER);
     (!known).then(|| "name is neither a standard finalizer name nor is it fully qualified".to_owned())
 }
 
@@ -83,15 +86,15 @@ fn finalizers(meta: &Value) -> &[Value] {
 }
 
 fn check_finalizers(meta: &Value, errors: &mut Vec<FieldError>) {
-    let all = finalizers(meta);
-    for finalizer in all.iter().filter_map(Value::as_str) {
+    let names = finalizers(meta);
+    for finalizer in names.iter().filter_map(Value::as_str) {
         errors.extend(
             qualified_name(finalizer).into_iter().map(|message| invalid("metadata.finalizers", finalizer, message)),
         );
     }
-    if [ORPHAN, FOREGROUND].iter().all(|one| all.iter().any(|finalizer| finalizer == one)) {
-        let detail = format!("finalizer {ORPHAN} and {FOREGROUND} cannot be both set");
-        errors.push(invalid("metadata.finalizers", all.to_vec(), detail));
+    if [ORPHAN_FINALIZER, FOREGROUND_FINALIZER].iter().all(|name| names.iter().any(|finalizer| finalizer == name)) {
+        let detail = format!("finalizer {ORPHAN_FINALIZER} and {FOREGROUND_FINALIZER} cannot be both set");
+        errors.push(invalid("metadata.finalizers", names.to_vec(), detail));
     }
 }
 
@@ -104,19 +107,19 @@ fn check_labels(meta: &Value, errors: &mut Vec<FieldError>) {
 }
 
 fn check_annotations(meta: &Value, errors: &mut Vec<FieldError>) {
-    let mut size = 0;
+    let mut total_bytes = 0;
     for (key, value) in meta.get("annotations").and_then(Value::as_object).into_iter().flatten() {
         // Upper case is allowed in the prefix, too.
         let messages = qualified_name(&key.to_lowercase());
         errors.extend(messages.into_iter().map(|message| invalid("metadata.annotations", key.as_str(), message)));
-        size += key.len() + value.as_str().map_or(0, str::len);
+        total_bytes += key.len() + value.as_str().map_or(0, str::len);
     }
-    if size > ANNOTATIONS_MAX {
+    if total_bytes > MAX_ANNOTATION_BYTES {
         errors.push(FieldError {
             kind: FieldErrorKind::TooLong,
             field: "metadata.annotations".into(),
             value: None,
-            detail: format!("may not be more than {ANNOTATIONS_MAX} bytes"),
+            detail: format!("may not be more than {MAX_ANNOTATION_BYTES} bytes"),
         });
     }
 }
@@ -125,16 +128,16 @@ fn check_owners(meta: &Value, errors: &mut Vec<FieldError>) {
     let owners = meta.get("ownerReferences").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
     for (index, owner) in owners.iter().enumerate() {
         let path = |field: &str| format!("metadata.ownerReferences[{index}].{field}");
-        let text = |field: &str| owner.get(field).and_then(Value::as_str).unwrap_or_default();
-        if text("apiVersion").rsplit('/').next().unwrap_or_default().is_empty() {
-            errors.push(invalid(&path("apiVersion"), text("apiVersion"), "version must not be empty".into()));
+        let str_field = |field: &str| owner.get(field).and_then(Value::as_str).unwrap_or_default();
+        if str_field("apiVersion").rsplit('/').next().unwrap_or_default().is_empty() {
+            errors.push(invalid(&path("apiVersion"), str_field("apiVersion"), "version must not be empty".into()));
         }
         for field in ["kind", "name", "uid"] {
-            if text(field).is_empty() {
+            if str_field(field).is_empty() {
                 errors.push(invalid(&path(field), "", "must not be empty".into()));
             }
         }
-        if text("apiVersion") == "v1" && text("kind") == "Event" {
+        if str_field("apiVersion") == "v1" && str_field("kind") == "Event" {
             let detail = "/v1, Kind=Event is disallowed from being an owner".into();
             errors.push(invalid("metadata.ownerReferences", owner.clone(), detail));
         }

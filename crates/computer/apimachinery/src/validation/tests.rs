@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 #[test]
 fn validates_name_formats() {
-    for (rule, good, bad) in [
+    for (rule, valid, invalid) in [
         (
             dns1123_subdomain as NameRule,
             vec!["a", "a-b.c", "1.2"],
@@ -19,10 +19,10 @@ fn validates_name_formats() {
         (qualified_name, vec!["a", "A_b.c-1", "example.com/A"], vec!["", "/a", "a/", "a/b/c", "_a", "A.com/b", "a b"]),
         (label_value, vec!["", "a", "A_b.c-1"], vec!["-", "a/b", "a b", "_"]),
     ] {
-        for name in good {
+        for name in valid {
             assert_eq!(rule(name), Vec::<String>::new(), "{name:?}");
         }
-        for name in bad {
+        for name in invalid {
             assert!(!rule(name).is_empty(), "{name:?}");
         }
         if rule("a/b") != path_segment("a/b") {

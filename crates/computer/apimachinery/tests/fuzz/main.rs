@@ -34,7 +34,7 @@ fn pod() -> &'static Value {
 }
 
 #[test]
-fn json() {
+fn fuzz_json() {
     fuzz(include_str!("corpus/json.txt"), |input| {
         if let Ok((value, _)) = parse::strict(input) {
             assert_round_trips(&value);
@@ -43,7 +43,7 @@ fn json() {
 }
 
 #[test]
-fn yaml() {
+fn fuzz_yaml() {
     fuzz(include_str!("corpus/yaml.txt"), |input| {
         if let Ok(json) = parse::yaml::to_json(input)
             && let Ok((value, _)) = parse::value(json.as_bytes())
@@ -54,7 +54,7 @@ fn yaml() {
 }
 
 #[test]
-fn patches() {
+fn fuzz_patches() {
     fuzz(include_str!("corpus/patches.txt"), |input| {
         if let Ok(patched) = patch::json_patch(pod(), input) {
             assert_round_trips(&patched);
@@ -71,7 +71,7 @@ fn patches() {
 }
 
 #[test]
-fn selectors() {
+fn fuzz_selectors() {
     fuzz(include_str!("corpus/selectors.txt"), |input| {
         let text = String::from_utf8_lossy(input);
         if let Ok(selector) = LabelSelector::parse(&text) {
@@ -84,7 +84,7 @@ fn selectors() {
 }
 
 #[test]
-fn paths() {
+fn fuzz_paths() {
     fuzz(include_str!("corpus/paths.txt"), |input| {
         let text = String::from_utf8_lossy(input);
         if let Ok(path) = JsonPath::parse(&text) {
@@ -97,7 +97,7 @@ fn paths() {
 }
 
 #[test]
-fn protobuf() {
+fn fuzz_protobuf() {
     let corpus = [
         &include_bytes!("corpus/deployment.protobuf")[..],
         include_bytes!("corpus/secret.protobuf"),
@@ -112,8 +112,8 @@ fn protobuf() {
             // The server parses the decoded object as JSON next.
             let _ = parse::value(object.to_string().as_bytes());
             // Re-encoding must round-trip.
-            if let Ok(written) = protobuf::encode(&object) {
-                assert_eq!(protobuf::decode(&written), Ok(object));
+            if let Ok(encoded) = protobuf::encode(&object) {
+                assert_eq!(protobuf::decode(&encoded), Ok(object));
             }
         }
     });

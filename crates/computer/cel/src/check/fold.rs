@@ -1,19 +1,19 @@
 //! Type-checks comprehension macros such as `all`, `map` and `filter`.
 
-use super::{Checker, Typed};
+use super::{Checker, TypedExpr};
 use crate::bounds::Bounds;
-use crate::library::cost::fold;
+use crate::library::cost::comprehension_cost;
 use crate::program::{self, Node};
-use crate::syntax::{Fold, Operation};
-use crate::types::{Kind, Type, join};
+use crate::syntax::{Comprehension, Operation};
+use crate::types::{Kind, Type, common_type};
 
 impl Checker<'_> {
-    pub(super) fn fold(&mut self, at: usize, expr: &Fold) -> Typed {
+    pub(super) fn check_comprehension(&mut self, offset: usize, expr: &Comprehension) -> TypedExpr {
         let range = self.check(&expr.range);
-        let pairs = expr.variables.len() == 2;
-        let types = match &range.type_.kind {
-            Kind::Dyn | Kind::Nothing => (Type::DYN, Type::DYN),
-            Kind::List(list) if pairs => (Type::INT, list.item.clone()),
+        let has_two_variables = expr.variables.len() == 2;
+        let (first_variable_type, second_variable_type) = match &range.type_.kind {
+            Kind::Dyn | Kind::Bottom => (Type::DYN, Type::DYN),
+            Kind::List(list) if has_two_variables => (Type::INT, list.item.clone()),
             Kind::List(list) => (list.item.clone(), Type::DYN),
             Kind::Map(map) if expr.operation != Operation::Sort => (map.key.clone(), map.value.clone()),
             _ => {
@@ -21,71 +21,75 @@ impl Checker<'_> {
                 let message = format!(
                     "expression of type '{type_}' cannot be range of a comprehension (must be list, map, or dynamic)"
                 );
-                return self.issue(expr.range.at, message);
+                return self.report(expr.range.offset, message);
             }
         };
-        let outer = self.locals.len();
-        self.locals.extend(expr.variables.iter().cloned().zip([types.0.clone(), types.1]));
-        let filter = expr.filter.as_ref().map(|filter| (filter.at, self.check(filter)));
+        let outer_local_count = self.locals.len();
+        self.locals.extend(expr.variables.iter().cloned().zip([first_variable_type.clone(), second_variable_type]));
+        let filter = expr.filter.as_ref().map(|filter| (filter.offset, self.check(filter)));
         let body = self.check(&expr.body);
-        self.locals.truncate(outer);
+        self.locals.truncate(outer_local_count);
 
-        let tested = match (&filter, expr.operation) {
-            (Some((at, filter)), _) => Some((*at, &filter.type_)),
+        let predicate = match (&filter, expr.operation) {
+            (Some((offset, filter)), _) => Some((*offset, &filter.type_)),
             (None, Operation::All | Operation::Exists | Operation::ExistsOne | Operation::Filter) => {
-                Some((expr.body.at, &body.type_))
+                Some((expr.body.offset, &body.type_))
             }
             _ => None,
         };
-        if let Some((at, type_)) = tested
-            && join(type_, &Type::BOOL).is_none()
+        if let Some((offset, type_)) = predicate
+            && common_type(type_, &Type::BOOL).is_none()
         {
             let message = format!("expected type 'bool' but found '{type_}'");
-            return self.issue(at, message);
+            return self.report(offset, message);
         }
 
         let size = range.type_.size;
         // A filter can remove any number of items.
-        let kept = if filter.is_some() || expr.operation == Operation::Filter { Bounds::up_to(size.max) } else { size };
+        let result_size =
+            if filter.is_some() || expr.operation == Operation::Filter { Bounds::up_to(size.max) } else { size };
         let type_ = match expr.operation {
             Operation::All | Operation::Exists | Operation::ExistsOne => Type::BOOL,
-            Operation::Filter => Type::list(types.0).sized(kept),
-            Operation::List => Type::list(body.type_.clone()).sized(kept),
-            Operation::Values => Type::map_of(types.0, body.type_.clone()).sized(kept),
+            Operation::Filter => Type::list(first_variable_type).with_size(result_size),
+            Operation::List => Type::list(body.type_.clone()).with_size(result_size),
+            Operation::Values => Type::map_of(first_variable_type, body.type_.clone()).with_size(result_size),
             Operation::Entries => match &body.type_.kind {
-                Kind::Map(_) => body.type_.clone().sized(kept),
-                Kind::Dyn | Kind::Nothing => Type::DYN,
+                Kind::Map(_) => body.type_.clone().with_size(result_size),
+                Kind::Dyn | Kind::Bottom => Type::DYN,
                 _ => {
-                    return self.no_overload(at, "cel.@mapInsert", false, &[body]);
+                    return self.report_no_overload(offset, "cel.@mapInsert", false, &[body]);
                 }
             },
             Operation::Sort if !is_comparable(&body.type_) => {
-                return self.no_overload(at, "@sortByAssociatedKeys", true, &[range, body]);
+                return self.report_no_overload(offset, "@sortByAssociatedKeys", true, &[range, body]);
             }
             Operation::Sort => range.type_.clone(),
         };
 
-        let units = fold(expr.operation, filter.is_some());
-        let each = match &filter {
+        let overhead = comprehension_cost(expr.operation, filter.is_some());
+        let iteration_cost = match &filter {
             Some((_, filter)) => {
-                let extra = Bounds { min: 0, max: body.cost.max.saturating_add(units.kept) };
-                filter.cost.plus(extra)
+                let body_cost = Bounds { min: 0, max: body.cost.max.saturating_add(overhead.per_selected_item) };
+                filter.cost.plus(body_cost)
             }
-            None => body.cost.plus(Bounds::up_to(units.kept)),
+            None => body.cost.plus(Bounds::up_to(overhead.per_selected_item)),
         };
-        let mut cost =
-            range.cost.plus(size.times(each.plus(Bounds::exactly(units.item)))).plus(Bounds::exactly(units.once));
+        let mut cost = range
+            .cost
+            .plus(size.times(iteration_cost.plus(Bounds::exactly(overhead.per_item))))
+            .plus(Bounds::exactly(overhead.setup));
         if expr.operation == Operation::Sort {
+            // Sorting is charged two comparisons for every pair of items.
             cost = cost.plus(size.times(size).times(Bounds::exactly(2)));
         }
-        let fold = program::Fold {
+        let comprehension = program::Comprehension {
             operation: expr.operation,
             range: range.node,
-            pairs,
+            has_two_variables,
             filter: filter.map(|(_, filter)| filter.node),
             body: body.node,
         };
-        Typed { node: Node::Fold(Box::new(fold)), type_, cost }
+        TypedExpr { node: Node::Comprehension(Box::new(comprehension)), type_, cost }
     }
 }
 
@@ -94,7 +98,7 @@ fn is_comparable(type_: &Type) -> bool {
     matches!(
         type_.kind,
         Kind::Dyn
-            | Kind::Nothing
+            | Kind::Bottom
             | Kind::Bool
             | Kind::Int
             | Kind::Uint

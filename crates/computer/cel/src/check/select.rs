@@ -1,84 +1,84 @@
 //! Type-checks field selection, `has()` and indexing.
 
-use super::{Checker, Typed};
+use super::{Checker, TypedExpr};
 use crate::bounds::Bounds;
 use crate::program::{Field, Node};
 use crate::syntax::{Expr, Kind};
-use crate::types::{self, Type, join, unescape};
+use crate::types::{self, Type, common_type, unescape};
 
 impl Checker<'_> {
-    pub(super) fn select(&mut self, expr: &Expr, operand: &Expr, field: &str, optional: bool) -> Typed {
+    pub(super) fn check_select(&mut self, expr: &Expr, operand: &Expr, field: &str, optional: bool) -> TypedExpr {
         // A declared dotted name takes precedence over field selection.
         if !optional
-            && let Some(name) = dotted(expr)
+            && let Some(name) = dotted_name(expr)
             && !self.is_local(&name)
             && let Some(found) = self.resolve(&name)
         {
             return found;
         }
         let operand = self.check(operand);
-        let Some((type_, chained)) = self.field_type(expr.at, &operand.type_, field) else {
-            return Self::unknown();
+        let Some((type_, operand_is_optional)) = self.field_type(expr.offset, &operand.type_, field) else {
+            return Self::error_placeholder();
         };
         let field = field_ref(field, &operand.type_, &type_);
-        Typed {
-            type_: if optional || chained { into_optional(type_) } else { type_ },
+        TypedExpr {
+            type_: if optional || operand_is_optional { into_optional(type_) } else { type_ },
             cost: operand.cost.plus(Bounds::ONE),
             node: Node::Select { operand: Box::new(operand.node), field, optional },
         }
     }
 
-    pub(super) fn has(&mut self, at: usize, operand: &Expr, field: &str) -> Typed {
+    pub(super) fn check_has(&mut self, offset: usize, operand: &Expr, field: &str) -> TypedExpr {
         let operand = self.check(operand);
-        let Some((type_, _)) = self.field_type(at, &operand.type_, field) else {
-            return Self::unknown();
+        let Some((type_, _)) = self.field_type(offset, &operand.type_, field) else {
+            return Self::error_placeholder();
         };
         let field = field_ref(field, &operand.type_, &type_);
         let node = Node::Has { operand: Box::new(operand.node), field };
-        Typed { node, type_: Type::BOOL, cost: operand.cost }
+        TypedExpr { node, type_: Type::BOOL, cost: operand.cost }
     }
 
     /// Returns the field's type and whether the operand is optional.
-    fn field_type(&mut self, at: usize, type_: &Type, field: &str) -> Option<(Type, bool)> {
+    fn field_type(&mut self, offset: usize, type_: &Type, field: &str) -> Option<(Type, bool)> {
         let found = match &type_.kind {
-            types::Kind::Dyn | types::Kind::Nothing => Some(Type::DYN),
-            types::Kind::Map(map) if join(&map.key, &Type::STRING).is_some() => Some(map.value.clone()),
+            types::Kind::Dyn | types::Kind::Bottom => Some(Type::DYN),
+            types::Kind::Map(map) if common_type(&map.key, &Type::STRING).is_some() => Some(map.value.clone()),
             types::Kind::Object(fields) => {
                 let found = unescape(field).and_then(|name| fields.field(&name));
                 if found.is_none() {
-                    self.issue(at, format!("undefined field '{field}'"));
+                    self.report(offset, format!("undefined field '{field}'"));
                     return None;
                 }
                 found
             }
             types::Kind::Optional(inner) => {
-                return self.field_type(at, inner, field).map(|(type_, _)| (type_, true));
+                return self.field_type(offset, inner, field).map(|(type_, _)| (type_, true));
             }
             _ => None,
         };
         if found.is_none() {
-            self.issue(at, format!("type '{type_}' does not support field selection"));
+            self.report(offset, format!("type '{type_}' does not support field selection"));
         }
         found.map(|type_| (type_, false))
     }
 
-    pub(super) fn index(&mut self, at: usize, operand: &Expr, index: &Expr, optional: bool) -> Typed {
+    pub(super) fn check_index(&mut self, offset: usize, operand: &Expr, index: &Expr, optional: bool) -> TypedExpr {
         let (operand, index) = (self.check(operand), self.check(index));
-        let (inner, chained) = match &operand.type_.kind {
+        let (inner, operand_is_optional) = match &operand.type_.kind {
             types::Kind::Optional(inner) => (&**inner, true),
             _ => (&operand.type_, false),
         };
         let type_ = match &inner.kind {
-            types::Kind::Dyn | types::Kind::Nothing => Some(Type::DYN),
-            types::Kind::List(list) => join(&index.type_, &Type::INT).map(|_| list.item.clone()),
-            types::Kind::Map(map) => join(&index.type_, &map.key).map(|_| map.value.clone()),
+            types::Kind::Dyn | types::Kind::Bottom => Some(Type::DYN),
+            types::Kind::List(list) => common_type(&index.type_, &Type::INT).map(|_| list.item.clone()),
+            types::Kind::Map(map) => common_type(&index.type_, &map.key).map(|_| map.value.clone()),
             _ => None,
         };
         let Some(type_) = type_ else {
-            return self.no_overload(at, if optional { "_[?_]" } else { "_[_]" }, false, &[operand, index]);
+            return self.report_no_overload(offset, if optional { "_[?_]" } else { "_[_]" }, false, &[operand, index]);
         };
-        Typed {
-            type_: if optional || chained { into_optional(type_) } else { type_ },
+        TypedExpr {
+            type_: if optional || operand_is_optional { into_optional(type_) } else { type_ },
             cost: operand.cost.plus(index.cost).plus(Bounds::ONE),
             node: Node::Index { operand: Box::new(operand.node), index: Box::new(index.node), optional },
         }
@@ -98,19 +98,19 @@ fn into_optional(type_: Type) -> Type {
 
 /// Builds a field reference, caching its type if the operand is an object.
 fn field_ref(field: &str, operand: &Type, type_: &Type) -> Field {
-    let object = match &operand.kind {
+    let is_object = match &operand.kind {
         types::Kind::Optional(inner) => inner.fields().is_some(),
         _ => operand.fields().is_some(),
     };
     Field {
         key: field.into(),
         name: unescape(field).unwrap_or_else(|| field.to_owned()),
-        type_: object.then(|| type_.clone()),
+        type_: is_object.then(|| type_.clone()),
     }
 }
 
 /// Returns `a.b.c` if the expression is a chain of plain selections.
-pub(super) fn dotted(expr: &Expr) -> Option<String> {
+pub(super) fn dotted_name(expr: &Expr) -> Option<String> {
     let mut parts = Vec::new();
     let mut expr = expr;
     loop {

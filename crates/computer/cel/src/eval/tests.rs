@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use serde_json::{Value as Json, json};
 
 #[test]
-fn literals() {
+fn evaluates_literals() {
     assert_true(&[
         "0x1F == 31",
         "-0x10 == -16",
@@ -28,7 +28,7 @@ fn literals() {
 }
 
 #[test]
-fn arithmetic() {
+fn evaluates_arithmetic() {
     assert_true(&[
         "1 + 2 * 3 - 4 / 2 == 5",
         "7 % 3 == 1 && -7 % 3 == -1 && -7 / 2 == -3",
@@ -54,7 +54,7 @@ fn arithmetic() {
 }
 
 #[test]
-fn comparisons() {
+fn evaluates_comparisons() {
     assert_true(&[
         "1 < 2 && 2 <= 2 && 3 > 2 && 'a' < 'b' && false < true && b'a' < b'b'",
         "1 < 1.5 && 2u > 1 && 1.0 <= 1u && -1 < 0u",
@@ -95,7 +95,7 @@ fn logic_absorbs_errors() {
 }
 
 #[test]
-fn lists_and_maps() {
+fn evaluates_lists_and_maps() {
     assert_true(&[
         "[1, 2, 3][1] == 2 && {'a': {'b': 5}}.a.b == 5 && {'a b': 1}['a b'] == 1 && {1: 'x'}[1] == 'x'",
         "dyn([1, 2])[1u] == 2 && dyn([1, 2])[1.0] == 2",
@@ -114,7 +114,7 @@ fn lists_and_maps() {
 }
 
 #[test]
-fn macros() {
+fn evaluates_macros() {
     assert_true(&[
         "[1, 2, 3].all(x, x > 0) && ![1, 2, 3].all(x, x > 1) && [].all(x, false)",
         "[1, 2, 3].exists(x, x == 3) && ![].exists(x, true)",
@@ -139,7 +139,7 @@ fn macros() {
 }
 
 #[test]
-fn optionals() {
+fn evaluates_optionals() {
     assert_true(&[
         "{'a': 1}.?a.value() == 1 && !{'a': 1}.?b.hasValue()",
         "{'a': {'b': 2}}.?a.b.orValue(0) == 2 && {'a': {'b': 2}}.?x.b.orValue(7) == 7",
@@ -216,7 +216,7 @@ fn variables_are_resolved_lazily() {
 
 #[test]
 fn stops_at_the_cost_limit() {
-    let big: Json = (0..2000).collect::<Vec<_>>().into();
+    let large_list: Json = (0..2000).collect::<Vec<_>>().into();
     for source in [
         "self.all(a, self.all(b, self.all(c, a + b + c >= 0)))",
         "self.exists(a, self.exists(b, self.exists(c, a + b + c < 0))) || true",
@@ -227,7 +227,7 @@ fn stops_at_the_cost_limit() {
         "lists.range(9000000).size() > 0",
         "self.distinct().sort().size() > 0",
     ] {
-        assert_eq!(evaluate_with_self(&big, source), Err(Error::CostLimit), "{source}");
+        assert_eq!(evaluate_with_self(&large_list, source), Err(Error::CostLimit), "{source}");
     }
     let growing = format!("'a'{} == ''", ".replace('a', 'aaaaaaaaaa')".repeat(9));
     assert_eq!(evaluate(&growing).unwrap_err(), Error::CostLimit);
@@ -238,15 +238,15 @@ proptest! {
 
     /// Three nested loops over 2000 items exceed any budget.
     #[test]
-    fn nested_loops_hit_the_cost_limit(loops in proptest::collection::vec(proptest::sample::select(&LOOPS[..]), 3..6)) {
+    fn nested_loops_hit_the_cost_limit(loops in proptest::collection::vec(proptest::sample::select(&LOOP_TEMPLATES[..]), 3..6)) {
         let source = loops.iter().rev().fold("1".to_owned(), |body, template| template.replace('@', &body));
-        let big: Json = (0..2000).collect::<Vec<_>>().into();
-        prop_assert_eq!(evaluate_with_self(&big, &source), Err(Error::CostLimit), "{}", source);
+        let large_list: Json = (0..2000).collect::<Vec<_>>().into();
+        prop_assert_eq!(evaluate_with_self(&large_list, &source), Err(Error::CostLimit), "{}", source);
     }
 }
 
 /// Macros that visit every item regardless of the body `@`.
-const LOOPS: [&str; 11] = [
+const LOOP_TEMPLATES: [&str; 11] = [
     "self.all(x, [@] != [])",
     "self.exists(x, [@] == [])",
     "self.exists_one(x, [@] == [])",
@@ -310,8 +310,8 @@ fn runtime_costs_match_upstream() {
         ("sets.equivalent([1, 2, 3], [3, 2, 1])", 39),
     ] {
         let mut budget = Budget::default();
-        let full = budget.left();
+        let initial_budget = budget.left();
         Environment::new().compile(source).unwrap().evaluate(&[], &mut budget).unwrap();
-        assert_eq!(full - budget.left(), want, "{source}");
+        assert_eq!(initial_budget - budget.left(), want, "{source}");
     }
 }

@@ -52,19 +52,19 @@ pub struct Decision {
 
 /// A partially built check and its authorizer.
 #[derive(Clone, Debug)]
-pub(crate) struct Access<'a> {
+pub(crate) struct CheckBuilder<'a> {
     authorizer: &'a dyn Authorizer,
     kind: types::Opaque,
     check: Check,
 }
 
-impl Access<'_> {
+impl CheckBuilder<'_> {
     pub(crate) fn type_(&self) -> types::Opaque {
         self.kind
     }
 }
 
-impl PartialEq for Access<'_> {
+impl PartialEq for CheckBuilder<'_> {
     fn eq(&self, other: &Self) -> bool {
         std::ptr::addr_eq(self.authorizer, other.authorizer) && self.kind == other.kind && self.check == other.check
     }
@@ -73,31 +73,31 @@ impl PartialEq for Access<'_> {
 impl<'a> Value<'a> {
     /// Creates the value of the `authorizer` variable.
     pub fn authorizer(authorizer: &'a dyn Authorizer) -> Self {
-        access(Access { authorizer, kind: types::Opaque::Authorizer, check: Check::default() })
+        builder_value(CheckBuilder { authorizer, kind: types::Opaque::Authorizer, check: Check::default() })
     }
 
     /// Creates the value of `authorizer.requestResource`. The expression supplies the verb.
     pub fn resource_check(authorizer: &'a dyn Authorizer, check: Check) -> Self {
-        access(Access { authorizer, kind: types::Opaque::ResourceCheck, check })
+        builder_value(CheckBuilder { authorizer, kind: types::Opaque::ResourceCheck, check })
     }
 }
 
-fn access(access: Access<'_>) -> Value<'_> {
-    Value::Opaque(Opaque(OpaqueKind::Access(Arc::new(access))))
+fn builder_value(builder: CheckBuilder<'_>) -> Value<'_> {
+    Value::Opaque(Opaque(OpaqueKind::CheckBuilder(Arc::new(builder))))
 }
 
 /// Defines a builder method that sets one attribute of the check.
 macro_rules! setter {
     ($signature:literal, $from:ident, $to:ident, $set:expr) => {
-        Function::new(&[$signature], Cost::Units(1), |arguments, _| {
-            refine(arguments, types::Opaque::$from, types::Opaque::$to, $set)
+        Function::new(&[$signature], Cost::Fixed(1), |arguments, _| {
+            set_attribute(arguments, types::Opaque::$from, types::Opaque::$to, $set)
         })
     };
 }
 
 macro_rules! decision_getter {
     ($signature:literal, $get:expr) => {
-        Function::new(&[$signature], Cost::Units(1), |arguments, _| match arguments {
+        Function::new(&[$signature], Cost::Fixed(1), |arguments, _| match arguments {
             [Value::Opaque(Opaque(OpaqueKind::Decision(decision)))] => {
                 let get: fn(&Decision) -> Value<'static> = $get;
                 Ok(get(decision))
@@ -128,21 +128,21 @@ pub(super) const FUNCTIONS: &[Function] = &[
     setter!("(ResourceCheck).labelSelector(string) -> ResourceCheck", ResourceCheck, ResourceCheck, |check, text| {
         check.label_selector = text;
     }),
-    Function::new(&["(Authorizer).serviceAccount(string, string) -> Authorizer"], Cost::Units(1), |arguments, _| {
+    Function::new(&["(Authorizer).serviceAccount(string, string) -> Authorizer"], Cost::Fixed(1), |arguments, _| {
         let [receiver, Value::String(namespace), Value::String(name)] = arguments else {
             return Err(Error::NoSuchOverload);
         };
-        let mut next = as_access(receiver)?.clone();
-        next.check.service_account = Some((namespace.to_string(), name.to_string()));
-        Ok(access(next))
+        let mut updated = as_builder(receiver)?.clone();
+        updated.check.service_account = Some((namespace.to_string(), name.to_string()));
+        Ok(builder_value(updated))
     }),
     // This cost allows at most two checks per evaluation.
     Function::new(
         &["(PathCheck).check(string) -> Decision", "(ResourceCheck).check(string) -> Decision"],
-        Cost::Units(350_000),
+        Cost::Fixed(350_000),
         |arguments, _| {
             let [builder, Value::String(verb)] = arguments else { return Err(Error::NoSuchOverload) };
-            let builder = as_access(builder)?;
+            let builder = as_builder(builder)?;
             let check = Check { verb: verb.to_string(), ..builder.check.clone() };
             let decision = builder.authorizer.authorize(&check);
             Ok(Value::Opaque(Opaque(OpaqueKind::Decision(Arc::new(decision)))))
@@ -154,25 +154,25 @@ pub(super) const FUNCTIONS: &[Function] = &[
     decision_getter!("(Decision).error() -> string", |decision| decision.error.clone().unwrap_or_default().into()),
 ];
 
-fn as_access<'a, 'v>(value: &'a Value<'v>) -> Result<&'a Access<'v>, Error> {
+fn as_builder<'a, 'v>(value: &'a Value<'v>) -> Result<&'a CheckBuilder<'v>, Error> {
     match value {
-        Value::Opaque(Opaque(OpaqueKind::Access(access))) => Ok(access),
+        Value::Opaque(Opaque(OpaqueKind::CheckBuilder(builder))) => Ok(builder),
         _ => Err(Error::NoSuchOverload),
     }
 }
 
-fn refine<'v>(
+fn set_attribute<'v>(
     arguments: &[Value<'v>],
-    from: types::Opaque,
-    to: types::Opaque,
+    receiver_type: types::Opaque,
+    result_type: types::Opaque,
     set: fn(&mut Check, String),
 ) -> Result<Value<'v>, Error> {
     let [builder, Value::String(text)] = arguments else { return Err(Error::NoSuchOverload) };
-    let mut next = as_access(builder)?.clone();
-    if next.kind != from {
+    let mut updated = as_builder(builder)?.clone();
+    if updated.kind != receiver_type {
         return Err(Error::NoSuchOverload);
     }
-    next.kind = to;
-    set(&mut next.check, text.to_string());
-    Ok(access(next))
+    updated.kind = result_type;
+    set(&mut updated.check, text.to_string());
+    Ok(builder_value(updated))
 }

@@ -5,15 +5,15 @@
 //! undercounts the work.
 
 use crate::bounds::{Bounds, scale};
-use crate::check::Typed;
+use crate::check::TypedExpr;
 use crate::syntax::Operation;
 use crate::types::{Kind, Type};
 use crate::value::{List, Value};
 
-/// Reading or writing a byte of text.
-const BYTE: f64 = 0.1;
+/// Cost of reading or writing one byte of a string.
+const COST_PER_BYTE: f64 = 0.1;
 /// Cost factor per byte of a regular expression.
-const PATTERN_BYTE: f64 = 0.25;
+const COST_PER_PATTERN_BYTE: f64 = 0.25;
 /// Base cost of creating a list.
 pub(crate) const LIST: u64 = 10;
 /// Base cost of creating a map.
@@ -21,19 +21,19 @@ pub(crate) const MAP: u64 = 30;
 /// Base cost of creating an object.
 pub(crate) const OBJECT: u64 = 40;
 /// Regular expression length assumed for a named format.
-const FORMAT_PATTERN: f64 = 128.0;
+const FORMAT_PATTERN_BYTES: f64 = 128.0;
 
 /// The cost formula of a function.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Cost {
     /// Constant cost.
-    Units(u64),
+    Fixed(u64),
     /// The function charges the budget itself; the value is the static estimate.
     SelfCharged(u64),
     /// Traverses the first argument this many times.
-    Read(u32),
+    Traverse(u32),
     /// Prefix or suffix comparison.
-    Affix,
+    PrefixOrSuffix,
     /// Substring search.
     Search,
     /// Regular expression match.
@@ -41,7 +41,7 @@ pub(crate) enum Cost {
     /// Linear scan of a list or string.
     Scan,
     /// The `in` operator: linear for lists and constant for maps.
-    Within,
+    Membership,
     /// Compares both arguments to the end of the shorter.
     Compare,
     /// Concatenation.
@@ -59,26 +59,26 @@ pub(crate) enum Cost {
     /// Compares all pairs from two lists this many times.
     CrossCompare(u64),
     /// `containsIP`.
-    Address,
+    ContainsIp,
     /// `containsCIDR`.
-    Network,
+    ContainsCidr,
     /// Checks a text against a named format.
     Format,
 }
 
 /// The formula for the size of a function's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Size {
+pub(crate) enum ResultSize {
     /// The default bounds of the result type.
     Declared,
     /// The size of the first argument.
-    First,
+    SameAsFirstArgument,
     /// A constant upper bound.
     AtMost(u64),
     /// Up to twice the first argument, plus two for quotes.
     Quoted,
     /// A list of parts of the first argument.
-    Parts,
+    Substrings,
     /// Both arguments together.
     Sum,
     /// The first argument, with some of it replaced.
@@ -86,143 +86,156 @@ pub(crate) enum Size {
     /// All texts of a list with a separator.
     Joined,
     /// All items of all lists of a list.
-    Flat,
+    Flattened,
     /// The value of the first argument.
-    Count,
+    FirstArgumentValue,
 }
 
 impl Cost {
     /// Returns the runtime cost, which is charged before the call.
     pub(crate) fn actual(self, arguments: &[Value<'_>]) -> u64 {
         let size = |index: usize| arguments.get(index).map_or(0, |value| value.size() as u64);
-        let allocate = |units: u64| units.saturating_add(1 + LIST);
+        let plus_new_list = |units: u64| units.saturating_add(1 + LIST);
         match self {
-            Self::Units(units) => units,
+            Self::Fixed(units) => units,
             Self::SelfCharged(_) | Self::Join => 0,
-            Self::Read(times) => scale(size(0), BYTE * f64::from(times)),
-            Self::Affix => scale(size(0), BYTE),
-            Self::Search => scale(size(0), BYTE).saturating_mul(scale(size(1), BYTE)),
-            Self::Match => scale(size(0) + 1, BYTE).saturating_mul(scale(size(1), PATTERN_BYTE)),
+            Self::Traverse(passes) => scale(size(0), COST_PER_BYTE * f64::from(passes)),
+            Self::PrefixOrSuffix => scale(size(0), COST_PER_BYTE),
+            Self::Search => scale(size(0), COST_PER_BYTE).saturating_mul(scale(size(1), COST_PER_BYTE)),
+            Self::Match => scale(size(0) + 1, COST_PER_BYTE).saturating_mul(scale(size(1), COST_PER_PATTERN_BYTE)),
             Self::Scan => match arguments.first() {
-                Some(Value::List(list)) => list.iter().map(|item| scan(item.as_ref())).sum(),
-                _ => scale(size(0), BYTE),
+                Some(Value::List(list)) => list.iter().map(|item| item_scan_cost(item.as_ref())).sum(),
+                _ => scale(size(0), COST_PER_BYTE),
             },
-            Self::Within => match arguments.get(1) {
+            Self::Membership => match arguments.get(1) {
                 Some(Value::List(list)) => list.len() as u64,
                 _ => 1,
             },
-            Self::Compare => scale(size(0).min(size(1)), BYTE),
+            Self::Compare => scale(size(0).min(size(1)), COST_PER_BYTE),
             Self::Append => match arguments {
-                [Value::String(_) | Value::Bytes(_), _] => scale(size(0) + size(1), BYTE),
+                [Value::String(_) | Value::Bytes(_), _] => scale(size(0) + size(1), COST_PER_BYTE),
                 [Value::List(_), _] => (size(0) + size(1)).max(1),
                 _ => 1,
             },
-            Self::Copy => allocate(size(0)),
-            Self::Range | Self::Flatten => allocate(0),
-            Self::SelfCompare => allocate(self_compare(
+            Self::Copy => plus_new_list(size(0)),
+            Self::Range | Self::Flatten => plus_new_list(0),
+            Self::SelfCompare => plus_new_list(pairwise_compare_cost(
                 size(0),
                 arguments.first().and_then(first_item).is_some_and(|item| is_text(&item)),
             )),
-            Self::CrossCompare(times) => size(0).saturating_mul(size(1)).saturating_mul(times).saturating_add(1),
-            Self::Address => scale(2 * size(0), BYTE) + text_size(arguments.get(1)),
-            Self::Network => scale(2 * size(0), BYTE) + scale(size(0), BYTE) + 1 + text_size(arguments.get(1)),
-            Self::Format => scale(size(1) + 1, BYTE).saturating_mul(scale(size(0), PATTERN_BYTE)),
+            Self::CrossCompare(passes) => size(0).saturating_mul(size(1)).saturating_mul(passes).saturating_add(1),
+            Self::ContainsIp => scale(2 * size(0), COST_PER_BYTE) + string_parse_cost(arguments.get(1)),
+            Self::ContainsCidr => {
+                scale(2 * size(0), COST_PER_BYTE)
+                    + scale(size(0), COST_PER_BYTE)
+                    + 1
+                    + string_parse_cost(arguments.get(1))
+            }
+            Self::Format => scale(size(1) + 1, COST_PER_BYTE).saturating_mul(scale(size(0), COST_PER_PATTERN_BYTE)),
         }
     }
 
-    fn estimate(self, arguments: &[Typed]) -> Bounds {
+    fn estimate(self, arguments: &[TypedExpr]) -> Bounds {
         let size = |index: usize| arguments.get(index).map_or(Bounds::exactly(0), |argument| argument.type_.size);
         let one = Bounds::ONE;
-        let allocate = |units: Bounds| units.plus(Bounds::exactly(1 + LIST));
-        let text = || match arguments.get(1).map(|argument| &argument.type_.kind) {
-            Some(Kind::String) => size(1).scaled(BYTE),
+        let plus_new_list = |units: Bounds| units.plus(Bounds::exactly(1 + LIST));
+        let parse_cost = || match arguments.get(1).map(|argument| &argument.type_.kind) {
+            Some(Kind::String) => size(1).scaled(COST_PER_BYTE),
             _ => Bounds::exactly(0),
         };
         // An address has 4 or 16 bytes.
-        let address = Bounds { min: 4, max: 16 };
+        let address_bytes = Bounds { min: 4, max: 16 };
         match self {
-            Self::Units(units) | Self::SelfCharged(units) => Bounds::exactly(units),
-            Self::Read(times) => size(0).scaled(BYTE * f64::from(times)),
-            Self::Affix => size(1).scaled(BYTE),
-            Self::Search => size(0).scaled(BYTE).times(size(1).scaled(BYTE)),
-            Self::Match => size(0).plus(one).scaled(BYTE).times(size(1).scaled(PATTERN_BYTE)),
+            Self::Fixed(units) | Self::SelfCharged(units) => Bounds::exactly(units),
+            Self::Traverse(passes) => size(0).scaled(COST_PER_BYTE * f64::from(passes)),
+            Self::PrefixOrSuffix => size(1).scaled(COST_PER_BYTE),
+            Self::Search => size(0).scaled(COST_PER_BYTE).times(size(1).scaled(COST_PER_BYTE)),
+            Self::Match => size(0).plus(one).scaled(COST_PER_BYTE).times(size(1).scaled(COST_PER_PATTERN_BYTE)),
             Self::Scan => match arguments.first().and_then(|argument| argument.type_.item()) {
                 Some(item) if matches!(item.kind, Kind::String | Kind::Bytes) => {
-                    size(0).times(item.size.scaled(BYTE).plus(one))
+                    size(0).times(item.size.scaled(COST_PER_BYTE).plus(one))
                 }
                 Some(_) => size(0),
-                None => size(0).scaled(BYTE),
+                None => size(0).scaled(COST_PER_BYTE),
             },
-            Self::Within => match arguments.get(1).map(|argument| &argument.type_.kind) {
+            Self::Membership => match arguments.get(1).map(|argument| &argument.type_.kind) {
                 Some(Kind::Map(_)) => one,
                 _ => size(1),
             },
             Self::Compare => {
                 let upper = size(0).max.min(size(1).max);
-                Bounds { min: upper.min(1), max: upper }.scaled(BYTE)
+                Bounds { min: upper.min(1), max: upper }.scaled(COST_PER_BYTE)
             }
             Self::Append => match arguments.first().map(|argument| &argument.type_.kind) {
-                Some(Kind::String | Kind::Bytes) => size(0).plus(size(1)).scaled(BYTE),
+                Some(Kind::String | Kind::Bytes) => size(0).plus(size(1)).scaled(COST_PER_BYTE),
                 _ => one,
             },
-            Self::Join => joined(arguments).scaled(BYTE),
-            Self::Copy => allocate(size(0)),
-            Self::Range => allocate(count(arguments.first())),
+            Self::Join => joined_size(arguments).scaled(COST_PER_BYTE),
+            Self::Copy => plus_new_list(size(0)),
+            Self::Range => plus_new_list(literal_bounds(arguments.first())),
             Self::Flatten => {
-                let depth = if arguments.len() > 1 { count(arguments.get(1)) } else { one };
-                allocate(size(0).times(depth))
+                let depth = if arguments.len() > 1 { literal_bounds(arguments.get(1)) } else { one };
+                plus_new_list(size(0).times(depth))
             }
             Self::SelfCompare => {
-                let text = arguments.first().and_then(|argument| argument.type_.item());
-                let text = text.is_some_and(|item| matches!(item.kind, Kind::String | Kind::Bytes));
+                let item_type = arguments.first().and_then(|argument| argument.type_.item());
+                let has_text_items = item_type.is_some_and(|item| matches!(item.kind, Kind::String | Kind::Bytes));
                 let Bounds { min, max } = size(0);
-                allocate(Bounds { min: self_compare(min, text), max: self_compare(max, text) })
+                plus_new_list(Bounds {
+                    min: pairwise_compare_cost(min, has_text_items),
+                    max: pairwise_compare_cost(max, has_text_items),
+                })
             }
-            Self::CrossCompare(times) => size(0).times(size(1)).times(Bounds::exactly(times)).plus(one),
-            Self::Address => address.plus(address).scaled(BYTE).plus(text()),
-            Self::Network => address.plus(address).scaled(BYTE).plus(address.scaled(BYTE)).plus(one).plus(text()),
-            Self::Format => size(1).scaled(BYTE).scaled(FORMAT_PATTERN * PATTERN_BYTE),
+            Self::CrossCompare(passes) => size(0).times(size(1)).times(Bounds::exactly(passes)).plus(one),
+            Self::ContainsIp => address_bytes.plus(address_bytes).scaled(COST_PER_BYTE).plus(parse_cost()),
+            Self::ContainsCidr => address_bytes
+                .plus(address_bytes)
+                .scaled(COST_PER_BYTE)
+                .plus(address_bytes.scaled(COST_PER_BYTE))
+                .plus(one)
+                .plus(parse_cost()),
+            Self::Format => size(1).scaled(COST_PER_BYTE).scaled(FORMAT_PATTERN_BYTES * COST_PER_PATTERN_BYTE),
         }
     }
 }
 
 /// Returns the estimated cost of a call, excluding its arguments, and its result type with size bounds.
-pub(crate) fn estimate(cost: Cost, result: Size, arguments: &[Typed], type_: Type) -> (Bounds, Type) {
+pub(crate) fn estimate(cost: Cost, result: ResultSize, arguments: &[TypedExpr], type_: Type) -> (Bounds, Type) {
     let size = |index: usize| arguments.get(index).map_or(Bounds::exactly(0), |argument| argument.type_.size);
     let type_ = match result {
-        Size::Declared => type_,
-        Size::First => type_.sized(size(0)),
-        Size::AtMost(size) => type_.at_most(size),
-        Size::Quoted => {
-            type_.sized(Bounds { min: size(0).min, max: size(0).max.saturating_mul(2) }.plus(Bounds::exactly(2)))
+        ResultSize::Declared => type_,
+        ResultSize::SameAsFirstArgument => type_.with_size(size(0)),
+        ResultSize::AtMost(size) => type_.at_most(size),
+        ResultSize::Quoted => {
+            type_.with_size(Bounds { min: size(0).min, max: size(0).max.saturating_mul(2) }.plus(Bounds::exactly(2)))
         }
-        Size::Parts => {
+        ResultSize::Substrings => {
             let upper = size(0).max;
-            let limit = arguments.get(2).and_then(Typed::count).unwrap_or(u64::MAX);
+            let limit = arguments.get(2).and_then(TypedExpr::as_u64_literal).unwrap_or(u64::MAX);
             Type::list(Type::STRING.at_most(upper)).at_most(upper.saturating_add(1).min(limit))
         }
-        Size::Sum => match type_.kind {
-            Kind::String | Kind::Bytes | Kind::List(_) => type_.sized(size(0).plus(size(1))),
+        ResultSize::Sum => match type_.kind {
+            Kind::String | Kind::Bytes | Kind::List(_) => type_.with_size(size(0).plus(size(1))),
             _ => type_,
         },
-        Size::Replaced => type_.sized(replaced(size(0), size(1), size(2))),
-        Size::Joined => type_.sized(joined(arguments)),
-        Size::Flat => {
+        ResultSize::Replaced => type_.with_size(replaced_size(size(0), size(1), size(2))),
+        ResultSize::Joined => type_.with_size(joined_size(arguments)),
+        ResultSize::Flattened => {
             let inner =
                 arguments.first().and_then(|argument| argument.type_.item()).map_or(Bounds::UNKNOWN, |item| item.size);
-            type_.sized(size(0).times(inner))
+            type_.with_size(size(0).times(inner))
         }
-        Size::Count => type_.sized(count(arguments.first())),
+        ResultSize::FirstArgumentValue => type_.with_size(literal_bounds(arguments.first())),
     };
     (cost.estimate(arguments), type_)
 }
 
 /// Returns exact bounds if the argument is an integer literal.
-fn count(argument: Option<&Typed>) -> Bounds {
-    argument.and_then(Typed::count).map_or(Bounds::UNKNOWN, Bounds::exactly)
+fn literal_bounds(argument: Option<&TypedExpr>) -> Bounds {
+    argument.and_then(TypedExpr::as_u64_literal).map_or(Bounds::UNKNOWN, Bounds::exactly)
 }
 
-fn joined(arguments: &[Typed]) -> Bounds {
+fn joined_size(arguments: &[TypedExpr]) -> Bounds {
     let Some(list) = arguments.first() else { return Bounds::UNKNOWN };
     let item = list.type_.item().map_or(Bounds::UNKNOWN, |item| item.size);
     let separators = Bounds { min: list.type_.size.min.saturating_sub(1), max: list.type_.size.max.saturating_sub(1) };
@@ -231,7 +244,7 @@ fn joined(arguments: &[Typed]) -> Bounds {
 }
 
 /// Estimates the result size of `text.replace(old, new)`.
-fn replaced(text: Bounds, old: Bounds, new: Bounds) -> Bounds {
+fn replaced_size(text: Bounds, old: Bounds, new: Bounds) -> Bounds {
     let max = if old.min == 0 {
         // An empty `old` matches at every character boundary.
         text.max.saturating_add(1).saturating_mul(new.max).saturating_add(text.max)
@@ -251,12 +264,12 @@ fn replaced(text: Bounds, old: Bounds, new: Bounds) -> Bounds {
 }
 
 /// Two comparisons for every pair.
-fn self_compare(items: u64, text: bool) -> u64 {
-    scale(items.saturating_mul(items), if text { 2.0 + BYTE } else { 2.0 })
+fn pairwise_compare_cost(item_count: u64, has_text_items: bool) -> u64 {
+    scale(item_count.saturating_mul(item_count), if has_text_items { 2.0 + COST_PER_BYTE } else { 2.0 })
 }
 
 /// Returns the cost of scanning one list item.
-fn scan(value: Result<&Value<'_>, &crate::error::Error>) -> u64 {
+fn item_scan_cost(value: Result<&Value<'_>, &crate::error::Error>) -> u64 {
     match value {
         Ok(value @ (Value::String(_) | Value::Bytes(_))) => (value.size() as u64 / 10).max(1),
         Ok(value @ (Value::List(_) | Value::Map(_))) => (value.size() as u64).max(1),
@@ -264,9 +277,9 @@ fn scan(value: Result<&Value<'_>, &crate::error::Error>) -> u64 {
     }
 }
 
-fn text_size(value: Option<&Value<'_>>) -> u64 {
+fn string_parse_cost(value: Option<&Value<'_>>) -> u64 {
     match value {
-        Some(Value::String(text)) => scale(text.len() as u64, BYTE),
+        Some(Value::String(text)) => scale(text.len() as u64, COST_PER_BYTE),
         _ => 0,
     }
 }
@@ -284,17 +297,17 @@ fn is_text(value: &Value<'_>) -> bool {
 
 /// The overhead of a comprehension, matching cel-go's macro expansion with an accumulator variable.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct FoldCost {
-    pub(crate) once: u64,
-    /// For each item.
-    pub(crate) item: u64,
-    /// For each item that passes the test, in addition.
-    pub(crate) kept: u64,
+pub(crate) struct ComprehensionCost {
+    pub(crate) setup: u64,
+    /// Cost of every iteration.
+    pub(crate) per_item: u64,
+    /// Additional cost of an iteration whose item passes the filter.
+    pub(crate) per_selected_item: u64,
 }
 
 /// The cost of `operation`, which may have a filter of its own.
-pub(crate) fn fold(operation: Operation, filtered: bool) -> FoldCost {
-    let (once, item, kept) = match (operation, filtered) {
+pub(crate) fn comprehension_cost(operation: Operation, has_filter: bool) -> ComprehensionCost {
+    let (setup, per_item, per_selected_item) = match (operation, has_filter) {
         (Operation::All, _) => (1, 3, 0),
         (Operation::Exists, _) => (1, 4, 0),
         (Operation::ExistsOne, _) => (2, 1, 1),
@@ -307,5 +320,5 @@ pub(crate) fn fold(operation: Operation, filtered: bool) -> FoldCost {
         (Operation::Entries, true) => (1 + MAP, 1, 1),
         (Operation::Sort, _) => (4 + 3 * LIST, 2 + LIST, 0),
     };
-    FoldCost { once, item, kept }
+    ComprehensionCost { setup, per_item, per_selected_item }
 }

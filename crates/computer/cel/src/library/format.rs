@@ -27,26 +27,27 @@ macro_rules! formats {
             &[$(NamedFormat { name: $name, pattern_size: $pattern_size, check: $check }),*];
 
         pub(super) const FUNCTIONS: &[Function] = &[
-            Function::new(&["format.named(string) -> optional(Format)"], Cost::Units(1), |arguments, _| {
+            Function::new(&["format.named(string) -> optional(Format)"], Cost::Fixed(1), |arguments, _| {
                 let [Value::String(name)] = arguments else { return Err(Error::NoSuchOverload) };
-                Ok(named(name).map_or(Value::Optional(None), Value::some))
+                Ok(find_format(name).map_or(Value::Optional(None), Value::some))
             }),
             Function::new(&["(Format).validate(string) -> optional(list(string))"], Cost::Format, validate),
-            $(Function::new(&[concat!("format.", $name, "() -> Format")], Cost::Units(1), |_, _| {
-                named($name).ok_or(Error::NoSuchOverload)
+            $(Function::new(&[concat!("format.", $name, "() -> Format")], Cost::Fixed(1), |_, _| {
+                find_format($name).ok_or(Error::NoSuchOverload)
             }),)*
         ];
     };
 }
 
+// Name, length of the equivalent regular expression, validator.
 formats! {
     "dns1123Label", 30, dns1123_label;
     "dns1123Subdomain", 60, dns1123_subdomain;
     "dns1035Label", 30, dns1035_label;
     "qualifiedName", 60, qualified_name;
-    "dns1123LabelPrefix", 30, |text| dns1123_label(&stem(text));
-    "dns1123SubdomainPrefix", 60, |text| dns1123_subdomain(&stem(text));
-    "dns1035LabelPrefix", 30, |text| dns1035_label(&stem(text));
+    "dns1123LabelPrefix", 30, |text| dns1123_label(&mask_trailing_dash(text));
+    "dns1123SubdomainPrefix", 60, |text| dns1123_subdomain(&mask_trailing_dash(text));
+    "dns1035LabelPrefix", 30, |text| dns1035_label(&mask_trailing_dash(text));
     "labelValue", 40, label_value;
     "uri", 128, |text| Url::parse(text).err().map(|reason| reason.to_string()).into_iter().collect();
     "uuid", 72, |text| error_unless(is_uuid(text), "does not match the UUID format");
@@ -55,7 +56,7 @@ formats! {
     "datetime", 100, |text| error_unless(text.len() > 10 && parse_timestamp(text).is_some(), "invalid datetime");
 }
 
-fn named<'v>(name: &str) -> Option<Value<'v>> {
+fn find_format<'v>(name: &str) -> Option<Value<'v>> {
     let format = FORMATS.iter().find(|format| format.name == name)?;
     Some(Value::Opaque(Opaque(OpaqueKind::Format(format))))
 }
@@ -65,7 +66,7 @@ fn validate<'v>(arguments: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v
         return Err(Error::NoSuchOverload);
     };
     let errors = (format.check)(text);
-    budget.traverse(errors.iter().map(String::len).sum())?;
+    budget.charge_bytes(errors.iter().map(String::len).sum())?;
     let errors: Vec<_> = errors.into_iter().map(Value::from).collect();
     Ok(if errors.is_empty() { Value::Optional(None) } else { Value::some(Value::list(errors)) })
 }
@@ -75,7 +76,7 @@ fn error_unless(valid: bool, message: &str) -> Vec<String> {
 }
 
 /// Replaces the trailing dash of a name prefix, since a random suffix will follow it.
-fn stem(text: &str) -> String {
+fn mask_trailing_dash(text: &str) -> String {
     match text.strip_suffix('-') {
         Some(stem) if !stem.is_empty() => format!("{stem}a"),
         _ => text.to_owned(),

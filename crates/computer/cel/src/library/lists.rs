@@ -1,20 +1,20 @@
 //! Functions on lists.
 
 use super::Function;
-use super::cost::{Cost, Size};
+use super::cost::{Cost, ResultSize};
 use super::operators::add;
 use crate::budget::Budget;
 use crate::error::Error;
-use crate::value::{List, Value, equal, order};
+use crate::value::{List, Value, compare_values, equal};
 use jiff::SignedDuration;
 use std::cmp::Ordering;
 
 /// Maximum size of `lists.range`.
-const MAX_RANGE: i64 = 10_000_000;
+const MAX_RANGE_LENGTH: i64 = 10_000_000;
 
-macro_rules! comparable {
+macro_rules! reduce_signatures {
     ($name:literal) => {
-        comparable!($name, "int", "uint", "double", "bool", "duration", "timestamp", "string", "bytes")
+        reduce_signatures!($name, "int", "uint", "double", "bool", "duration", "timestamp", "string", "bytes")
     };
     ($name:literal, $($type:literal),*) => {
         &[$(concat!("(list(", $type, ")).", $name, "() -> ", $type)),*]
@@ -37,33 +37,39 @@ pub(super) const FUNCTIONS: &[Function] = &[
         is_sorted,
     ),
     // One implementation per type, because an empty list sums to that type's zero.
-    Function::new(comparable!("sum", "int"), Cost::Scan, |list, budget| sum(list, Value::Int(0), budget)),
-    Function::new(comparable!("sum", "uint"), Cost::Scan, |list, budget| sum(list, Value::Uint(0), budget)),
-    Function::new(comparable!("sum", "double"), Cost::Scan, |list, budget| sum(list, Value::Double(0.0), budget)),
-    Function::new(comparable!("sum", "duration"), Cost::Scan, |list, budget| {
+    Function::new(reduce_signatures!("sum", "int"), Cost::Scan, |list, budget| sum(list, Value::Int(0), budget)),
+    Function::new(reduce_signatures!("sum", "uint"), Cost::Scan, |list, budget| sum(list, Value::Uint(0), budget)),
+    Function::new(reduce_signatures!("sum", "double"), Cost::Scan, |list, budget| {
+        sum(list, Value::Double(0.0), budget)
+    }),
+    Function::new(reduce_signatures!("sum", "duration"), Cost::Scan, |list, budget| {
         sum(list, Value::Duration(SignedDuration::ZERO), budget)
     }),
-    Function::new(comparable!("min"), Cost::Scan, |arguments, _| extreme(arguments, "min", Ordering::Less)),
-    Function::new(comparable!("max"), Cost::Scan, |arguments, _| extreme(arguments, "max", Ordering::Greater)),
+    Function::new(reduce_signatures!("min"), Cost::Scan, |arguments, _| min_or_max(arguments, "min", Ordering::Less)),
+    Function::new(reduce_signatures!("max"), Cost::Scan, |arguments, _| {
+        min_or_max(arguments, "max", Ordering::Greater)
+    }),
     Function::new(&["(list(A)).indexOf(A) -> int"], Cost::Scan, |arguments, budget| {
         index_of(arguments, |list, item| find(&mut list.iter().enumerate(), item, budget))
     }),
     Function::new(&["(list(A)).lastIndexOf(A) -> int"], Cost::Scan, |arguments, budget| {
         index_of(arguments, |list, item| find(&mut (0..list.len()).rev().zip(list.iter().rev()), item, budget))
     }),
-    Function::new(&["(list(A)).slice(int, int) -> list(A)"], Cost::Copy, slice).sized(Size::First),
+    Function::new(&["(list(A)).slice(int, int) -> list(A)"], Cost::Copy, slice)
+        .with_size(ResultSize::SameAsFirstArgument),
     Function::new(
         &["(list(list(A))).flatten() -> list(A)", "(list(dyn)).flatten(int) -> list(dyn)"],
         Cost::Flatten,
         flatten,
     )
-    .sized(Size::Flat),
+    .with_size(ResultSize::Flattened),
     Function::new(&["(list(A)).reverse() -> list(A)"], Cost::Copy, |arguments, _| {
         let list = list_argument(arguments)?;
         list.iter().rev().collect::<Result<_, _>>().map(Value::list)
     })
-    .sized(Size::First),
-    Function::new(&["(list(A)).distinct() -> list(A)"], Cost::SelfCompare, distinct).sized(Size::First),
+    .with_size(ResultSize::SameAsFirstArgument),
+    Function::new(&["(list(A)).distinct() -> list(A)"], Cost::SelfCompare, distinct)
+        .with_size(ResultSize::SameAsFirstArgument),
     Function::new(
         &[
             "(list(int)).sort() -> list(int)",
@@ -81,16 +87,16 @@ pub(super) const FUNCTIONS: &[Function] = &[
             sort_by_keys(items.collect::<Result<_, _>>()?)
         },
     )
-    .sized(Size::First),
-    Function::new(&["(list(A)).first() -> optional(A)"], Cost::Units(1), |arguments, _| {
+    .with_size(ResultSize::SameAsFirstArgument),
+    Function::new(&["(list(A)).first() -> optional(A)"], Cost::Fixed(1), |arguments, _| {
         let first = list_argument(arguments)?.get(0).transpose()?;
         Ok(first.map_or(Value::Optional(None), Value::some))
     }),
-    Function::new(&["(list(A)).last() -> optional(A)"], Cost::Units(1), |arguments, _| {
+    Function::new(&["(list(A)).last() -> optional(A)"], Cost::Fixed(1), |arguments, _| {
         let last = list_argument(arguments)?.iter().next_back().transpose()?;
         Ok(last.map_or(Value::Optional(None), Value::some))
     }),
-    Function::new(&["lists.range(int) -> list(int)"], Cost::Range, range).sized(Size::Count),
+    Function::new(&["lists.range(int) -> list(int)"], Cost::Range, range).with_size(ResultSize::FirstArgumentValue),
 ];
 
 fn list_argument<'a, 'v>(arguments: &'a [Value<'v>]) -> Result<&'a List<'v>, Error> {
@@ -102,15 +108,15 @@ fn list_argument<'a, 'v>(arguments: &'a [Value<'v>]) -> Result<&'a List<'v>, Err
 
 fn is_sorted<'v>(arguments: &[Value<'v>], _: &mut Budget) -> Result<Value<'v>, Error> {
     let list = list_argument(arguments)?;
-    let mut last: Option<Value<'v>> = None;
+    let mut previous: Option<Value<'v>> = None;
     for item in list.iter() {
         let item = item?;
-        if let Some(last) = &last
-            && order(last, &item)?.is_gt()
+        if let Some(previous) = &previous
+            && compare_values(previous, &item)?.is_gt()
         {
             return Ok(false.into());
         }
-        last = Some(item);
+        previous = Some(item);
     }
     Ok(true.into())
 }
@@ -119,15 +125,15 @@ fn sum<'v>(arguments: &[Value<'v>], zero: Value<'v>, budget: &mut Budget) -> Res
     list_argument(arguments)?.iter().try_fold(zero, |sum, item| add(&sum, &item?, budget))
 }
 
-fn extreme<'v>(arguments: &[Value<'v>], name: &str, target: Ordering) -> Result<Value<'v>, Error> {
+fn min_or_max<'v>(arguments: &[Value<'v>], name: &str, direction: Ordering) -> Result<Value<'v>, Error> {
     let mut best: Option<Value<'v>> = None;
     for item in list_argument(arguments)?.iter() {
         let item = item?;
-        let better = match &best {
-            Some(best) => order(&item, best)? == target,
+        let is_better = match &best {
+            Some(best) => compare_values(&item, best)? == direction,
             None => true,
         };
-        if better {
+        if is_better {
             best = Some(item);
         }
     }
@@ -160,15 +166,15 @@ fn slice<'v>(arguments: &[Value<'v>], _: &mut Budget) -> Result<Value<'v>, Error
     let [Value::List(list), Value::Int(start), Value::Int(end)] = arguments else {
         return Err(Error::NoSuchOverload);
     };
-    let failed = |message: String| Error::new(format!("cannot slice({start}, {end}), {message}"));
+    let error_with = |message: String| Error::new(format!("cannot slice({start}, {end}), {message}"));
     let (Ok(from), Ok(to)) = (usize::try_from(*start), usize::try_from(*end)) else {
-        return Err(failed("negative indexes not supported".into()));
+        return Err(error_with("negative indexes not supported".into()));
     };
     if from > to {
-        return Err(failed("start index must be less than or equal to end index".into()));
+        return Err(error_with("start index must be less than or equal to end index".into()));
     }
     if to > list.len() {
-        return Err(failed(format!("list is length {}", list.len())));
+        return Err(error_with(format!("list is length {}", list.len())));
     }
     (from..to).filter_map(|index| list.get(index)).collect::<Result<_, _>>().map(Value::list)
 }
@@ -183,16 +189,16 @@ fn flatten<'v>(arguments: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v>
         return Err(Error::new("level must be non-negative"));
     }
     let mut items = Vec::new();
-    collect(list, depth, &mut items, budget)?;
+    flatten_into(list, depth, &mut items, budget)?;
     Ok(Value::list(items))
 }
 
-fn collect<'v>(list: &List<'v>, depth: i64, items: &mut Vec<Value<'v>>, budget: &mut Budget) -> Result<(), Error> {
+fn flatten_into<'v>(list: &List<'v>, depth: i64, items: &mut Vec<Value<'v>>, budget: &mut Budget) -> Result<(), Error> {
     budget.charge(list.len() as u64)?;
     for item in list.iter() {
         match item? {
             Value::List(inner) if depth > 0 => {
-                budget.nested(|budget| collect(&inner, depth - 1, items, budget))?;
+                budget.nested(|budget| flatten_into(&inner, depth - 1, items, budget))?;
             }
             item => items.push(item),
         }
@@ -201,17 +207,17 @@ fn collect<'v>(list: &List<'v>, depth: i64, items: &mut Vec<Value<'v>>, budget: 
 }
 
 fn distinct<'v>(arguments: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v>, Error> {
-    let mut found: Vec<Value<'v>> = Vec::new();
+    let mut unique: Vec<Value<'v>> = Vec::new();
     'items: for item in list_argument(arguments)?.iter() {
         let item = item?;
-        for previous in &found {
+        for previous in &unique {
             if equal(previous, &item, budget)? {
                 continue 'items;
             }
         }
-        found.push(item);
+        unique.push(item);
     }
-    Ok(Value::list(found))
+    Ok(Value::list(unique))
 }
 
 /// Sorts `(key, value)` pairs by key and returns the values.
@@ -223,12 +229,12 @@ pub(crate) fn sort_by_keys<'v>(mut items: Vec<(Value<'v>, Value<'v>)>) -> Result
             return Err(Error::new("list elements must have the same type"));
         }
         // Comparing a key with itself also rejects NaN.
-        order(key, key).map_err(|error| match error {
+        compare_values(key, key).map_err(|error| match error {
             Error::NoSuchOverload => Error::new("list elements must be comparable"),
             error => error,
         })?;
     }
-    items.sort_by(|(a, _), (b, _)| order(a, b).unwrap_or(Ordering::Equal));
+    items.sort_by(|(a, _), (b, _)| compare_values(a, b).unwrap_or(Ordering::Equal));
     Ok(Value::list(items.into_iter().map(|(_, item)| item).collect()))
 }
 
@@ -236,8 +242,8 @@ fn range<'v>(arguments: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v>, 
     let [Value::Int(size)] = arguments else { return Err(Error::NoSuchOverload) };
     let count =
         u64::try_from(*size).map_err(|_| Error::new(format!("lists.range: size must be non-negative, got {size}")))?;
-    if *size > MAX_RANGE {
-        return Err(Error::new(format!("lists.range: size {size} exceeds maximum allowed ({MAX_RANGE})")));
+    if *size > MAX_RANGE_LENGTH {
+        return Err(Error::new(format!("lists.range: size {size} exceeds maximum allowed ({MAX_RANGE_LENGTH})")));
     }
     budget.charge(count)?;
     Ok(Value::list((0..*size).map(Value::Int).collect()))

@@ -2,12 +2,12 @@
 
 use super::Function;
 use super::cost::Cost;
-use super::operators::int;
+use super::operators::int_or_overflow;
 use crate::error::Error;
-use crate::value::{Value, order};
+use crate::value::{Value, compare_values};
 use std::cmp::Ordering;
 
-macro_rules! extreme {
+macro_rules! min_max_signatures {
     ($name:literal) => {
         &[
             concat!($name, "(int) -> int"),
@@ -31,30 +31,32 @@ macro_rules! extreme {
 
 macro_rules! rounding {
     ($name:literal, $round:expr) => {
-        Function::new(&[concat!($name, "(double) -> double")], Cost::Units(1), |arguments, _| match arguments {
+        Function::new(&[concat!($name, "(double) -> double")], Cost::Fixed(1), |arguments, _| match arguments {
             [Value::Double(value)] => Ok(Value::Double($round(*value))),
             _ => Err(Error::NoSuchOverload),
         })
     };
 }
 
-macro_rules! test {
-    ($name:literal, $test:expr) => {
-        Function::new(&[concat!($name, "(double) -> bool")], Cost::Units(1), |arguments, _| match arguments {
-            [Value::Double(value)] => Ok($test(*value).into()),
+macro_rules! predicate {
+    ($name:literal, $predicate:expr) => {
+        Function::new(&[concat!($name, "(double) -> bool")], Cost::Fixed(1), |arguments, _| match arguments {
+            [Value::Double(value)] => Ok($predicate(*value).into()),
             _ => Err(Error::NoSuchOverload),
         })
     };
 }
 
 pub(super) const FUNCTIONS: &[Function] = &[
-    Function::new(extreme!("math.greatest"), Cost::Scan, |arguments, _| extreme(arguments, Ordering::Greater)),
-    Function::new(extreme!("math.least"), Cost::Scan, |arguments, _| extreme(arguments, Ordering::Less)),
+    Function::new(min_max_signatures!("math.greatest"), Cost::Scan, |arguments, _| {
+        min_or_max(arguments, Ordering::Greater)
+    }),
+    Function::new(min_max_signatures!("math.least"), Cost::Scan, |arguments, _| min_or_max(arguments, Ordering::Less)),
     Function::new(
         &["math.abs(int) -> int", "math.abs(uint) -> uint", "math.abs(double) -> double"],
-        Cost::Units(1),
+        Cost::Fixed(1),
         |arguments, _| match arguments {
-            [Value::Int(value)] => int(value.checked_abs()),
+            [Value::Int(value)] => int_or_overflow(value.checked_abs()),
             [Value::Uint(value)] => Ok(Value::Uint(*value)),
             [Value::Double(value)] => Ok(Value::Double(value.abs())),
             _ => Err(Error::NoSuchOverload),
@@ -62,7 +64,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     ),
     Function::new(
         &["math.sign(int) -> int", "math.sign(uint) -> uint", "math.sign(double) -> double"],
-        Cost::Units(1),
+        Cost::Fixed(1),
         |arguments, _| match arguments {
             [Value::Int(value)] => Ok(Value::Int(value.signum())),
             [Value::Uint(value)] => Ok(Value::Uint((*value).min(1))),
@@ -75,12 +77,12 @@ pub(super) const FUNCTIONS: &[Function] = &[
     rounding!("math.floor", f64::floor),
     rounding!("math.round", f64::round),
     rounding!("math.trunc", f64::trunc),
-    test!("math.isNaN", f64::is_nan),
-    test!("math.isInf", f64::is_infinite),
-    test!("math.isFinite", f64::is_finite),
+    predicate!("math.isNaN", f64::is_nan),
+    predicate!("math.isInf", f64::is_infinite),
+    predicate!("math.isFinite", f64::is_finite),
 ];
 
-fn extreme<'v>(arguments: &[Value<'v>], direction: Ordering) -> Result<Value<'v>, Error> {
+fn min_or_max<'v>(arguments: &[Value<'v>], direction: Ordering) -> Result<Value<'v>, Error> {
     let items = match arguments {
         [Value::List(list)] => list.iter().collect::<Result<Vec<_>, _>>()?,
         numbers => numbers.to_vec(),
@@ -90,11 +92,11 @@ fn extreme<'v>(arguments: &[Value<'v>], direction: Ordering) -> Result<Value<'v>
         if !matches!(item, Value::Int(_) | Value::Uint(_) | Value::Double(_)) {
             return Err(Error::NoSuchOverload);
         }
-        let better = match &best {
-            Some(best) => order(&item, best)? == direction,
+        let is_better = match &best {
+            Some(best) => compare_values(&item, best)? == direction,
             None => true,
         };
-        if better {
+        if is_better {
             best = Some(item);
         }
     }

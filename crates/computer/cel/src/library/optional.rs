@@ -6,32 +6,32 @@ use crate::error::Error;
 use crate::value::Value;
 
 pub(super) const FUNCTIONS: &[Function] = &[
-    Function::new(&["optional.of(A) -> optional(A)"], Cost::Units(1), |arguments, _| match arguments {
+    Function::new(&["optional.of(A) -> optional(A)"], Cost::Fixed(1), |arguments, _| match arguments {
         [value] => Ok(Value::some(value.clone())),
         _ => Err(Error::NoSuchOverload),
     }),
-    Function::new(&["optional.ofNonZeroValue(A) -> optional(A)"], Cost::Units(1), |arguments, _| match arguments {
+    Function::new(&["optional.ofNonZeroValue(A) -> optional(A)"], Cost::Fixed(1), |arguments, _| match arguments {
         [value] if is_zero(value) => Ok(Value::Optional(None)),
         [value] => Ok(Value::some(value.clone())),
         _ => Err(Error::NoSuchOverload),
     }),
-    Function::new(&["optional.none() -> optional(A)"], Cost::Units(1), |_, _| Ok(Value::Optional(None))),
-    Function::new(&["(optional(A)).hasValue() -> bool"], Cost::Units(1), |arguments, _| match arguments {
+    Function::new(&["optional.none() -> optional(A)"], Cost::Fixed(1), |_, _| Ok(Value::Optional(None))),
+    Function::new(&["(optional(A)).hasValue() -> bool"], Cost::Fixed(1), |arguments, _| match arguments {
         [Value::Optional(value)] => Ok(value.is_some().into()),
         _ => Err(Error::NoSuchOverload),
     }),
-    Function::new(&["(optional(A)).value() -> A"], Cost::Units(1), |arguments, _| match arguments {
+    Function::new(&["(optional(A)).value() -> A"], Cost::Fixed(1), |arguments, _| match arguments {
         [Value::Optional(Some(value))] => Ok((**value).clone()),
         [Value::Optional(None)] => Err(Error::new("optional.none() dereference")),
         _ => Err(Error::NoSuchOverload),
     }),
-    Function::new(&["(optional(A)).or(optional(A)) -> optional(A)"], Cost::Units(0), |arguments, _| match arguments {
+    Function::new(&["(optional(A)).or(optional(A)) -> optional(A)"], Cost::Fixed(0), |arguments, _| match arguments {
         [Value::Optional(None), other @ Value::Optional(_)] => Ok(other.clone()),
         [value @ Value::Optional(Some(_)), _] => Ok(value.clone()),
         _ => Err(Error::NoSuchOverload),
     })
     .lazy(),
-    Function::new(&["(optional(A)).orValue(A) -> A"], Cost::Units(0), |arguments, _| match arguments {
+    Function::new(&["(optional(A)).orValue(A) -> A"], Cost::Fixed(0), |arguments, _| match arguments {
         [Value::Optional(Some(value)), _] => Ok((**value).clone()),
         [Value::Optional(None), other] => Ok(other.clone()),
         _ => Err(Error::NoSuchOverload),

@@ -31,18 +31,18 @@ impl Pattern {
 
     /// Compiles a pattern and charges the cost to `budget`.
     fn compile(source: &str, budget: &mut Budget) -> Result<Self, Error> {
-        let failed = || Error::new(format!("error parsing regexp: `{source}`"));
-        budget.traverse(source.len())?;
-        let text = re2::translate(source).ok_or_else(failed)?;
-        for (size, units) in SIZE_TIERS {
-            budget.charge(units)?;
-            match RegexBuilder::new(&text).size_limit(size).dfa_size_limit(1 << 20).nest_limit(100).build() {
+        let parse_error = || Error::new(format!("error parsing regexp: `{source}`"));
+        budget.charge_bytes(source.len())?;
+        let translated = re2::translate(source).ok_or_else(parse_error)?;
+        for (max_bytes, cost) in SIZE_TIERS {
+            budget.charge(cost)?;
+            match RegexBuilder::new(&translated).size_limit(max_bytes).dfa_size_limit(1 << 20).nest_limit(100).build() {
                 Ok(regex) => return Ok(Self { source: source.to_owned(), regex }),
                 Err(regex::Error::CompiledTooBig(_)) => {}
                 Err(_) => break,
             }
         }
-        Err(failed())
+        Err(parse_error())
     }
 
     pub(crate) fn source(&self) -> &str {

@@ -1,9 +1,9 @@
 //! Functions with regular expressions.
 
 use super::Function;
-use super::cost::{Cost, Size};
+use super::cost::{Cost, ResultSize};
 use super::pattern::Pattern;
-use super::strings::part_of;
+use super::strings::substring_value;
 use crate::budget::Budget;
 use crate::error::Error;
 use crate::value::{OpaqueKind, Text, Value};
@@ -18,10 +18,10 @@ pub(super) const FUNCTIONS: &[Function] = &[
     ),
     Function::new(&["(string).find(string) -> string"], Cost::Match, |arguments, budget| {
         with_pattern(arguments, budget, |text, pattern, _| {
-            Ok(pattern.regex().find(text).map_or_else(|| "".into(), |found| part_of(text, found.as_str())))
+            Ok(pattern.regex().find(text).map_or_else(|| "".into(), |found| substring_value(text, found.as_str())))
         })
     })
-    .sized(Size::First),
+    .with_size(ResultSize::SameAsFirstArgument),
     Function::new(
         &["(string).findAll(string) -> list(string)", "(string).findAll(string, int) -> list(string)"],
         Cost::Match,
@@ -34,11 +34,11 @@ pub(super) const FUNCTIONS: &[Function] = &[
             with_pattern(&arguments[..2], budget, |text, pattern, budget| {
                 let found: Vec<_> = pattern.regex().find_iter(text).take(limit).collect();
                 budget.charge(found.len() as u64 / 10)?;
-                Ok(Value::list(found.into_iter().map(|found| part_of(text, found.as_str())).collect()))
+                Ok(Value::list(found.into_iter().map(|found| substring_value(text, found.as_str())).collect()))
             })
         },
     )
-    .sized(Size::Parts),
+    .with_size(ResultSize::Substrings),
 ];
 
 /// Calls `run` with the string argument and the compiled pattern.

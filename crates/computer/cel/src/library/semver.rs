@@ -2,7 +2,7 @@
 
 use super::Function;
 use super::cost::Cost;
-use super::operators::int;
+use super::operators::int_or_overflow;
 use crate::error::Error;
 use crate::value::{Opaque, OpaqueKind, Value};
 use std::cmp::Ordering;
@@ -22,43 +22,44 @@ pub(crate) struct Semver {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Identifier {
     Number(u64),
-    Word(String),
+    Alphanumeric(String),
 }
 
 impl Semver {
     fn parse(text: &str) -> Result<Self, Error> {
-        let failed = |message: &str| Error::new(message);
+        let error_with = |message: &str| Error::new(message);
         if text.is_empty() {
-            return Err(failed("Version string empty"));
+            return Err(error_with("Version string empty"));
         }
         let (text, build) = text.split_once('+').map_or((text, None), |(text, build)| (text, Some(build)));
         let (text, prerelease) =
             text.split_once('-').map_or((text, None), |(text, prerelease)| (text, Some(prerelease)));
         let parts: Vec<&str> = text.split('.').collect();
-        let [major, minor, patch] = parts[..] else { return Err(failed("No Major.Minor.Patch elements found")) };
-        let number = |text: &str, component: &str| {
+        let [major, minor, patch] = parts[..] else { return Err(error_with("No Major.Minor.Patch elements found")) };
+        let parse_number = |text: &str, component: &str| {
             if text.is_empty() || !text.bytes().all(|b| b.is_ascii_digit()) {
-                return Err(failed(&format!("Invalid character(s) found in {component} number {text:?}")));
+                return Err(error_with(&format!("Invalid character(s) found in {component} number {text:?}")));
             }
             if text.len() > 1 && text.starts_with('0') {
-                return Err(failed(&format!("{component} number must not contain leading zeroes {text:?}")));
+                return Err(error_with(&format!("{component} number must not contain leading zeroes {text:?}")));
             }
-            text.parse().map_err(|_| failed(&format!("{component} number {text:?} is too large")))
+            text.parse().map_err(|_| error_with(&format!("{component} number {text:?} is too large")))
         };
-        let numbers = [number(major, "major")?, number(minor, "minor")?, number(patch, "patch")?];
-        let is_word = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
+        let numbers = [parse_number(major, "major")?, parse_number(minor, "minor")?, parse_number(patch, "patch")?];
+        let is_identifier =
+            |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
         let mut parts = Vec::new();
         for part in prerelease.into_iter().flat_map(|prerelease| prerelease.split('.')) {
-            if !is_word(part) {
-                return Err(failed(&format!("Invalid character(s) found in prerelease {part:?}")));
+            if !is_identifier(part) {
+                return Err(error_with(&format!("Invalid character(s) found in prerelease {part:?}")));
             }
             parts.push(match part.bytes().all(|b| b.is_ascii_digit()) {
-                true => Identifier::Number(number(part, "Numeric PreRelease version")?),
-                false => Identifier::Word(part.to_owned()),
+                true => Identifier::Number(parse_number(part, "Numeric PreRelease version")?),
+                false => Identifier::Alphanumeric(part.to_owned()),
             });
         }
-        if build.is_some_and(|build| !build.split('.').all(is_word)) {
-            return Err(failed("Invalid character(s) found in build meta data"));
+        if build.is_some_and(|build| !build.split('.').all(is_identifier)) {
+            return Err(error_with("Invalid character(s) found in build meta data"));
         }
         Ok(Self { numbers, prerelease: parts, build: build.unwrap_or_default().to_owned() })
     }
@@ -87,8 +88,8 @@ impl Ord for Semver {
     fn cmp(&self, other: &Self) -> Ordering {
         // A release sorts after its pre-releases.
         let numbers = self.numbers.cmp(&other.numbers);
-        let release = self.prerelease.is_empty().cmp(&other.prerelease.is_empty());
-        numbers.then(release).then_with(|| self.prerelease.cmp(&other.prerelease))
+        let release_order = self.prerelease.is_empty().cmp(&other.prerelease.is_empty());
+        numbers.then(release_order).then_with(|| self.prerelease.cmp(&other.prerelease))
     }
 }
 
@@ -114,40 +115,46 @@ impl fmt::Display for Semver {
             f.write_str(if index == 0 { "-" } else { "." })?;
             match part {
                 Identifier::Number(number) => write!(f, "{number}")?,
-                Identifier::Word(word) => f.write_str(word)?,
+                Identifier::Alphanumeric(word) => f.write_str(word)?,
             }
         }
         if self.build.is_empty() { Ok(()) } else { write!(f, "+{}", self.build) }
     }
 }
 
-macro_rules! number {
+macro_rules! component_getter {
     ($name:literal, $index:literal) => {
-        Function::new(&[concat!("(Semver).", $name, "() -> int")], Cost::Units(1), |arguments, _| match arguments {
-            [value] => int(i64::try_from(version(value)?.numbers[$index]).ok()),
+        Function::new(&[concat!("(Semver).", $name, "() -> int")], Cost::Fixed(1), |arguments, _| match arguments {
+            [value] => int_or_overflow(i64::try_from(as_semver(value)?.numbers[$index]).ok()),
             _ => Err(Error::NoSuchOverload),
         })
     };
 }
 
 pub(super) const FUNCTIONS: &[Function] = &[
-    Function::new(&["semver(string) -> Semver", "semver(string, bool) -> Semver"], Cost::Read(1), |arguments, _| {
-        let version = parse(arguments)??;
-        Ok(Value::Opaque(Opaque(OpaqueKind::Semver(Arc::new(version)))))
-    }),
-    Function::new(&["isSemver(string) -> bool", "isSemver(string, bool) -> bool"], Cost::Read(1), |arguments, _| {
-        Ok(parse(arguments)?.is_ok().into())
-    }),
-    number!("major", 0),
-    number!("minor", 1),
-    number!("patch", 2),
-    Function::new(&["(Semver).isGreaterThan(Semver) -> bool"], Cost::Units(1), |arguments, _| {
+    Function::new(
+        &["semver(string) -> Semver", "semver(string, bool) -> Semver"],
+        Cost::Traverse(1),
+        |arguments, _| {
+            let version = parse(arguments)??;
+            Ok(Value::Opaque(Opaque(OpaqueKind::Semver(Arc::new(version)))))
+        },
+    ),
+    Function::new(
+        &["isSemver(string) -> bool", "isSemver(string, bool) -> bool"],
+        Cost::Traverse(1),
+        |arguments, _| Ok(parse(arguments)?.is_ok().into()),
+    ),
+    component_getter!("major", 0),
+    component_getter!("minor", 1),
+    component_getter!("patch", 2),
+    Function::new(&["(Semver).isGreaterThan(Semver) -> bool"], Cost::Fixed(1), |arguments, _| {
         Ok(compare(arguments)?.is_gt().into())
     }),
-    Function::new(&["(Semver).isLessThan(Semver) -> bool"], Cost::Units(1), |arguments, _| {
+    Function::new(&["(Semver).isLessThan(Semver) -> bool"], Cost::Fixed(1), |arguments, _| {
         Ok(compare(arguments)?.is_lt().into())
     }),
-    Function::new(&["(Semver).compareTo(Semver) -> int"], Cost::Units(1), |arguments, _| {
+    Function::new(&["(Semver).compareTo(Semver) -> int"], Cost::Fixed(1), |arguments, _| {
         Ok(Value::Int(compare(arguments)? as i64))
     }),
 ];
@@ -161,7 +168,7 @@ fn parse(arguments: &[Value<'_>]) -> Result<Result<Semver, Error>, Error> {
     }
 }
 
-fn version<'a>(value: &'a Value<'_>) -> Result<&'a Semver, Error> {
+fn as_semver<'a>(value: &'a Value<'_>) -> Result<&'a Semver, Error> {
     match value {
         Value::Opaque(Opaque(OpaqueKind::Semver(version))) => Ok(version),
         _ => Err(Error::NoSuchOverload),
@@ -170,7 +177,7 @@ fn version<'a>(value: &'a Value<'_>) -> Result<&'a Semver, Error> {
 
 fn compare(arguments: &[Value<'_>]) -> Result<Ordering, Error> {
     match arguments {
-        [a, b] => Ok(version(a)?.cmp(version(b)?)),
+        [a, b] => Ok(as_semver(a)?.cmp(as_semver(b)?)),
         _ => Err(Error::NoSuchOverload),
     }
 }

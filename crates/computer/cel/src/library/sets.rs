@@ -1,4 +1,4 @@
-//! Lists as sets.
+//! The `sets.*` functions, which treat lists as sets.
 
 use super::Function;
 use super::cost::Cost;
@@ -9,16 +9,16 @@ use crate::value::{List, Value, equal};
 pub(super) const FUNCTIONS: &[Function] = &[
     Function::new(&["sets.contains(list(A), list(A)) -> bool"], Cost::CrossCompare(1), |arguments, budget| {
         let (a, b) = operands(arguments)?;
-        contains(a, b, budget).map(Value::from)
+        contains_all(a, b, budget).map(Value::from)
     }),
     Function::new(&["sets.equivalent(list(A), list(A)) -> bool"], Cost::CrossCompare(2), |arguments, budget| {
         let (a, b) = operands(arguments)?;
-        Ok((contains(a, b, budget)? && contains(b, a, budget)?).into())
+        Ok((contains_all(a, b, budget)? && contains_all(b, a, budget)?).into())
     }),
     Function::new(&["sets.intersects(list(A), list(A)) -> bool"], Cost::CrossCompare(1), |arguments, budget| {
         let (a, b) = operands(arguments)?;
         for item in b.iter() {
-            if has(a, &item?, budget)? {
+            if contains_item(a, &item?, budget)? {
                 return Ok(true.into());
             }
         }
@@ -33,16 +33,16 @@ fn operands<'a, 'v>(arguments: &'a [Value<'v>]) -> Result<(&'a List<'v>, &'a Lis
     }
 }
 
-fn contains<'v>(list: &List<'v>, items: &List<'v>, budget: &mut Budget) -> Result<bool, Error> {
+fn contains_all<'v>(list: &List<'v>, items: &List<'v>, budget: &mut Budget) -> Result<bool, Error> {
     for item in items.iter() {
-        if !has(list, &item?, budget)? {
+        if !contains_item(list, &item?, budget)? {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-fn has<'v>(list: &List<'v>, target: &Value<'v>, budget: &mut Budget) -> Result<bool, Error> {
+fn contains_item<'v>(list: &List<'v>, target: &Value<'v>, budget: &mut Budget) -> Result<bool, Error> {
     for item in list.iter() {
         if equal(&item?, target, budget)? {
             return Ok(true);

@@ -1,14 +1,14 @@
 //! Sizes, types and conversions between types.
 
-use super::cost::{Cost, Size};
-use super::operators::{int, uint};
+use super::cost::{Cost, ResultSize};
+use super::operators::{int_or_overflow, uint_or_overflow};
 use super::{Function, time};
 use crate::budget::Budget;
 use crate::error::Error;
 use crate::value::Value;
 
 /// Upper bound on the length of a formatted number, time or address.
-const MAX_TEXT: u64 = 50;
+const MAX_FORMATTED_BYTES: u64 = 50;
 
 pub(super) const FUNCTIONS: &[Function] = &[
     Function::new(
@@ -22,19 +22,19 @@ pub(super) const FUNCTIONS: &[Function] = &[
             "(list(A)).size() -> int",
             "(map(A, B)).size() -> int",
         ],
-        Cost::Units(1),
+        Cost::Fixed(1),
         size,
     ),
-    Function::new(&["type(A) -> type"], Cost::Units(1), |arguments, _| match arguments {
+    Function::new(&["type(A) -> type"], Cost::Fixed(1), |arguments, _| match arguments {
         [value] => Ok(Value::Type(value.type_name())),
         _ => Err(Error::NoSuchOverload),
     }),
-    Function::new(&["dyn(A) -> dyn"], Cost::Units(1), |arguments, _| match arguments {
+    Function::new(&["dyn(A) -> dyn"], Cost::Fixed(1), |arguments, _| match arguments {
         [value] => Ok(value.clone()),
         _ => Err(Error::NoSuchOverload),
     })
-    .sized(Size::First),
-    Function::new(&["bool(bool) -> bool", "bool(string) -> bool"], Cost::Units(1), |arguments, _| match arguments {
+    .with_size(ResultSize::SameAsFirstArgument),
+    Function::new(&["bool(bool) -> bool", "bool(string) -> bool"], Cost::Fixed(1), |arguments, _| match arguments {
         [Value::Bool(value)] => Ok((*value).into()),
         [Value::String(text)] => match &**text {
             "true" | "True" | "TRUE" | "t" | "1" => Ok(true.into()),
@@ -52,24 +52,24 @@ pub(super) const FUNCTIONS: &[Function] = &[
             "int(timestamp) -> int",
             "int(duration) -> int",
         ],
-        Cost::Units(1),
+        Cost::Fixed(1),
         to_int,
     ),
     Function::new(
         &["uint(uint) -> uint", "uint(int) -> uint", "uint(double) -> uint", "uint(string) -> uint"],
-        Cost::Units(1),
+        Cost::Fixed(1),
         to_uint,
     ),
     Function::new(
         &["double(double) -> double", "double(int) -> double", "double(uint) -> double", "double(string) -> double"],
-        Cost::Units(1),
+        Cost::Fixed(1),
         to_double,
     ),
-    Function::new(&["string(string) -> string"], Cost::Units(1), |arguments, _| match arguments {
+    Function::new(&["string(string) -> string"], Cost::Fixed(1), |arguments, _| match arguments {
         [Value::String(text)] => Ok(Value::String(text.clone())),
         _ => Err(Error::NoSuchOverload),
     })
-    .sized(Size::First),
+    .with_size(ResultSize::SameAsFirstArgument),
     Function::new(
         &[
             "string(bool) -> string",
@@ -81,31 +81,29 @@ pub(super) const FUNCTIONS: &[Function] = &[
             "string(IP) -> string",
             "string(CIDR) -> string",
         ],
-        Cost::Units(1),
+        Cost::Fixed(1),
         |arguments, _| match arguments {
-            [value] => text(value).map(Value::from).ok_or(Error::NoSuchOverload),
+            [value] => value_to_string(value).map(Value::from).ok_or(Error::NoSuchOverload),
             _ => Err(Error::NoSuchOverload),
         },
     )
-    .sized(Size::AtMost(MAX_TEXT)),
-    Function::new(&["string(bytes) -> string"], Cost::Read(1), |arguments, _| match arguments {
+    .with_size(ResultSize::AtMost(MAX_FORMATTED_BYTES)),
+    Function::new(&["string(bytes) -> string"], Cost::Traverse(1), |arguments, _| match arguments {
         [Value::Bytes(bytes)] => match std::str::from_utf8(bytes) {
             Ok(text) => Ok(text.to_owned().into()),
             Err(_) => Err(Error::new("invalid UTF-8 in bytes, cannot convert to string")),
         },
         _ => Err(Error::NoSuchOverload),
     })
-    .sized(Size::First),
-    Function::new(
-        &["bytes(bytes) -> bytes", "bytes(string) -> bytes"],
-        Cost::Read(1),
-        |arguments, _| match arguments {
+    .with_size(ResultSize::SameAsFirstArgument),
+    Function::new(&["bytes(bytes) -> bytes", "bytes(string) -> bytes"], Cost::Traverse(1), |arguments, _| {
+        match arguments {
             [Value::Bytes(bytes)] => Ok(Value::Bytes(bytes.clone())),
             [Value::String(text)] => Ok(Value::Bytes(text.as_bytes().into())),
             _ => Err(Error::NoSuchOverload),
-        },
-    )
-    .sized(Size::First),
+        }
+    })
+    .with_size(ResultSize::SameAsFirstArgument),
 ];
 
 fn size<'v>(arguments: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v>, Error> {
@@ -120,7 +118,7 @@ fn size<'v>(arguments: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v>, E
         [Value::Map(map)] => map.len(),
         _ => return Err(Error::NoSuchOverload),
     };
-    int(i64::try_from(size).ok())
+    int_or_overflow(i64::try_from(size).ok())
 }
 
 fn conversion_error(from: &str, to: &str) -> Error {
@@ -128,20 +126,20 @@ fn conversion_error(from: &str, to: &str) -> Error {
 }
 
 fn to_int<'v>(arguments: &[Value<'v>], _: &mut Budget) -> Result<Value<'v>, Error> {
-    int(match arguments {
+    int_or_overflow(match arguments {
         [Value::Int(value)] => Some(*value),
         [Value::Uint(value)] => i64::try_from(*value).ok(),
         // The bounds are exclusive because out-of-range values also round to them.
         [Value::Double(value)] => (*value > i64::MIN as f64 && *value < i64::MAX as f64).then_some(*value as i64),
         [Value::String(text)] => Some(text.parse().map_err(|_| conversion_error("string", "int"))?),
-        [Value::Timestamp(time)] => Some(time::seconds(*time)),
+        [Value::Timestamp(time)] => Some(time::unix_seconds(*time)),
         [Value::Duration(duration)] => i64::try_from(duration.as_nanos()).ok(),
         _ => return Err(Error::NoSuchOverload),
     })
 }
 
 fn to_uint<'v>(arguments: &[Value<'v>], _: &mut Budget) -> Result<Value<'v>, Error> {
-    uint(match arguments {
+    uint_or_overflow(match arguments {
         [Value::Uint(value)] => Some(*value),
         [Value::Int(value)] => u64::try_from(*value).ok(),
         [Value::Double(value)] => (*value >= 0.0 && *value < u64::MAX as f64).then_some(*value as u64),
@@ -161,22 +159,22 @@ fn to_double<'v>(arguments: &[Value<'v>], _: &mut Budget) -> Result<Value<'v>, E
 }
 
 /// Converts a value as `string()` does. Returns `None` for unsupported types, including bytes, which may not be UTF-8.
-pub(crate) fn text(value: &Value<'_>) -> Option<String> {
+pub(crate) fn value_to_string(value: &Value<'_>) -> Option<String> {
     Some(match value {
         Value::Bool(value) => value.to_string(),
         Value::Int(value) => value.to_string(),
         Value::Uint(value) => value.to_string(),
-        Value::Double(value) => double(*value),
+        Value::Double(value) => format_double(*value),
         Value::String(text) | Value::Type(text) => (**text).to_owned(),
         Value::Timestamp(time) => format!("{time}Z"),
-        Value::Duration(duration) => time::duration_text(*duration),
+        Value::Duration(duration) => time::format_duration(*duration),
         Value::Opaque(opaque) => opaque.text()?,
         _ => return None,
     })
 }
 
 /// Formats the shortest round-trip representation, using an exponent where Go's `%g` does.
-fn double(value: f64) -> String {
+fn format_double(value: f64) -> String {
     if !value.is_finite() {
         return if value.is_nan() {
             "NaN"

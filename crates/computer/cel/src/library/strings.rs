@@ -1,7 +1,7 @@
 //! String functions. Indices count characters, not bytes.
 
 use super::Function;
-use super::cost::{Cost, Size};
+use super::cost::{Cost, ResultSize};
 use super::printf::format;
 use crate::bounds::scale;
 use crate::budget::Budget;
@@ -10,15 +10,15 @@ use crate::value::{Text, Value};
 
 pub(super) const FUNCTIONS: &[Function] = &[
     Function::new(&["(string).contains(string) -> bool"], Cost::Search, |arguments, _| {
-        texts(arguments, |text, part| text.contains(part).into())
+        with_two_strings(arguments, |text, part| text.contains(part).into())
     }),
-    Function::new(&["(string).startsWith(string) -> bool"], Cost::Affix, |arguments, _| {
-        texts(arguments, |text, part| text.starts_with(part).into())
+    Function::new(&["(string).startsWith(string) -> bool"], Cost::PrefixOrSuffix, |arguments, _| {
+        with_two_strings(arguments, |text, part| text.starts_with(part).into())
     }),
-    Function::new(&["(string).endsWith(string) -> bool"], Cost::Affix, |arguments, _| {
-        texts(arguments, |text, part| text.ends_with(part).into())
+    Function::new(&["(string).endsWith(string) -> bool"], Cost::PrefixOrSuffix, |arguments, _| {
+        with_two_strings(arguments, |text, part| text.ends_with(part).into())
     }),
-    Function::new(&["(string).charAt(int) -> string"], Cost::SelfCharged(1), char_at).sized(Size::AtMost(4)),
+    Function::new(&["(string).charAt(int) -> string"], Cost::SelfCharged(1), char_at).with_size(ResultSize::AtMost(4)),
     Function::new(
         &["(string).indexOf(string) -> int", "(string).indexOf(string, int) -> int"],
         Cost::Scan,
@@ -29,65 +29,65 @@ pub(super) const FUNCTIONS: &[Function] = &[
         Cost::Scan,
         |arguments, _| last_index_of(arguments),
     ),
-    Function::new(&["(string).lowerAscii() -> string"], Cost::Read(1), |arguments, _| {
-        text(arguments, |text| text.to_ascii_lowercase().into())
+    Function::new(&["(string).lowerAscii() -> string"], Cost::Traverse(1), |arguments, _| {
+        with_string(arguments, |text| text.to_ascii_lowercase().into())
     })
-    .sized(Size::First),
-    Function::new(&["(string).upperAscii() -> string"], Cost::Read(1), |arguments, _| {
-        text(arguments, |text| text.to_ascii_uppercase().into())
+    .with_size(ResultSize::SameAsFirstArgument),
+    Function::new(&["(string).upperAscii() -> string"], Cost::Traverse(1), |arguments, _| {
+        with_string(arguments, |text| text.to_ascii_uppercase().into())
     })
-    .sized(Size::First),
-    Function::new(&["(string).trim() -> string"], Cost::Read(1), |arguments, _| {
-        text(arguments, |text| text.trim().to_owned().into())
+    .with_size(ResultSize::SameAsFirstArgument),
+    Function::new(&["(string).trim() -> string"], Cost::Traverse(1), |arguments, _| {
+        with_string(arguments, |text| text.trim().to_owned().into())
     })
-    .sized(Size::First),
-    Function::new(&["(string).reverse() -> string"], Cost::Read(1), |arguments, _| {
-        text(arguments, |text| text.chars().rev().collect::<String>().into())
+    .with_size(ResultSize::SameAsFirstArgument),
+    Function::new(&["(string).reverse() -> string"], Cost::Traverse(1), |arguments, _| {
+        with_string(arguments, |text| text.chars().rev().collect::<String>().into())
     })
-    .sized(Size::First),
+    .with_size(ResultSize::SameAsFirstArgument),
     Function::new(
         &["(string).substring(int) -> string", "(string).substring(int, int) -> string"],
-        Cost::Read(1),
+        Cost::Traverse(1),
         substring,
     )
-    .sized(Size::First),
+    .with_size(ResultSize::SameAsFirstArgument),
     Function::new(
         &["(string).replace(string, string) -> string", "(string).replace(string, string, int) -> string"],
-        Cost::Read(2),
+        Cost::Traverse(2),
         replace,
     )
-    .sized(Size::Replaced),
+    .with_size(ResultSize::Replaced),
     Function::new(
         &["(string).split(string) -> list(string)", "(string).split(string, int) -> list(string)"],
-        Cost::Read(2),
+        Cost::Traverse(2),
         split,
     )
-    .sized(Size::Parts),
+    .with_size(ResultSize::Substrings),
     Function::new(&["(list(string)).join() -> string", "(list(string)).join(string) -> string"], Cost::Join, join)
-        .sized(Size::Joined),
-    Function::new(&["strings.quote(string) -> string"], Cost::Read(1), |arguments, _| {
-        text(arguments, |text| quote(text).into())
+        .with_size(ResultSize::Joined),
+    Function::new(&["strings.quote(string) -> string"], Cost::Traverse(1), |arguments, _| {
+        with_string(arguments, |text| quote(text).into())
     })
-    .sized(Size::Quoted),
+    .with_size(ResultSize::Quoted),
     // Escapes a key for use in a JSON pointer.
-    Function::new(&["jsonpatch.escapeKey(string) -> string"], Cost::Read(1), |arguments, _| {
-        text(arguments, |text| text.replace('~', "~0").replace('/', "~1").into())
+    Function::new(&["jsonpatch.escapeKey(string) -> string"], Cost::Traverse(1), |arguments, _| {
+        with_string(arguments, |text| text.replace('~', "~0").replace('/', "~1").into())
     })
-    .sized(Size::Quoted),
-    Function::new(&["(string).format(list(dyn)) -> string"], Cost::Read(1), |arguments, budget| match arguments {
+    .with_size(ResultSize::Quoted),
+    Function::new(&["(string).format(list(dyn)) -> string"], Cost::Traverse(1), |arguments, budget| match arguments {
         [Value::String(text), Value::List(list)] => format(text, list, budget).map(Value::from),
         _ => Err(Error::NoSuchOverload),
     }),
 ];
 
-fn text<'v>(arguments: &[Value<'v>], run: fn(&str) -> Value<'v>) -> Result<Value<'v>, Error> {
+fn with_string<'v>(arguments: &[Value<'v>], run: fn(&str) -> Value<'v>) -> Result<Value<'v>, Error> {
     match arguments {
         [Value::String(text)] => Ok(run(text)),
         _ => Err(Error::NoSuchOverload),
     }
 }
 
-fn texts<'v>(arguments: &[Value<'v>], run: fn(&str, &str) -> Value<'v>) -> Result<Value<'v>, Error> {
+fn with_two_strings<'v>(arguments: &[Value<'v>], run: fn(&str, &str) -> Value<'v>) -> Result<Value<'v>, Error> {
     match arguments {
         [Value::String(a), Value::String(b)] => Ok(run(a, b)),
         _ => Err(Error::NoSuchOverload),
@@ -99,45 +99,47 @@ fn out_of_range(index: i64) -> Error {
 }
 
 /// The byte offset of the character at `index`, which may be the end.
-fn offset(text: &str, index: i64) -> Result<usize, Error> {
+fn byte_offset(text: &str, index: i64) -> Result<usize, Error> {
     let char_index = usize::try_from(index).map_err(|_| out_of_range(index))?;
-    let mut ends = text.char_indices().map(|(at, _)| at).chain([text.len()]);
-    ends.nth(char_index).ok_or_else(|| out_of_range(index))
+    let mut boundaries = text.char_indices().map(|(position, _)| position).chain([text.len()]);
+    boundaries.nth(char_index).ok_or_else(|| out_of_range(index))
 }
 
 /// Converts a byte offset to a character index, or `None` to -1.
-fn position<'v>(text: &str, offset: Option<usize>) -> Value<'v> {
+fn char_index_value<'v>(text: &str, offset: Option<usize>) -> Value<'v> {
     Value::Int(offset.map_or(-1, |offset| i64::try_from(text[..offset].chars().count()).unwrap_or(i64::MAX)))
 }
 
 fn char_at<'v>(arguments: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v>, Error> {
     let [Value::String(text), Value::Int(index)] = arguments else { return Err(Error::NoSuchOverload) };
-    let at = usize::try_from(*index).map_or(0, |index| index.min(text.len()));
-    budget.charge(1 + at as u64 / 10)?;
-    let at = offset(text, *index)?;
-    Ok(text[at..].chars().next().map(String::from).unwrap_or_default().into())
+    let position = usize::try_from(*index).map_or(0, |index| index.min(text.len()));
+    budget.charge(1 + position as u64 / 10)?;
+    let position = byte_offset(text, *index)?;
+    Ok(text[position..].chars().next().map(String::from).unwrap_or_default().into())
 }
 
 fn index_of<'v>(arguments: &[Value<'v>]) -> Result<Value<'v>, Error> {
-    let (text, part, from) = match arguments {
-        [Value::String(text), Value::String(part)] => (text, part, 0),
-        [Value::String(text), Value::String(part), Value::Int(from)] => (text, part, *from),
+    let (text, needle, from) = match arguments {
+        [Value::String(text), Value::String(needle)] => (text, needle, 0),
+        [Value::String(text), Value::String(needle), Value::Int(from)] => (text, needle, *from),
         _ => return Err(Error::NoSuchOverload),
     };
-    let from = offset(text, from)?;
-    Ok(position(text, text[from..].find(&**part).map(|at| from + at)))
+    let from = byte_offset(text, from)?;
+    Ok(char_index_value(text, text[from..].find(&**needle).map(|position| from + position)))
 }
 
 fn last_index_of<'v>(arguments: &[Value<'v>]) -> Result<Value<'v>, Error> {
-    let (text, part, last) = match arguments {
-        [Value::String(text), Value::String(part)] => (text, part, text.len()),
-        [Value::String(text), Value::String(part), Value::Int(last)] => (text, part, offset(text, *last)?),
+    let (text, needle, max_start) = match arguments {
+        [Value::String(text), Value::String(needle)] => (text, needle, text.len()),
+        [Value::String(text), Value::String(needle), Value::Int(max_start)] => {
+            (text, needle, byte_offset(text, *max_start)?)
+        }
         _ => return Err(Error::NoSuchOverload),
     };
-    // A match may start at `last` and extend beyond it.
-    let end = last.saturating_add(part.len()).min(text.len());
-    let end = (end..=text.len()).find(|at| text.is_char_boundary(*at)).unwrap_or(text.len());
-    Ok(position(text, text[..end].rfind(&**part).filter(|at| *at <= last)))
+    // A match may start at `max_start` and extend beyond it.
+    let end = max_start.saturating_add(needle.len()).min(text.len());
+    let end = (end..=text.len()).find(|position| text.is_char_boundary(*position)).unwrap_or(text.len());
+    Ok(char_index_value(text, text[..end].rfind(&**needle).filter(|position| *position <= max_start)))
 }
 
 fn substring<'v>(arguments: &[Value<'v>], _: &mut Budget) -> Result<Value<'v>, Error> {
@@ -151,8 +153,8 @@ fn substring<'v>(arguments: &[Value<'v>], _: &mut Budget) -> Result<Value<'v>, E
     {
         return Err(Error::new(format!("invalid substring range. start: {start}, end: {end}")));
     }
-    let from = offset(text, start)?;
-    let to = end.map_or(Ok(text.len()), |end| offset(text, end))?;
+    let from = byte_offset(text, start)?;
+    let to = end.map_or(Ok(text.len()), |end| byte_offset(text, end))?;
     Ok(match text {
         Text::Borrowed(text) => Value::from(&text[from..to]),
         Text::Shared(text) => text[from..to].to_owned().into(),
@@ -169,7 +171,7 @@ fn replace<'v>(arguments: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v>
     };
     // Charge for growth, since the result can be much larger than the input.
     let count = text.matches(&**old).take(limit).count();
-    budget.traverse(count.saturating_mul(new.len()).saturating_sub(text.len()))?;
+    budget.charge_bytes(count.saturating_mul(new.len()).saturating_sub(text.len()))?;
     Ok(text.replacen(&**old, new, limit).into())
 }
 
@@ -194,11 +196,11 @@ fn split<'v>(arguments: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v>, 
         parts.extend(text.splitn(limit, &**separator));
     }
     budget.charge(parts.len() as u64 / 10)?;
-    Ok(Value::list(parts.into_iter().map(|part| part_of(text, part)).collect()))
+    Ok(Value::list(parts.into_iter().map(|part| substring_value(text, part)).collect()))
 }
 
 /// A part of `text`, borrowed if the text is.
-pub(super) fn part_of<'v>(text: &Text<'v>, part: &str) -> Value<'v> {
+pub(super) fn substring_value<'v>(text: &Text<'v>, part: &str) -> Value<'v> {
     let borrowed = || {
         let Text::Borrowed(whole) = text else { return None };
         let start = (part.as_ptr() as usize).checked_sub(whole.as_ptr() as usize)?;
@@ -213,17 +215,17 @@ fn join<'v>(arguments: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v>, E
         [Value::List(list), Value::String(separator)] => (list, &**separator),
         _ => return Err(Error::NoSuchOverload),
     };
-    let mut texts = Vec::with_capacity(list.len());
+    let mut strings = Vec::with_capacity(list.len());
     for item in list.iter() {
         let Value::String(text) = item? else { return Err(Error::NoSuchOverload) };
-        texts.push(text);
+        strings.push(text);
     }
-    let texts: Vec<&str> = texts.iter().map(|text| &**text).collect();
-    let length = texts.iter().map(|text| text.len()).sum::<usize>();
-    let length = texts.len().saturating_sub(1).saturating_mul(separator.len()).saturating_add(length);
+    let strings: Vec<&str> = strings.iter().map(|text| &**text).collect();
+    let length = strings.iter().map(|text| text.len()).sum::<usize>();
+    let length = strings.len().saturating_sub(1).saturating_mul(separator.len()).saturating_add(length);
     // Charge for reading and writing the bytes, with a minimum per item for empty strings.
-    budget.charge(scale(length as u64, 0.2).max(texts.len() as u64 / 10))?;
-    Ok(texts.join(separator).into())
+    budget.charge(scale(length as u64, 0.2).max(strings.len() as u64 / 10))?;
+    Ok(strings.join(separator).into())
 }
 
 /// Formats `text` as a double-quoted CEL literal.

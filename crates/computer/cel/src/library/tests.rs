@@ -13,7 +13,7 @@ fn signatures_are_well_formed() {
 }
 
 #[test]
-fn converts() {
+fn evaluates_conversion_functions() {
     assert_true(&[
         "int('-5') == -5 && int(5u) == 5 && int(-5.9) == -5 && int(timestamp('1970-01-01T00:01:00Z')) == 60",
         "uint('5') == 5u && uint(5) == 5u && uint(5.9) == 5u",
@@ -38,7 +38,7 @@ fn converts() {
 }
 
 #[test]
-fn times() {
+fn evaluates_time_functions() {
     assert_true(&[
         "timestamp('2024-02-29T13:45:59.123Z').getFullYear() == 2024",
         "timestamp('2024-02-29T13:45:59.123Z').getMonth() == 1",
@@ -90,7 +90,7 @@ fn times() {
 }
 
 #[test]
-fn strings() {
+fn evaluates_string_functions() {
     assert_true(&[
         "'hello'.contains('ell') && 'hello'.startsWith('he') && 'hello'.endsWith('lo') && !'a'.contains('b')",
         "'añb'.charAt(1) == 'ñ' && 'ab'.charAt(2) == ''",
@@ -144,7 +144,7 @@ fn formats_text() {
 }
 
 #[test]
-fn lists() {
+fn evaluates_list_functions() {
     assert_true(&[
         "[1, 2, 2].isSorted() && !['b', 'a'].isSorted() && [].isSorted()",
         "[1, 2].sum() == 3 && [1.5, 2.5].sum() == 4.0 && [duration('1m'), duration('1s')].sum() == duration('61s')",
@@ -168,7 +168,7 @@ fn lists() {
 }
 
 #[test]
-fn regular_expressions() {
+fn evaluates_regex_functions() {
     assert_true(&[
         r"'foobar'.matches('^fo+b') && matches('foo', 'o$') && !'a'.matches('^b')",
         r"'abc 123'.find('[0-9]+') == '123' && 'abc'.find('x') == ''",
@@ -193,7 +193,7 @@ fn regular_expressions() {
 }
 
 #[test]
-fn network_addresses() {
+fn evaluates_ip_and_cidr_functions() {
     assert_true(&[
         "ip('127.0.0.1').family() == 4 && ip('::1').family() == 6 && isIP('1.2.3.4') && !isIP('1.2.3')",
         "!isIP('01.2.3.4')",
@@ -218,7 +218,7 @@ fn network_addresses() {
 }
 
 #[test]
-fn urls() {
+fn evaluates_url_functions() {
     assert_true(&[
         "url('https://user@example.com:80/a%20b?k=v#f').getHost() == 'example.com:80' && isURL('/path')",
         "!isURL('a b')",
@@ -237,7 +237,7 @@ fn urls() {
 }
 
 #[test]
-fn quantities() {
+fn evaluates_quantity_functions() {
     assert_true(&[
         "quantity('200M') == quantity('0.2G') && quantity('50M').isLessThan(quantity('50Mi'))",
         "isQuantity('1.5Gi') && !isQuantity('1.5GG')",
@@ -252,7 +252,7 @@ fn quantities() {
 }
 
 #[test]
-fn versions() {
+fn evaluates_semver_functions() {
     assert_true(&[
         "semver('1.2.3').major() == 1 && semver('1.2.3').minor() == 2 && semver('1.2.3').patch() == 3",
         "isSemver('1.0.0-alpha.1+b.5') && !isSemver('v1.0') && !isSemver('1.0') && !isSemver('01.0.0')",
@@ -266,7 +266,7 @@ fn versions() {
 }
 
 #[test]
-fn named_formats() {
+fn evaluates_named_format_functions() {
     assert_true(&[
         "!format.dns1123Label().validate('my-label').hasValue()",
         "format.dns1123Label().validate('My_Label').value().size() == 1",
@@ -284,7 +284,7 @@ fn named_formats() {
 }
 
 #[test]
-fn sets_math_and_base64() {
+fn evaluates_set_math_and_base64_functions() {
     assert_true(&[
         "sets.contains([1, 2, 3], [2, 3]) && !sets.contains([1], [2]) && sets.contains([], [])",
         "sets.equivalent([1, 2], [2, 1, 1]) && !sets.equivalent([1], [1, 2]) && sets.intersects([1, 2], [2])",
@@ -301,8 +301,8 @@ fn sets_math_and_base64() {
 #[test]
 fn authorizer_checks() {
     #[derive(Debug)]
-    struct OnlyReads;
-    impl Authorizer for OnlyReads {
+    struct ReadOnlyAuthorizer;
+    impl Authorizer for ReadOnlyAuthorizer {
         fn authorize(&self, check: &Check) -> Decision {
             let Check { group, resource, namespace, verb, service_account, .. } = check;
             let subject = service_account.as_ref().map_or("user", |(_, name)| name.as_str());
@@ -316,8 +316,8 @@ fn authorizer_checks() {
         .variable("authorizer.requestResource", Type::RESOURCE_CHECK);
     let request = Check { resource: "pods".into(), namespace: "a".into(), ..Check::default() };
     let variables = [
-        ("authorizer", Value::authorizer(&OnlyReads)),
-        ("authorizer.requestResource", Value::resource_check(&OnlyReads, request)),
+        ("authorizer", Value::authorizer(&ReadOnlyAuthorizer)),
+        ("authorizer.requestResource", Value::resource_check(&ReadOnlyAuthorizer, request)),
     ];
     for source in [
         "authorizer.group('apps').resource('deployments').namespace('default').check('get').allowed()",

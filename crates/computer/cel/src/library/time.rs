@@ -13,25 +13,25 @@ macro_rules! getter {
     ($name:literal, $get:expr) => {
         Function::new(
             &[concat!("(timestamp).", $name, "() -> int"), concat!("(timestamp).", $name, "(string) -> int")],
-            Cost::Units(1),
-            |arguments, _| Ok(Value::Int($get(local(arguments)?))),
+            Cost::Fixed(1),
+            |arguments, _| Ok(Value::Int($get(to_local_time(arguments)?))),
         )
     };
 }
 
 /// Defines a getter that also accepts a duration, for which it returns the total in that unit.
 macro_rules! clock_getter {
-    ($name:literal, $get:expr, $whole:expr) => {
+    ($name:literal, $get:expr, $duration_total:expr) => {
         Function::new(
             &[
                 concat!("(timestamp).", $name, "() -> int"),
                 concat!("(timestamp).", $name, "(string) -> int"),
                 concat!("(duration).", $name, "() -> int"),
             ],
-            Cost::Units(1),
+            Cost::Fixed(1),
             |arguments, _| match arguments {
-                [Value::Duration(duration)] => Ok(Value::Int($whole(duration))),
-                _ => Ok(Value::Int($get(local(arguments)?))),
+                [Value::Duration(duration)] => Ok(Value::Int($duration_total(duration))),
+                _ => Ok(Value::Int($get(to_local_time(arguments)?))),
             },
         )
     };
@@ -40,10 +40,10 @@ macro_rules! clock_getter {
 pub(super) const FUNCTIONS: &[Function] = &[
     Function::new(
         &["timestamp(string) -> timestamp", "timestamp(timestamp) -> timestamp", "timestamp(int) -> timestamp"],
-        Cost::Units(1),
+        Cost::Fixed(1),
         timestamp,
     ),
-    Function::new(&["duration(string) -> duration", "duration(duration) -> duration"], Cost::Units(1), duration),
+    Function::new(&["duration(string) -> duration", "duration(duration) -> duration"], Cost::Fixed(1), duration),
     getter!("getFullYear", |time: DateTime| i64::from(time.year())),
     getter!("getMonth", |time: DateTime| i64::from(time.month()) - 1),
     getter!("getDate", |time: DateTime| i64::from(time.day())),
@@ -87,9 +87,9 @@ const DATE_LEN: usize = 10;
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
 /// Whole seconds since 1970.
-pub(super) fn seconds(time: DateTime) -> i64 {
-    let since = time.duration_since(EPOCH);
-    since.as_secs() - i64::from(since.subsec_nanos() < 0)
+pub(super) fn unix_seconds(time: DateTime) -> i64 {
+    let since_epoch = time.duration_since(EPOCH);
+    since_epoch.as_secs() - i64::from(since_epoch.subsec_nanos() < 0)
 }
 
 /// Parses an RFC 3339 timestamp, or a date as midnight UTC.
@@ -100,31 +100,31 @@ pub(crate) fn parse_timestamp(text: &str) -> Option<DateTime> {
         return Some(date.to_datetime(Time::midnight()));
     }
     let rest = rest.strip_prefix(['T', 't'])?;
-    let clock = rest.find(|c: char| !c.is_ascii_digit() && c != ':' && c != '.')?;
-    let (clock, offset) = rest.split_at(clock);
+    let clock_len = rest.find(|c: char| !c.is_ascii_digit() && c != ':' && c != '.')?;
+    let (clock, offset) = rest.split_at(clock_len);
     let (whole, fraction) = clock.split_at_checked(8)?;
     match_shape(whole, b"00:00:00")?;
     if !fraction.is_empty() && fraction.strip_prefix('.')?.is_empty() {
         return None;
     }
-    // Truncate to nanosecond precision.
+    // Truncate to nanosecond precision: `hh:mm:ss.` and nine digits are 18 bytes.
     let time = clock.get(..clock.len().min(18))?.parse::<Time>().ok()?;
-    let offset = if matches!(offset, "Z" | "z") { 0 } else { offset_seconds(match_shape(offset, b"+00:00")?)? };
+    let offset = if matches!(offset, "Z" | "z") { 0 } else { parse_offset_seconds(match_shape(offset, b"+00:00")?)? };
     date.to_datetime(time).checked_sub(SignedDuration::from_secs(offset)).ok()
 }
 
 /// Returns `text` if it matches `shape`, in which `0` is any digit and `+` is either sign.
 fn match_shape<'a>(text: &'a str, shape: &[u8]) -> Option<&'a str> {
-    let fits = |(byte, shape): (u8, &u8)| match shape {
+    let byte_matches = |(byte, shape): (u8, &u8)| match shape {
         b'0' => byte.is_ascii_digit(),
         b'+' => matches!(byte, b'+' | b'-'),
         shape => byte == *shape,
     };
-    (text.len() == shape.len() && text.bytes().zip(shape).all(fits)).then_some(text)
+    (text.len() == shape.len() && text.bytes().zip(shape).all(byte_matches)).then_some(text)
 }
 
 /// `+02:00` or `-3:30` in seconds.
-fn offset_seconds(text: &str) -> Option<i64> {
+fn parse_offset_seconds(text: &str) -> Option<i64> {
     let (hours, minutes) = text.split_once(':')?;
     let sign = if hours.starts_with('-') { -1 } else { 1 };
     let hours: i64 = hours.parse().ok().filter(|hours| (-24..=24).contains(hours))?;
@@ -132,7 +132,7 @@ fn offset_seconds(text: &str) -> Option<i64> {
     Some(hours * 3600 + sign * minutes * 60)
 }
 
-const UNITS: [(&str, i128); 8] = [
+const NANOS_PER_UNIT: [(&str, i128); 8] = [
     ("ns", 1),
     ("us", 1_000),
     ("µs", 1_000),
@@ -165,13 +165,13 @@ pub fn parse_duration(text: &str) -> Option<SignedDuration> {
             return None;
         }
         let length = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
-        let (_, unit) = UNITS.iter().find(|(name, _)| *name == &after[..length])?;
+        let (_, unit_nanos) = NANOS_PER_UNIT.iter().find(|(name, _)| *name == &after[..length])?;
         let whole: i128 = if whole.is_empty() { 0 } else { whole.parse::<u64>().ok()?.into() };
         // Further digits are below nanosecond precision even for hours.
         let fraction = &fraction[..fraction.len().min(18)];
-        let part = if fraction.is_empty() { 0 } else { fraction.parse::<i128>().ok()? };
+        let fraction_value = if fraction.is_empty() { 0 } else { fraction.parse::<i128>().ok()? };
         let scale = 10i128.pow(u32::try_from(fraction.len()).ok()?);
-        nanos = nanos.checked_add(whole * unit)?.checked_add(part * unit / scale)?;
+        nanos = nanos.checked_add(whole * unit_nanos)?.checked_add(fraction_value * unit_nanos / scale)?;
         if nanos > i128::from(i64::MAX) + 1 {
             return None;
         }
@@ -181,7 +181,7 @@ pub fn parse_duration(text: &str) -> Option<SignedDuration> {
 }
 
 /// Formats a duration in seconds without trailing zeros: `5400s`, `0.5s`.
-pub(super) fn duration_text(duration: SignedDuration) -> String {
+pub(super) fn format_duration(duration: SignedDuration) -> String {
     let sign = if duration.is_negative() { "-" } else { "" };
     let nanos = duration.as_nanos().unsigned_abs();
     let (seconds, fraction) = (nanos / 1_000_000_000, nanos % 1_000_000_000);
@@ -192,18 +192,18 @@ pub(super) fn duration_text(duration: SignedDuration) -> String {
 }
 
 /// Converts the timestamp to the time zone in the optional second argument.
-fn local(arguments: &[Value<'_>]) -> Result<DateTime, Error> {
+fn to_local_time(arguments: &[Value<'_>]) -> Result<DateTime, Error> {
     let (time, zone) = match arguments {
         [Value::Timestamp(time)] => return Ok(*time),
         [Value::Timestamp(time), Value::String(zone)] => (time, &**zone),
         _ => return Err(Error::NoSuchOverload),
     };
-    let unknown = || Error::new(format!("unknown time zone {zone}"));
+    let unknown_zone_error = || Error::new(format!("unknown time zone {zone}"));
     if zone.contains(':') {
-        let offset = SignedDuration::from_secs(offset_seconds(zone).ok_or_else(unknown)?);
+        let offset = SignedDuration::from_secs(parse_offset_seconds(zone).ok_or_else(unknown_zone_error)?);
         return time.checked_add(offset).map_err(|_| Error::new("timestamp overflow"));
     }
-    let zone = if zone.is_empty() { TimeZone::UTC } else { TimeZone::get(zone).map_err(|_| unknown())? };
+    let zone = if zone.is_empty() { TimeZone::UTC } else { TimeZone::get(zone).map_err(|_| unknown_zone_error())? };
     let utc = time.to_zoned(TimeZone::UTC).map_err(|_| Error::new("timestamp overflow"))?;
     Ok(utc.with_time_zone(zone).datetime())
 }

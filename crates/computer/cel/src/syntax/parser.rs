@@ -1,16 +1,16 @@
 //! A recursive descent parser for CEL.
 
-use super::lexer::{self, Token, tokens};
+use super::lexer::{self, Token, tokenize};
 use super::{Expr, Item, Kind, Literal, literal, macros};
 use crate::issue::Issue;
 
 /// Maximum nesting depth, which bounds the stack use of every tree traversal.
 const MAX_HEIGHT: usize = 100;
 /// Maximum source length, in bytes.
-const MAX_SOURCE: usize = 100_000;
+const MAX_SOURCE_BYTES: usize = 100_000;
 
 /// Reserved words.
-const RESERVED: [&str; 17] = [
+const RESERVED_WORDS: [&str; 17] = [
     "as",
     "break",
     "const",
@@ -30,7 +30,7 @@ const RESERVED: [&str; 17] = [
     "while",
 ];
 /// The tokens that can start an operand, as listed in cel-go's errors.
-const OPERAND: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, \
+const OPERAND_TOKENS: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, \
                        BYTES, IDENTIFIER}";
 
 /// Parses `source`.
@@ -39,14 +39,15 @@ const OPERAND: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', N
 ///
 /// Returns the lexer's errors and the first syntax error.
 pub(crate) fn parse(source: &str) -> Result<Expr, Vec<Issue>> {
-    if source.len() > MAX_SOURCE {
-        let message = format!("expression code point size exceeds limit: size: {}, limit {MAX_SOURCE}", source.len());
+    if source.len() > MAX_SOURCE_BYTES {
+        let message =
+            format!("expression code point size exceeds limit: size: {}, limit {MAX_SOURCE_BYTES}", source.len());
         return Err(vec![Issue::new("", 0, message)]);
     }
     let mut issues = Vec::new();
-    let tokens = tokens(source, &mut issues);
+    let tokens = tokenize(source, &mut issues);
     let mut parser = Parser { source, tokens: &tokens, next: 0, depth: 0 };
-    let parsed = parser.expression().and_then(|expr| match parser.peek().kind {
+    let parsed = parser.parse_expression().and_then(|expr| match parser.peek().kind {
         lexer::Kind::End => Ok(expr),
         _ => Err(parser.unexpected("<EOF>", |kind| kind == lexer::Kind::End)),
     });
@@ -71,20 +72,20 @@ pub(super) struct Parser<'a> {
 pub(super) type Parsed<T = Expr> = Result<T, Box<Issue>>;
 
 impl Parser<'_> {
-    pub(super) fn issue(&self, at: usize, message: impl Into<String>) -> Box<Issue> {
-        Box::new(Issue::new(self.source, at, message.into()))
+    pub(super) fn issue(&self, offset: usize, message: impl Into<String>) -> Box<Issue> {
+        Box::new(Issue::new(self.source, offset, message.into()))
     }
 
     /// Creates a node whose tallest child has height `child_height`.
-    pub(super) fn node(&self, at: usize, kind: Kind, child_height: usize) -> Parsed {
+    pub(super) fn node(&self, offset: usize, kind: Kind, child_height: usize) -> Parsed {
         if child_height >= MAX_HEIGHT {
-            return Err(self.too_deep(at));
+            return Err(self.too_deep(offset));
         }
-        Ok(Expr { kind, at, height: child_height + 1 })
+        Ok(Expr { kind, offset, height: child_height + 1 })
     }
 
-    fn too_deep(&self, at: usize) -> Box<Issue> {
-        self.issue(at, format!("expression recursion limit exceeded: {MAX_HEIGHT}"))
+    fn too_deep(&self, offset: usize) -> Box<Issue> {
+        self.issue(offset, format!("expression recursion limit exceeded: {MAX_HEIGHT}"))
     }
 
     fn peek(&self) -> Token {
@@ -123,50 +124,50 @@ impl Parser<'_> {
     }
 
     /// Reports the next token as `extraneous` if the one after it would match, and as `mismatched` otherwise.
-    fn unexpected(&self, expected: &str, fits: impl Fn(lexer::Kind) -> bool) -> Box<Issue> {
+    fn unexpected(&self, expected: &str, is_expected: impl Fn(lexer::Kind) -> bool) -> Box<Issue> {
         let token = self.peek();
         let after = self.tokens.get(self.next + 1);
-        let label = if after.is_some_and(|token| fits(token.kind)) { "extraneous" } else { "mismatched" };
+        let label = if after.is_some_and(|token| is_expected(token.kind)) { "extraneous" } else { "mismatched" };
         let message = format!("Syntax error: {label} input '{}' expecting {expected}", self.text(token));
         self.issue(token.start, message)
     }
 
     /// Parses an expression, including an optional conditional.
-    fn expression(&mut self) -> Parsed {
+    fn parse_expression(&mut self) -> Parsed {
         if self.depth >= MAX_HEIGHT {
             return Err(self.too_deep(self.peek().start));
         }
         self.depth += 1;
-        let condition = self.binary(0)?;
-        let parsed = if self.next_is("?") { self.conditional(condition) } else { Ok(condition) };
+        let condition = self.parse_binary(0)?;
+        let parsed = if self.next_is("?") { self.parse_conditional(condition) } else { Ok(condition) };
         self.depth -= 1;
         parsed
     }
 
-    fn conditional(&mut self, condition: Expr) -> Parsed {
-        let at = self.advance().start;
-        let yes = self.binary(0)?;
+    fn parse_conditional(&mut self, condition: Expr) -> Parsed {
+        let offset = self.advance().start;
+        let if_true = self.parse_binary(0)?;
         self.expect(":")?;
-        let no = self.expression()?;
-        let child_height = condition.height.max(yes.height).max(no.height);
-        self.node(at, Kind::Conditional(Box::new([condition, yes, no])), child_height)
+        let if_false = self.parse_expression()?;
+        let child_height = condition.height.max(if_true.height).max(if_false.height);
+        self.node(offset, Kind::Conditional(Box::new([condition, if_true, if_false])), child_height)
     }
 
-    /// Operators that bind at least as tightly as `level`.
-    fn binary(&mut self, level: u8) -> Parsed {
-        let mut left = self.unary()?;
+    /// Parses a chain of binary operators whose precedence is at least `min_precedence`.
+    fn parse_binary(&mut self, min_precedence: u8) -> Parsed {
+        let mut left = self.parse_unary()?;
         while let Some((function, precedence)) =
-            operator(self.peek().kind).filter(|(_, precedence)| *precedence >= level)
+            binary_operator(self.peek().kind).filter(|(_, precedence)| *precedence >= min_precedence)
         {
-            let at = self.advance().start;
-            let right = self.binary(precedence + 1)?;
-            left = self.operation(at, function, left, right)?;
+            let offset = self.advance().start;
+            let right = self.parse_binary(precedence + 1)?;
+            left = self.build_binary(offset, function, left, right)?;
         }
         Ok(left)
     }
 
     /// Builds a binary node. Chains of `||` or `&&` are flattened into one node.
-    fn operation(&self, at: usize, function: &'static str, mut left: Expr, right: Expr) -> Parsed {
+    fn build_binary(&self, offset: usize, function: &'static str, mut left: Expr, right: Expr) -> Parsed {
         let child_height = left.height.max(right.height);
         let kind = match (function, &mut left.kind) {
             ("_||_", Kind::Or(terms)) | ("_&&_", Kind::And(terms)) if right.height < MAX_HEIGHT => {
@@ -178,24 +179,24 @@ impl Parser<'_> {
             ("_&&_", _) => Kind::And(vec![left, right]),
             _ => Kind::Operator { function, arguments: vec![left, right] },
         };
-        self.node(at, kind, child_height)
+        self.node(offset, kind, child_height)
     }
 
-    fn unary(&mut self) -> Parsed {
+    fn parse_unary(&mut self) -> Parsed {
         let first = self.peek();
         let (symbol, function) = match first.kind {
             lexer::Kind::Fixed("!") => ("!", "!_"),
             lexer::Kind::Fixed("-") => ("-", "-_"),
-            _ => return self.member(),
+            _ => return self.parse_member(),
         };
-        let mut count = 0;
+        let mut operator_count = 0;
         // A minus right before a number is part of the number.
         while self.next_is(symbol) && !(symbol == "-" && self.is_number(self.next + 1)) {
             self.advance();
-            count += 1;
+            operator_count += 1;
         }
-        let operand = self.member()?;
-        if count % 2 == 0 {
+        let operand = self.parse_member()?;
+        if operator_count % 2 == 0 {
             return Ok(operand);
         }
         let child_height = operand.height;
@@ -207,42 +208,42 @@ impl Parser<'_> {
     }
 
     /// Parses an operand followed by selections, method calls and indexes.
-    fn member(&mut self) -> Parsed {
-        let mut operand = self.primary()?;
+    fn parse_member(&mut self) -> Parsed {
+        let mut operand = self.parse_primary()?;
         loop {
             operand = match self.peek().kind {
-                lexer::Kind::Fixed(".") => self.selected(operand)?,
-                lexer::Kind::Fixed("[") => self.indexed(operand)?,
+                lexer::Kind::Fixed(".") => self.parse_selection(operand)?,
+                lexer::Kind::Fixed("[") => self.parse_index(operand)?,
                 _ => return Ok(operand),
             };
         }
     }
 
     /// `operand.field`, `operand.?field` or `operand.function(arguments)`
-    fn selected(&mut self, operand: Expr) -> Parsed {
-        let at = self.advance().start;
+    fn parse_selection(&mut self, operand: Expr) -> Parsed {
+        let offset = self.advance().start;
         let optional = self.eat("?");
-        let field = self.identifier()?;
+        let field = self.parse_identifier()?;
         if !optional && self.next_is("(") {
-            let at = self.advance().start;
-            let arguments = self.arguments()?;
-            return self.call(at, Some(operand), field, arguments);
+            let offset = self.advance().start;
+            let arguments = self.parse_arguments()?;
+            return self.build_call(offset, Some(operand), field, arguments);
         }
         let child_height = operand.height;
-        self.node(at, Kind::Select { operand: Box::new(operand), field, optional }, child_height)
+        self.node(offset, Kind::Select { operand: Box::new(operand), field, optional }, child_height)
     }
 
     /// `operand[index]` or `operand[?index]`
-    fn indexed(&mut self, operand: Expr) -> Parsed {
-        let at = self.advance().start;
+    fn parse_index(&mut self, operand: Expr) -> Parsed {
+        let offset = self.advance().start;
         let optional = self.eat("?");
-        let index = self.expression()?;
+        let index = self.parse_expression()?;
         self.expect("]")?;
         let child_height = operand.height.max(index.height);
-        self.node(at, Kind::Index { operand: Box::new(operand), index: Box::new(index), optional }, child_height)
+        self.node(offset, Kind::Index { operand: Box::new(operand), index: Box::new(index), optional }, child_height)
     }
 
-    fn identifier(&mut self) -> Parsed<String> {
+    fn parse_identifier(&mut self) -> Parsed<String> {
         let token = self.peek();
         if token.kind != lexer::Kind::Identifier {
             return Err(self.unexpected("IDENTIFIER", |kind| kind == lexer::Kind::Identifier));
@@ -251,37 +252,37 @@ impl Parser<'_> {
         Ok(self.text(token).to_owned())
     }
 
-    fn primary(&mut self) -> Parsed {
+    fn parse_primary(&mut self) -> Parsed {
         match self.peek().kind {
-            lexer::Kind::Identifier | lexer::Kind::Fixed(".") => self.name(),
+            lexer::Kind::Identifier | lexer::Kind::Fixed(".") => self.parse_name(),
             lexer::Kind::Fixed("(") => {
                 self.advance();
-                let inner = self.expression()?;
+                let inner = self.parse_expression()?;
                 self.expect(")")?;
                 Ok(inner)
             }
-            lexer::Kind::Fixed("[") => self.list(),
-            lexer::Kind::Fixed("{") => self.map(),
-            _ => self.literal(),
+            lexer::Kind::Fixed("[") => self.parse_list(),
+            lexer::Kind::Fixed("{") => self.parse_map(),
+            _ => self.parse_literal(),
         }
     }
 
-    fn list(&mut self) -> Parsed {
-        let at = self.advance().start;
-        let items = self.items("]", Self::item)?;
+    fn parse_list(&mut self) -> Parsed {
+        let offset = self.advance().start;
+        let items = self.parse_delimited("]", Self::parse_list_item)?;
         let child_height = items.iter().map(|item| item.value.height).max().unwrap_or_default();
-        self.node(at, Kind::List(items), child_height)
+        self.node(offset, Kind::List(items), child_height)
     }
 
-    fn map(&mut self) -> Parsed {
-        let at = self.advance().start;
-        let entries = self.items("}", Self::entry)?;
+    fn parse_map(&mut self) -> Parsed {
+        let offset = self.advance().start;
+        let entries = self.parse_delimited("}", Self::parse_map_entry)?;
         let heights = entries.iter().map(|(key, item)| key.height.max(item.value.height));
         let child_height = heights.max().unwrap_or_default();
-        self.node(at, Kind::Map(entries), child_height)
+        self.node(offset, Kind::Map(entries), child_height)
     }
 
-    fn literal(&mut self) -> Parsed {
+    fn parse_literal(&mut self) -> Parsed {
         let first = self.peek();
         let negative = first.kind == lexer::Kind::Fixed("-") && self.is_number(self.next + 1);
         if negative {
@@ -293,13 +294,13 @@ impl Parser<'_> {
             lexer::Kind::Fixed("true") => (Some(Literal::Bool(true)), ""),
             lexer::Kind::Fixed("false") => (Some(Literal::Bool(false)), ""),
             lexer::Kind::Fixed("null") => (Some(Literal::Null), ""),
-            lexer::Kind::Int => (literal::int(text, negative), "int"),
-            lexer::Kind::Uint => (literal::uint(text), "uint"),
-            lexer::Kind::Float => (literal::double(text, negative), "double"),
+            lexer::Kind::Int => (literal::parse_int(text, negative), "int"),
+            lexer::Kind::Uint => (literal::parse_uint(text), "uint"),
+            lexer::Kind::Float => (literal::parse_double(text, negative), "double"),
             lexer::Kind::String | lexer::Kind::Bytes => {
-                (Some(literal::string(text).map_err(|reason| self.issue(token.start, reason))?), "")
+                (Some(literal::parse_string(text).map_err(|reason| self.issue(token.start, reason))?), "")
             }
-            _ => return Err(self.unexpected(OPERAND, starts_operand)),
+            _ => return Err(self.unexpected(OPERAND_TOKENS, starts_operand)),
         };
         let value = value.ok_or_else(|| self.issue(first.start, format!("invalid {label} literal")))?;
         self.advance();
@@ -307,30 +308,30 @@ impl Parser<'_> {
     }
 
     /// A name, a call of a function, or a message.
-    fn name(&mut self) -> Parsed {
-        let first = self.peek().start;
-        let absolute = self.eat(".");
-        let name = self.identifier()?;
-        if RESERVED.contains(&name.as_str()) {
-            return Err(self.issue(first, format!("reserved identifier: {name}")));
+    fn parse_name(&mut self) -> Parsed {
+        let start = self.peek().start;
+        let has_leading_dot = self.eat(".");
+        let name = self.parse_identifier()?;
+        if RESERVED_WORDS.contains(&name.as_str()) {
+            return Err(self.issue(start, format!("reserved identifier: {name}")));
         }
-        let name = if absolute { format!(".{name}") } else { name };
+        let name = if has_leading_dot { format!(".{name}") } else { name };
         if self.next_is("(") {
-            let at = self.advance().start;
-            let arguments = self.arguments()?;
-            return self.call(at, None, name, arguments);
+            let offset = self.advance().start;
+            let arguments = self.parse_arguments()?;
+            return self.build_call(offset, None, name, arguments);
         }
-        if let Some(name) = self.message_name(&name) {
-            let at = self.expect("{")?.start;
-            let fields = self.items("}", Self::field)?;
+        if let Some(name) = self.parse_message_name(&name) {
+            let offset = self.expect("{")?.start;
+            let fields = self.parse_delimited("}", Self::parse_message_field)?;
             let child_height = fields.iter().map(|(_, item)| item.value.height).max().unwrap_or_default();
-            return self.node(at, Kind::Message { name, fields }, child_height);
+            return self.node(offset, Kind::Message { name, fields }, child_height);
         }
-        self.node(first, Kind::Name(name), 0)
+        self.node(start, Kind::Name(name), 0)
     }
 
     /// If `name` starts a message literal such as `a.b.c{`, consumes and returns the full type name.
-    fn message_name(&mut self, name: &str) -> Option<String> {
+    fn parse_message_name(&mut self, name: &str) -> Option<String> {
         let kind = |index: usize| self.tokens.get(index).map(|token| token.kind);
         let mut next = self.next;
         while kind(next) == Some(lexer::Kind::Fixed(".")) && kind(next + 1) == Some(lexer::Kind::Identifier) {
@@ -345,13 +346,13 @@ impl Parser<'_> {
         Some(name)
     }
 
-    fn arguments(&mut self) -> Parsed<Vec<Expr>> {
+    fn parse_arguments(&mut self) -> Parsed<Vec<Expr>> {
         let mut arguments = Vec::new();
         if self.eat(")") {
             return Ok(arguments);
         }
         loop {
-            arguments.push(self.expression()?);
+            arguments.push(self.parse_expression()?);
             if !self.eat(",") {
                 self.expect(")")?;
                 return Ok(arguments);
@@ -359,52 +360,52 @@ impl Parser<'_> {
         }
     }
 
-    fn call(&self, at: usize, target: Option<Expr>, function: String, arguments: Vec<Expr>) -> Parsed {
-        let child_height = height(&arguments).max(target.as_ref().map_or(0, |target| target.height));
-        match macros::expand(self, at, target, &function, arguments)? {
-            macros::Expanded::Macro(kind) => self.node(at, kind, child_height),
+    fn build_call(&self, offset: usize, target: Option<Expr>, function: String, arguments: Vec<Expr>) -> Parsed {
+        let child_height = max_height(&arguments).max(target.as_ref().map_or(0, |target| target.height));
+        match macros::expand(self, offset, target, &function, arguments)? {
+            macros::Expanded::Macro(kind) => self.node(offset, kind, child_height),
             macros::Expanded::Nodes(expr) => Ok(expr),
             macros::Expanded::Call(target, arguments) => {
                 let target = target.map(Box::new);
-                self.node(at, Kind::Call { target, function, arguments }, child_height)
+                self.node(offset, Kind::Call { target, function, arguments }, child_height)
             }
         }
     }
 
     /// Parses comma-separated elements up to `close`, allowing a trailing comma.
-    fn items<T>(&mut self, close: &'static str, part: fn(&mut Self) -> Parsed<T>) -> Parsed<Vec<T>> {
-        let mut parts = Vec::new();
+    fn parse_delimited<T>(&mut self, close: &'static str, parse_element: fn(&mut Self) -> Parsed<T>) -> Parsed<Vec<T>> {
+        let mut elements = Vec::new();
         while !self.eat(close) {
-            parts.push(part(self)?);
+            elements.push(parse_element(self)?);
             if !self.eat(",") {
                 self.expect(close)?;
                 break;
             }
         }
-        Ok(parts)
+        Ok(elements)
     }
 
-    fn item(&mut self) -> Parsed<Item> {
+    fn parse_list_item(&mut self) -> Parsed<Item> {
         let optional = self.eat("?");
-        Ok(Item { value: self.expression()?, optional })
+        Ok(Item { value: self.parse_expression()?, optional })
     }
 
-    fn entry(&mut self) -> Parsed<(Expr, Item)> {
+    fn parse_map_entry(&mut self) -> Parsed<(Expr, Item)> {
         let optional = self.eat("?");
-        let key = self.expression()?;
+        let key = self.parse_expression()?;
         self.expect(":")?;
-        Ok((key, Item { value: self.expression()?, optional }))
+        Ok((key, Item { value: self.parse_expression()?, optional }))
     }
 
-    fn field(&mut self) -> Parsed<(String, Item)> {
+    fn parse_message_field(&mut self) -> Parsed<(String, Item)> {
         let optional = self.eat("?");
-        let name = self.identifier()?;
+        let name = self.parse_identifier()?;
         self.expect(":")?;
-        Ok((name, Item { value: self.expression()?, optional }))
+        Ok((name, Item { value: self.parse_expression()?, optional }))
     }
 }
 
-pub(super) fn height(exprs: &[Expr]) -> usize {
+pub(super) fn max_height(exprs: &[Expr]) -> usize {
     exprs.iter().map(|expr| expr.height).max().unwrap_or_default()
 }
 
@@ -417,7 +418,7 @@ fn starts_operand(kind: lexer::Kind) -> bool {
 }
 
 /// Returns the function name and precedence of a binary operator.
-fn operator(kind: lexer::Kind) -> Option<(&'static str, u8)> {
+fn binary_operator(kind: lexer::Kind) -> Option<(&'static str, u8)> {
     let lexer::Kind::Fixed(symbol) = kind else { return None };
     Some(match symbol {
         "||" => ("_||_", 0),

@@ -7,7 +7,7 @@ use crate::{Budget, Environment, Type, Value};
 use proptest::prelude::*;
 use serde_json::json;
 
-fn issues(source: &str) -> String {
+fn parse_errors(source: &str) -> String {
     format_issues(&parse(source).unwrap_err())
 }
 
@@ -31,10 +31,10 @@ fn errors_match_upstream() {
         ("has(a)", "ERROR: <input>:1:5: invalid argument to has() macro\n | has(a)\n | ....^".into()),
         ("'é' + let", "ERROR: <input>:1:7: reserved identifier: let\n | 'é' + let\n | .．....^".into()),
     ] {
-        assert_eq!(issues(source), want, "{source}");
+        assert_eq!(parse_errors(source), want, "{source}");
     }
     assert_eq!(
-        issues("1 + $"),
+        parse_errors("1 + $"),
         format!(
             "ERROR: <input>:1:5: Syntax error: token recognition error at: '$'\n | 1 + $\n | ....^\n\
              ERROR: <input>:1:6: Syntax error: mismatched input '<EOF>' expecting {OPERAND}\n | 1 + $\n | .....^"
@@ -53,14 +53,14 @@ fn errors_match_upstream() {
         ("a ? b", "mismatched input '<EOF>' expecting ':'"),
         ("", "mismatched input '<EOF>'"),
     ] {
-        assert!(issues(source).contains(want), "{source}: {}", issues(source));
+        assert!(parse_errors(source).contains(want), "{source}: {}", parse_errors(source));
     }
 }
 
 #[test]
 fn limits_nesting() {
-    let many = 100_000 / 8;
-    let nested = |open: &str, close: &str| format!("{}1{}", open.repeat(many), close.repeat(many));
+    let depth = 100_000 / 8;
+    let nested = |open: &str, close: &str| format!("{}1{}", open.repeat(depth), close.repeat(depth));
     for source in [
         nested("(", ")"),
         nested("[", "]"),
@@ -71,13 +71,13 @@ fn limits_nesting() {
         nested("a?b:", ""),
         nested("1+", ""),
         nested("a.", "").replace('1', "a"),
-        format!("a{}", ".b".repeat(many)),
-        format!("a{}", "[0]".repeat(many)),
-        format!("a{}", ".f()".repeat(many)),
+        format!("a{}", ".b".repeat(depth)),
+        format!("a{}", "[0]".repeat(depth)),
+        format!("a{}", ".f()".repeat(depth)),
     ] {
-        assert!(issues(&source).contains("expression recursion limit exceeded: 100"), "{}", &source[..20]);
+        assert!(parse_errors(&source).contains("expression recursion limit exceeded: 100"), "{}", &source[..20]);
     }
-    assert!(issues(&"a".repeat(100_001)).contains("expression code point size exceeds limit"));
+    assert!(parse_errors(&"a".repeat(100_001)).contains("expression code point size exceeds limit"));
 }
 
 /// Checks that maximum nesting fits in a 2 MiB thread stack, even in a debug build.
@@ -119,7 +119,7 @@ fn maximum_nesting_does_not_overflow_the_stack() {
     }
 }
 
-const WORDS: [&str; 74] = [
+const FRAGMENTS: [&str; 74] = [
     "1",
     "0",
     "2u",
@@ -197,7 +197,7 @@ const WORDS: [&str; 74] = [
 ];
 
 /// Compiles and evaluates `source`, ignoring errors.
-fn run(source: &str) {
+fn compile_and_evaluate(source: &str) {
     let document = json!({"a": 1, "l": [1, "b", null, {"c": [2.5]}]});
     let environment = Environment::new().variable("self", Type::DYN);
     if let Ok(program) = environment.compile(source) {
@@ -214,29 +214,29 @@ proptest! {
 
     #[test]
     fn never_panics_on_text(source in "\\PC{0,40}") {
-        run(&source);
+        compile_and_evaluate(&source);
     }
 
     #[test]
     fn never_panics_on_near_misses(source in "[-0-9a-fxu.'\"\\\\rb{}\\[\\]() +\n]{0,24}") {
-        run(&source);
+        compile_and_evaluate(&source);
     }
 
     #[test]
-    fn never_panics_on_tokens(words in proptest::collection::vec(proptest::sample::select(&WORDS[..]), 0..14)) {
-        run(&words.join(" "));
-        run(&words.concat());
+    fn never_panics_on_tokens(fragments in proptest::collection::vec(proptest::sample::select(&FRAGMENTS[..]), 0..14)) {
+        compile_and_evaluate(&fragments.join(" "));
+        compile_and_evaluate(&fragments.concat());
     }
 
     /// Most of these inputs are valid expressions.
     #[test]
-    fn never_panics_on_expressions(source in expression()) {
-        run(&source);
+    fn never_panics_on_expressions(source in arbitrary_expression()) {
+        compile_and_evaluate(&source);
     }
 }
 
 /// Generates expressions that usually type-check.
-fn expression() -> impl Strategy<Value = String> {
+fn arbitrary_expression() -> impl Strategy<Value = String> {
     let leaf = proptest::sample::select(vec![
         "0",
         "1",

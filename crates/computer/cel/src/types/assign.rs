@@ -3,34 +3,35 @@
 use super::{Kind, Type};
 
 /// Number of type parameters: `A`, `B` and `C`.
-const PARAMETERS: usize = 3;
+const TYPE_PARAMETER_COUNT: usize = 3;
 
 /// The type parameter bindings of one call.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Substitution([Option<Type>; PARAMETERS]);
+pub(crate) struct Substitution([Option<Type>; TYPE_PARAMETER_COUNT]);
 
 impl Substitution {
-    /// Whether `have` is assignable to `want`. Binds type parameters as a side effect.
-    pub(crate) fn fits(&mut self, want: &Type, have: &Type) -> bool {
-        match (&want.kind, &have.kind) {
+    /// Whether `argument` is assignable to `parameter`. Binds type parameters as a side effect.
+    pub(crate) fn is_assignable(&mut self, parameter: &Type, argument: &Type) -> bool {
+        match (&parameter.kind, &argument.kind) {
             (Kind::Parameter(index), _) => {
-                let Some(bound) = self.0.get_mut(usize::from(*index)) else { return false };
-                let joined = match bound {
-                    Some(bound) => join(bound, have),
-                    None => Some(have.clone()),
+                let Some(binding) = self.0.get_mut(usize::from(*index)) else { return false };
+                let joined = match binding {
+                    Some(binding) => common_type(binding, argument),
+                    None => Some(argument.clone()),
                 };
-                let fits = joined.is_some();
-                if fits {
-                    *bound = joined;
+                let is_compatible = joined.is_some();
+                if is_compatible {
+                    *binding = joined;
                 }
-                fits
+                is_compatible
             }
-            (Kind::List(want), Kind::List(have)) => self.fits(&want.item, &have.item),
-            (Kind::Map(want), Kind::Map(have)) => {
-                self.fits(&want.key, &have.key) && self.fits(&want.value, &have.value)
+            (Kind::List(parameter), Kind::List(argument)) => self.is_assignable(&parameter.item, &argument.item),
+            (Kind::Map(parameter), Kind::Map(argument)) => {
+                self.is_assignable(&parameter.key, &argument.key)
+                    && self.is_assignable(&parameter.value, &argument.value)
             }
-            (Kind::Optional(want), Kind::Optional(have)) => self.fits(want, have),
-            _ => join(want, have).is_some(),
+            (Kind::Optional(parameter), Kind::Optional(argument)) => self.is_assignable(parameter, argument),
+            _ => common_type(parameter, argument).is_some(),
         }
     }
 
@@ -47,18 +48,18 @@ impl Substitution {
 }
 
 /// Returns the common type of `a` and `b`, or `None` if they are incompatible.
-pub(crate) fn join(a: &Type, b: &Type) -> Option<Type> {
-    let size = a.size.or(b.size);
+pub(crate) fn common_type(a: &Type, b: &Type) -> Option<Type> {
+    let size = a.size.union(b.size);
     let kind = match (&a.kind, &b.kind) {
-        (Kind::Nothing, _) => return Some(b.clone()),
-        (_, Kind::Nothing) => return Some(a.clone()),
+        (Kind::Bottom, _) => return Some(b.clone()),
+        (_, Kind::Bottom) => return Some(a.clone()),
         (Kind::Dyn, _) | (_, Kind::Dyn) => Kind::Dyn,
-        (Kind::Null, other) | (other, Kind::Null) if nullable(other) => other.clone(),
-        (Kind::List(x), Kind::List(y)) => return Some(Type::list(join(&x.item, &y.item)?).sized(size)),
+        (Kind::Null, other) | (other, Kind::Null) if is_nullable(other) => other.clone(),
+        (Kind::List(x), Kind::List(y)) => return Some(Type::list(common_type(&x.item, &y.item)?).with_size(size)),
         (Kind::Map(x), Kind::Map(y)) => {
-            return Some(Type::map_of(join(&x.key, &y.key)?, join(&x.value, &y.value)?).sized(size));
+            return Some(Type::map_of(common_type(&x.key, &y.key)?, common_type(&x.value, &y.value)?).with_size(size));
         }
-        (Kind::Optional(x), Kind::Optional(y)) => return Some(Type::optional(join(x, y)?).sized(size)),
+        (Kind::Optional(x), Kind::Optional(y)) => return Some(Type::optional(common_type(x, y)?).with_size(size)),
         _ if a == b => a.kind.clone(),
         _ => return None,
     };
@@ -66,7 +67,7 @@ pub(crate) fn join(a: &Type, b: &Type) -> Option<Type> {
 }
 
 /// Whether null is assignable to the type.
-fn nullable(kind: &Kind) -> bool {
+fn is_nullable(kind: &Kind) -> bool {
     matches!(
         kind,
         Kind::Null | Kind::Object(_) | Kind::Timestamp | Kind::Duration | Kind::Optional(_) | Kind::Opaque(_)

@@ -34,17 +34,17 @@ pub fn escape(name: &str) -> Option<String> {
     if KEYWORDS.contains(&name) {
         return Some(format!("__{name}__"));
     }
-    let start = name.starts_with(|c: char| !c.is_ascii_digit());
-    if !start || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b"_.-/".contains(&b)) {
+    let has_valid_start = name.starts_with(|c: char| !c.is_ascii_digit());
+    if !has_valid_start || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b"_.-/".contains(&b)) {
         return None;
     }
     let mut escaped = String::with_capacity(name.len());
     let mut rest = name;
     while let Some(first) = rest.chars().next() {
-        let found = ESCAPES.iter().find(|(plain, _)| rest.starts_with(plain));
-        let length = found.map_or(first.len_utf8(), |(plain, escape)| {
+        let found = ESCAPES.iter().find(|(unescaped, _)| rest.starts_with(unescaped));
+        let length = found.map_or(first.len_utf8(), |(unescaped, escape)| {
             escaped.push_str(escape);
-            plain.len()
+            unescaped.len()
         });
         if found.is_none() {
             escaped.push(first);
@@ -65,16 +65,16 @@ pub fn unescape(name: &str) -> Option<String> {
     {
         return Some(keyword.to_owned());
     }
-    let mut plain = String::with_capacity(name.len());
+    let mut unescaped = String::with_capacity(name.len());
     let mut rest = name;
-    while let Some(at) = rest.find("__") {
+    while let Some(offset) = rest.find("__") {
         // In `___`, the first underscore is literal and the other two start an escape.
-        let at = if rest[at + 2..].starts_with('_') { at + 1 } else { at };
-        plain.push_str(&rest[..at]);
-        let (text, escape) = ESCAPES.iter().find(|(_, escape)| rest[at..].starts_with(escape))?;
-        plain.push_str(text);
-        rest = &rest[at + escape.len()..];
+        let offset = if rest[offset + 2..].starts_with('_') { offset + 1 } else { offset };
+        unescaped.push_str(&rest[..offset]);
+        let (text, escape) = ESCAPES.iter().find(|(_, escape)| rest[offset..].starts_with(escape))?;
+        unescaped.push_str(text);
+        rest = &rest[offset + escape.len()..];
     }
-    plain.push_str(rest);
-    Some(plain)
+    unescaped.push_str(rest);
+    Some(unescaped)
 }

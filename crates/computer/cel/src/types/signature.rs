@@ -7,7 +7,7 @@ use super::{Kind, Opaque, Type};
 pub(crate) struct Signature {
     pub(crate) name: &'static str,
     /// Whether the first parameter is the receiver.
-    pub(crate) method: bool,
+    pub(crate) is_method: bool,
     pub(crate) parameters: Vec<Type>,
     pub(crate) result: Type,
 }
@@ -21,18 +21,18 @@ impl Signature {
             None => (None, call),
         };
         let (name, parameters) = call.strip_suffix(')')?.split_once('(')?;
-        let parameters = receiver.into_iter().chain(split(parameters));
+        let parameters = receiver.into_iter().chain(split_parameters(parameters));
         Some(Self {
             name,
-            method: receiver.is_some(),
-            parameters: parameters.map(type_).collect::<Option<_>>()?,
-            result: type_(result)?,
+            is_method: receiver.is_some(),
+            parameters: parameters.map(parse_type).collect::<Option<_>>()?,
+            result: parse_type(result)?,
         })
     }
 }
 
 /// Splits at the commas that are not inside brackets.
-fn split(text: &str) -> Vec<&str> {
+fn split_parameters(text: &str) -> Vec<&str> {
     let mut depth = 0;
     let parts = text.split(|c| {
         match c {
@@ -45,9 +45,9 @@ fn split(text: &str) -> Vec<&str> {
     parts.map(str::trim).filter(|part| !part.is_empty()).collect()
 }
 
-fn type_(text: &str) -> Option<Type> {
+fn parse_type(text: &str) -> Option<Type> {
     if let Some((outer, inner)) = text.strip_suffix(')').and_then(|text| text.split_once('(')) {
-        let inner = split(inner).into_iter().map(type_).collect::<Option<Vec<_>>>()?;
+        let inner = split_parameters(inner).into_iter().map(parse_type).collect::<Option<Vec<_>>>()?;
         return match (outer, &inner[..]) {
             ("list", [item]) => Some(Type::list(item.clone())),
             ("map", [key, value]) => Some(Type::map_of(key.clone(), value.clone())),

@@ -40,12 +40,12 @@ proptest! {
 #[test]
 fn reads_signatures() {
     let signature = Signature::parse("(list(A)).foo(map(string, A), int) -> optional(A)").unwrap();
-    assert!(signature.method);
+    assert!(signature.is_method);
     assert_eq!(signature.name, "foo");
     let parameters: Vec<_> = signature.parameters.iter().map(ToString::to_string).collect();
     assert_eq!(parameters, ["list(A)", "map(string, A)", "int"]);
     assert_eq!(signature.result.to_string(), "optional_type(A)");
-    assert!(!Signature::parse("ip.isCanonical(string) -> bool").unwrap().method);
+    assert!(!Signature::parse("ip.isCanonical(string) -> bool").unwrap().is_method);
     for invalid in ["f(int)", "f(foo) -> int", "f -> int", "(int.f() -> int"] {
         assert!(Signature::parse(invalid).is_none(), "{invalid}");
     }
@@ -54,7 +54,7 @@ fn reads_signatures() {
 #[test]
 fn joins_types() {
     let object = |name| Type::object(Arc::new(TestFields(name, Vec::new())));
-    let empty_list = || Type::list(Type::new(Kind::Nothing));
+    let empty_list = || Type::list(Type::new(Kind::Bottom));
     for (a, b, want) in [
         (Type::INT, Type::INT, Some("int")),
         (Type::INT, Type::STRING, None),
@@ -67,8 +67,8 @@ fn joins_types() {
         (object("a"), object("b"), None),
         (object("a"), Type::NULL, Some("a")),
     ] {
-        assert_eq!(join(&a, &b).map(|type_| type_.to_string()).as_deref(), want, "{a} {b}");
-        assert_eq!(join(&b, &a).map(|type_| type_.to_string()).as_deref(), want, "{b} {a}");
+        assert_eq!(common_type(&a, &b).map(|type_| type_.to_string()).as_deref(), want, "{a} {b}");
+        assert_eq!(common_type(&b, &a).map(|type_| type_.to_string()).as_deref(), want, "{b} {a}");
     }
-    assert_eq!(join(&Type::STRING.at_most(5), &Type::STRING.at_most(7)).unwrap().size, Bounds::up_to(7));
+    assert_eq!(common_type(&Type::STRING.at_most(5), &Type::STRING.at_most(7)).unwrap().size, Bounds::up_to(7));
 }

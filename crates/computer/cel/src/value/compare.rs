@@ -1,6 +1,6 @@
 //! Equality and order. Values of different types are not equal, but numbers compare by value.
 
-use super::list::identity;
+use super::list::item_key;
 use super::{List, Map, Object, Value};
 use crate::budget::Budget;
 use crate::error::Error;
@@ -11,26 +11,26 @@ use std::collections::BTreeMap;
 /// Compares two elements of a collection, charging the full cost.
 pub(crate) fn equal<'a>(a: &Value<'a>, b: &Value<'a>, budget: &mut Budget) -> Result<bool, Error> {
     match (a, b) {
-        (Value::String(_) | Value::Bytes(_), _) => budget.traverse(a.size().min(b.size()))?,
+        (Value::String(_) | Value::Bytes(_), _) => budget.charge_bytes(a.size().min(b.size()))?,
         (Value::List(_) | Value::Map(_) | Value::Object(_) | Value::Optional(_), _) => {
             budget.charge(1)?;
-            budget.traverse(a.size().min(b.size()))?;
+            budget.charge_bytes(a.size().min(b.size()))?;
         }
         _ => {}
     }
-    same(a, b, budget)
+    equal_precharged(a, b, budget)
 }
 
 /// Compares two values, charging only for their elements. The caller charges for the top level.
-pub(crate) fn same<'a>(a: &Value<'a>, b: &Value<'a>, budget: &mut Budget) -> Result<bool, Error> {
+pub(crate) fn equal_precharged<'a>(a: &Value<'a>, b: &Value<'a>, budget: &mut Budget) -> Result<bool, Error> {
     Ok(match (a, b) {
         (Value::Null, Value::Null) => true,
         (Value::String(a), Value::String(b)) => **a == **b,
         (Value::Bytes(a), Value::Bytes(b)) => a == b,
         (Value::Type(a), Value::Type(b)) => **a == **b,
-        (Value::List(a), Value::List(b)) => return budget.nested(|budget| lists(a, b, budget)),
-        (Value::Map(a), Value::Map(b)) => return budget.nested(|budget| maps(a, b, budget)),
-        (Value::Object(a), Value::Object(b)) => return budget.nested(|budget| objects(a, b, budget)),
+        (Value::List(a), Value::List(b)) => return budget.nested(|budget| lists_equal(a, b, budget)),
+        (Value::Map(a), Value::Map(b)) => return budget.nested(|budget| maps_equal(a, b, budget)),
+        (Value::Object(a), Value::Object(b)) => return budget.nested(|budget| objects_equal(a, b, budget)),
         (Value::Optional(a), Value::Optional(b)) => match (a, b) {
             (Some(a), Some(b)) => return budget.nested(|budget| equal(a, b, budget)),
             (a, b) => a.is_none() && b.is_none(),
@@ -40,12 +40,12 @@ pub(crate) fn same<'a>(a: &Value<'a>, b: &Value<'a>, budget: &mut Budget) -> Res
     })
 }
 
-fn lists<'a>(a: &List<'a>, b: &List<'a>, budget: &mut Budget) -> Result<bool, Error> {
+fn lists_equal<'a>(a: &List<'a>, b: &List<'a>, budget: &mut Budget) -> Result<bool, Error> {
     if a.len() != b.len() {
         return Ok(false);
     }
-    let merge = a.merge();
-    if *merge == Merge::Atomic {
+    let list_type = a.merge();
+    if *list_type == Merge::Atomic {
         for (a, b) in a.iter().zip(b.iter()) {
             if !equal(&a?, &b?, budget)? {
                 return Ok(false);
@@ -56,23 +56,23 @@ fn lists<'a>(a: &List<'a>, b: &List<'a>, budget: &mut Budget) -> Result<bool, Er
     let mut items = BTreeMap::new();
     for item in a.iter() {
         let item = item?;
-        items.insert(identity(&item, merge, budget)?, item);
+        items.insert(item_key(&item, list_type, budget)?, item);
     }
     for item in b.iter() {
         let item = item?;
-        let found = items.get(&identity(&item, merge, budget)?);
-        let fits = match found {
-            Some(found) => *merge == Merge::Set || equal(found, &item, budget)?,
+        let found = items.get(&item_key(&item, list_type, budget)?);
+        let is_equal = match found {
+            Some(found) => *list_type == Merge::Set || equal(found, &item, budget)?,
             None => false,
         };
-        if !fits {
+        if !is_equal {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-fn maps<'a>(a: &Map<'a>, b: &Map<'a>, budget: &mut Budget) -> Result<bool, Error> {
+fn maps_equal<'a>(a: &Map<'a>, b: &Map<'a>, budget: &mut Budget) -> Result<bool, Error> {
     if a.len() != b.len() {
         return Ok(false);
     }
@@ -85,7 +85,7 @@ fn maps<'a>(a: &Map<'a>, b: &Map<'a>, budget: &mut Budget) -> Result<bool, Error
     Ok(true)
 }
 
-fn objects<'a>(a: &Object<'a>, b: &Object<'a>, budget: &mut Budget) -> Result<bool, Error> {
+fn objects_equal<'a>(a: &Object<'a>, b: &Object<'a>, budget: &mut Budget) -> Result<bool, Error> {
     if a.len() != b.len() || a.type_.name() != b.type_.name() {
         return Ok(false);
     }
@@ -103,7 +103,7 @@ fn objects<'a>(a: &Object<'a>, b: &Object<'a>, budget: &mut Budget) -> Result<bo
 /// # Errors
 ///
 /// Fails for NaN and for types that are not comparable.
-pub(crate) fn order(a: &Value<'_>, b: &Value<'_>) -> Result<Ordering, Error> {
+pub(crate) fn compare_values(a: &Value<'_>, b: &Value<'_>) -> Result<Ordering, Error> {
     if let (Value::Double(x), _) | (_, Value::Double(x)) = (a, b)
         && x.is_nan()
     {

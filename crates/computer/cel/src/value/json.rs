@@ -12,9 +12,9 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::Value as Json;
 use std::sync::{Arc, LazyLock};
 
-static ANY_LIST: LazyLock<Arc<ListType>> =
+static DYN_LIST: LazyLock<Arc<ListType>> =
     LazyLock::new(|| Arc::new(ListType { item: Type::DYN, merge: crate::types::Merge::Atomic }));
-static ANY_MAP: LazyLock<Arc<MapType>> = LazyLock::new(|| Arc::new(MapType { key: Type::STRING, value: Type::DYN }));
+static DYN_MAP: LazyLock<Arc<MapType>> = LazyLock::new(|| Arc::new(MapType { key: Type::STRING, value: Type::DYN }));
 
 impl<'a> Value<'a> {
     /// Converts `json` to a value of `type_`. The elements of lists, maps and objects are converted lazily.
@@ -27,7 +27,7 @@ impl<'a> Value<'a> {
         Ok(match (&type_.kind, json) {
             (Kind::Optional(_), Json::Null) => Self::Optional(None),
             (_, Json::Null) => Self::Null,
-            (Kind::Dyn | Kind::Nothing | Kind::Parameter(_), _) => from_dyn_json(json),
+            (Kind::Dyn | Kind::Bottom | Kind::Parameter(_), _) => from_dyn_json(json),
             (Kind::Bool, Json::Bool(value)) => Self::Bool(*value),
             (Kind::Int, Json::Number(number)) => {
                 let value = number.as_i64().or_else(|| number.as_f64().and_then(exact_integer));
@@ -69,7 +69,7 @@ impl<'a> Value<'a> {
     ///
     /// Fails if the value has no JSON representation or the budget is exhausted.
     pub fn to_json(&self, budget: &mut Budget) -> Result<Json, Error> {
-        budget.traverse(self.size())?;
+        budget.charge_bytes(self.size())?;
         Ok(match self {
             Self::Null => Json::Null,
             Self::Bool(value) => (*value).into(),
@@ -78,7 +78,9 @@ impl<'a> Value<'a> {
             Self::Double(value) => Json::from(*value),
             Self::String(text) => (**text).into(),
             Self::Bytes(bytes) => BASE64_STANDARD.encode(bytes).into(),
-            Self::Timestamp(_) | Self::Duration(_) => library::standard::text(self).unwrap_or_default().into(),
+            Self::Timestamp(_) | Self::Duration(_) => {
+                library::standard::value_to_string(self).unwrap_or_default().into()
+            }
             Self::List(list) => {
                 budget.charge(1)?;
                 let items = list.iter().map(|item| budget.nested(|budget| item?.to_json(budget)));
@@ -88,7 +90,7 @@ impl<'a> Value<'a> {
                 budget.charge(1)?;
                 let mut fields = serde_json::Map::new();
                 for (key, value) in map.entries() {
-                    let key = library::standard::text(&key.value()).unwrap_or_default();
+                    let key = library::standard::value_to_string(&key.to_value()).unwrap_or_default();
                     fields.insert(key, budget.nested(|budget| value?.to_json(budget))?);
                 }
                 Json::Object(fields)
@@ -103,12 +105,12 @@ impl<'a> Value<'a> {
             }
             Self::Optional(None) => Json::Null,
             Self::Optional(Some(value)) => return budget.nested(|budget| value.to_json(budget)),
-            Self::Opaque(opaque) => opaque.text().ok_or_else(|| self.no_json())?.into(),
-            Self::Type(_) => return Err(self.no_json()),
+            Self::Opaque(opaque) => opaque.text().ok_or_else(|| self.json_conversion_error())?.into(),
+            Self::Type(_) => return Err(self.json_conversion_error()),
         })
     }
 
-    fn no_json(&self) -> Error {
+    fn json_conversion_error(&self) -> Error {
         Error::new(format!("type conversion error from '{}' to 'google.protobuf.Value'", &*self.type_name()))
     }
 }
@@ -124,8 +126,8 @@ fn from_dyn_json(json: &Json) -> Value<'_> {
             _ => Value::Double(number.as_f64().unwrap_or(f64::NAN)),
         },
         Json::String(text) => Value::String(Text::Borrowed(text)),
-        Json::Array(items) => Value::List(List::from_json(items, ANY_LIST.clone())),
-        Json::Object(fields) => Value::Map(Map::from_json(fields, ANY_MAP.clone())),
+        Json::Array(items) => Value::List(List::from_json(items, DYN_LIST.clone())),
+        Json::Object(fields) => Value::Map(Map::from_json(fields, DYN_MAP.clone())),
     }
 }
 

@@ -84,7 +84,7 @@ impl<'a> List<'a> {
         let mut positions = BTreeMap::new();
         for item in self.iter().chain(other.iter()) {
             let item = item?;
-            match positions.entry(identity(&item, &merge, budget)?) {
+            match positions.entry(item_key(&item, &merge, budget)?) {
                 Entry::Vacant(entry) => {
                     entry.insert(items.len());
                     items.push(item);
@@ -98,7 +98,7 @@ impl<'a> List<'a> {
 }
 
 /// Returns the key that identifies an item of a `set` or `map` list.
-pub(super) fn identity(item: &Value<'_>, merge: &Merge, budget: &mut Budget) -> Result<String, Error> {
+pub(super) fn item_key(item: &Value<'_>, merge: &Merge, budget: &mut Budget) -> Result<String, Error> {
     budget.charge(1)?;
     let Merge::Map(keys) = merge else { return Ok(item.to_json(budget)?.to_string()) };
     let mut values = Vec::with_capacity(keys.len());

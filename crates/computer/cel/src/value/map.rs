@@ -33,7 +33,7 @@ pub(crate) enum Key<'a> {
 
 impl<'a> Key<'a> {
     /// Converts `value` to a key if its type allows it.
-    pub(crate) fn of(value: &Value<'a>) -> Option<Self> {
+    pub(crate) fn from_value(value: &Value<'a>) -> Option<Self> {
         Some(match value {
             Value::Bool(value) => Self::Bool(*value),
             Value::Int(value) => Self::Int(*value),
@@ -44,7 +44,7 @@ impl<'a> Key<'a> {
         })
     }
 
-    pub(crate) fn value(&self) -> Value<'a> {
+    pub(crate) fn to_value(&self) -> Value<'a> {
         match self {
             Self::Bool(value) => Value::Bool(*value),
             Self::Int(value) => Value::Int(*value),

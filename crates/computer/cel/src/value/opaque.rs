@@ -1,6 +1,6 @@
 //! Library values that are accessed only through functions.
 
-use crate::library::authorizer::{Access, Decision};
+use crate::library::authorizer::{CheckBuilder, Decision};
 use crate::library::format::NamedFormat;
 use crate::library::network::Cidr;
 use crate::library::pattern::Pattern;
@@ -25,7 +25,7 @@ pub(crate) enum Kind<'a> {
     Format(&'static NamedFormat),
     /// A precompiled regular expression literal.
     Pattern(Arc<Pattern>),
-    Access(Arc<Access<'a>>),
+    CheckBuilder(Arc<CheckBuilder<'a>>),
     Decision(Arc<Decision>),
 }
 
@@ -42,7 +42,7 @@ impl Opaque<'_> {
             Kind::Cidr(_) => types::Opaque::Cidr,
             Kind::Semver(_) => types::Opaque::Semver,
             Kind::Format(_) | Kind::Pattern(_) => types::Opaque::Format,
-            Kind::Access(access) => access.type_(),
+            Kind::CheckBuilder(access) => access.type_(),
             Kind::Decision(_) => types::Opaque::Decision,
         }
     }
@@ -52,7 +52,7 @@ impl Opaque<'_> {
         match &self.0 {
             Kind::Pattern(pattern) => pattern.source().len(),
             Kind::Format(format) => format.pattern_size,
-            Kind::Cidr(cidr) => usize::from(cidr.prefix()).div_ceil(8),
+            Kind::Cidr(cidr) => usize::from(cidr.prefix_length()).div_ceil(8),
             Kind::Ip(IpAddr::V4(_)) => 4,
             Kind::Ip(IpAddr::V6(_)) => 16,
             _ => 1,
@@ -67,7 +67,7 @@ impl Opaque<'_> {
             Kind::Ip(ip) => ip.to_string(),
             Kind::Cidr(cidr) => cidr.to_string(),
             Kind::Semver(version) => version.to_string(),
-            Kind::Format(_) | Kind::Pattern(_) | Kind::Access(_) | Kind::Decision(_) => return None,
+            Kind::Format(_) | Kind::Pattern(_) | Kind::CheckBuilder(_) | Kind::Decision(_) => return None,
         })
     }
 }
@@ -81,7 +81,7 @@ impl PartialEq for Opaque<'_> {
             (Kind::Cidr(a), Kind::Cidr(b)) => a == b,
             (Kind::Semver(a), Kind::Semver(b)) => a == b,
             (Kind::Format(a), Kind::Format(b)) => std::ptr::eq(*a, *b),
-            (Kind::Access(a), Kind::Access(b)) => a == b,
+            (Kind::CheckBuilder(a), Kind::CheckBuilder(b)) => a == b,
             (Kind::Decision(a), Kind::Decision(b)) => a == b,
             _ => false,
         }

@@ -10,7 +10,7 @@ use test_support::fuzz;
 const BUDGET: u64 = 50_000;
 
 #[test]
-fn expressions() {
+fn fuzz_expressions() {
     fuzz(include_str!("corpus.txt"), |input| {
         let source = String::from_utf8_lossy(input);
         let Ok(program) = Environment::new().variable("self", Type::DYN).compile(&source) else { return };

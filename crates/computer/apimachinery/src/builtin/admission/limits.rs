@@ -1,43 +1,49 @@
 //! Applies LimitRange defaults and enforces their bounds on containers, Pods and claims. Source: upstream's plugin
 //! `LimitRanger`.
 
-use super::resources::{Amounts, declared, pod_totals};
-use crate::builtin::common::quantities::amounts;
-use crate::builtin::common::value::{each, existing, list, object, set, text};
+use super::resources::{Amounts, declared_resources, pod_totals};
+use crate::builtin::common::quantities::resource_quantities;
+use crate::builtin::common::value::{
+    ensure_object, list_field, list_items_mut, object_field_mut, set_field, str_field,
+};
 use crate::quantity::Quantity;
 use serde_json::{Value, json};
 
 /// Annotation that records which defaults were applied.
-const ANNOTATION: &str = "kubernetes.io/limit-ranger";
+const LIMIT_RANGER_ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
 /// Sets missing container requests and limits on a new Pod.
 pub(super) fn mutate(pod: &mut Value, ranges: &[Value]) {
     for range in ranges {
         let mut changes = Vec::new();
-        for (containers, label) in [("containers", "container"), ("initContainers", "init container")] {
-            let Some(spec) = existing(pod, "spec") else { continue };
-            for container in each(spec, containers) {
-                let name = text(container, "name").to_owned();
-                for (field, default, word) in
+        for (containers_field, container_label) in [("containers", "container"), ("initContainers", "init container")] {
+            let Some(spec) = object_field_mut(pod, "spec") else { continue };
+            for container in list_items_mut(spec, containers_field) {
+                let name = str_field(container, "name").to_owned();
+                for (field, default_field, field_label) in
                     [("requests", "defaultRequest", "request"), ("limits", "default", "limit")]
                 {
-                    let added = fill(container, field, container_limits(range), default);
+                    let added = add_missing_resources(container, field, container_limits(range), default_field);
                     if !added.is_empty() {
-                        changes.push(format!("{} {word} for {label} {name}", added.join(", ")));
+                        changes.push(format!("{} {field_label} for {container_label} {name}", added.join(", ")));
                     }
                 }
             }
         }
         if !changes.is_empty()
-            && let Some(annotations) = existing(pod, "metadata").and_then(|metadata| object(metadata, "annotations"))
+            && let Some(annotations) =
+                object_field_mut(pod, "metadata").and_then(|metadata| ensure_object(metadata, "annotations"))
         {
-            annotations.insert(ANNOTATION.into(), format!("LimitRanger plugin set: {}", changes.join("; ")).into());
+            annotations.insert(
+                LIMIT_RANGER_ANNOTATION.into(),
+                format!("LimitRanger plugin set: {}", changes.join("; ")).into(),
+            );
         }
     }
 }
 
 fn limits_of_type<'a>(range: &'a Value, type_: &'a str) -> impl Iterator<Item = &'a Value> {
-    list(&range["spec"], "limits").iter().filter(move |limit| text(limit, "type") == type_)
+    list_field(&range["spec"], "limits").iter().filter(move |limit| str_field(limit, "type") == type_)
 }
 
 fn container_limits(range: &Value) -> impl Iterator<Item = &Value> {
@@ -45,18 +51,25 @@ fn container_limits(range: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// Adds missing requests or limits and returns the sorted names of the added resources.
-fn fill<'a>(container: &mut Value, field: &str, limits: impl Iterator<Item = &'a Value>, default: &str) -> Vec<String> {
+fn add_missing_resources<'a>(
+    container: &mut Value,
+    field: &str,
+    limits: impl Iterator<Item = &'a Value>,
+    default_field: &str,
+) -> Vec<String> {
     let mut added = Vec::new();
     for limit in limits {
-        for (name, amount) in amounts(limit, default) {
+        for (name, amount) in resource_quantities(limit, default_field) {
             if container["resources"][field].get(name).is_some() {
                 continue;
             }
             if !container["resources"].is_object() {
-                set(container, "resources", json!({}));
+                set_field(container, "resources", json!({}));
             }
-            if let Some(current) = existing(container, "resources").and_then(|resources| object(resources, field)) {
-                current.insert(name.to_owned(), amount.to_string().into());
+            if let Some(resource_list) =
+                object_field_mut(container, "resources").and_then(|resources| ensure_object(resources, field))
+            {
+                resource_list.insert(name.to_owned(), amount.to_string().into());
                 added.push(name.to_owned());
             }
         }
@@ -72,34 +85,41 @@ fn fill<'a>(container: &mut Value, field: &str, limits: impl Iterator<Item = &'a
 pub fn check_pod(pod: &Value, old: Option<&Value>, ranges: &[Value]) -> Result<(), String> {
     for range in ranges {
         let mut errors = Vec::new();
-        for limit in list(&range["spec"], "limits") {
-            match text(limit, "type") {
+        for limit in list_field(&range["spec"], "limits") {
+            match str_field(limit, "type") {
                 "Container" => {
-                    for containers in ["containers", "initContainers"] {
-                        for container in list(&pod["spec"], containers) {
-                            let name = text(container, "name");
-                            let current = old.and_then(|old| {
-                                list(&old["spec"], containers).iter().find(|current| text(current, "name") == name)
+                    for containers_field in ["containers", "initContainers"] {
+                        for container in list_field(&pod["spec"], containers_field) {
+                            let name = str_field(container, "name");
+                            let old_container = old.and_then(|old| {
+                                list_field(&old["spec"], containers_field)
+                                    .iter()
+                                    .find(|old_container| str_field(old_container, "name") == name)
                             });
-                            let actual = |value: &Value| Resources {
-                                requests: declared(value, "requests"),
-                                limits: declared(value, "limits"),
+                            let resources_of = |value: &Value| Resources {
+                                requests: declared_resources(value, "requests"),
+                                limits: declared_resources(value, "limits"),
                             };
-                            check_bounds(&mut errors, limit, &actual(container), current.map(actual).as_ref());
+                            check_bounds(
+                                &mut errors,
+                                limit,
+                                &resources_of(container),
+                                old_container.map(resources_of).as_ref(),
+                            );
                         }
                     }
                 }
                 "Pod" => {
-                    let actual = |pod: &Value| Resources {
+                    let resources_of = |pod: &Value| Resources {
                         requests: pod_totals(&pod["spec"], "requests"),
                         limits: pod_totals(&pod["spec"], "limits"),
                     };
-                    check_bounds(&mut errors, limit, &actual(pod), old.map(actual).as_ref());
+                    check_bounds(&mut errors, limit, &resources_of(pod), old.map(resources_of).as_ref());
                 }
                 _ => {}
             }
         }
-        aggregate(errors)?;
+        aggregate_errors(errors)?;
     }
     Ok(())
 }
@@ -110,22 +130,22 @@ pub fn check_pod(pod: &Value, old: Option<&Value>, ranges: &[Value]) -> Result<(
 /// Returns the violated constraints.
 pub fn check_claim(claim: &Value, old: Option<&Value>, ranges: &[Value]) -> Result<(), String> {
     const TYPE: &str = "PersistentVolumeClaim";
-    let requests = declared(&claim["spec"], "requests");
-    let before = old.map(|old| declared(&old["spec"], "requests")).unwrap_or_default();
+    let requests = declared_resources(&claim["spec"], "requests");
+    let old_requests = old.map(|old| declared_resources(&old["spec"], "requests")).unwrap_or_default();
     for range in ranges {
         let mut errors = Vec::new();
         for limit in limits_of_type(range, TYPE) {
             for (bound, field) in [(Bound::Min, "min"), (Bound::Max, "max")] {
-                for (name, enforced) in amounts(limit, field) {
+                for (name, enforced) in resource_quantities(limit, field) {
                     let actual = requests.get(name);
-                    if actual.is_some() && actual == before.get(name) {
+                    if actual.is_some() && actual == old_requests.get(name) {
                         continue;
                     }
                     errors.extend(bound.violation(TYPE, name, enforced, "request", actual));
                 }
             }
         }
-        aggregate(errors)?;
+        aggregate_errors(errors)?;
     }
     Ok(())
 }
@@ -152,8 +172,8 @@ impl Bound {
         field: &str,
         actual: Option<&Quantity>,
     ) -> Option<String> {
-        let word = if self == Self::Min { "minimum" } else { "maximum" };
-        let rule = format!("{word} {name} usage per {type_} is {enforced}");
+        let bound_label = if self == Self::Min { "minimum" } else { "maximum" };
+        let rule = format!("{bound_label} {name} usage per {type_} is {enforced}");
         match actual {
             None => Some(format!("{rule}.  No {field} is specified")),
             Some(actual) if self == Self::Min && *actual < enforced || self == Self::Max && *actual > enforced => {
@@ -165,23 +185,23 @@ impl Bound {
 }
 
 fn check_bounds(errors: &mut Vec<String>, limit: &Value, actual: &Resources, old: Option<&Resources>) {
-    let type_ = text(limit, "type");
+    let type_ = str_field(limit, "type");
     let is_unchanged = |name: &str| {
         old.is_some_and(|old| {
             old.requests.get(name) == actual.requests.get(name) && old.limits.get(name) == actual.limits.get(name)
         })
     };
-    for (name, enforced) in amounts(limit, "min").filter(|(name, _)| !is_unchanged(name)) {
+    for (name, enforced) in resource_quantities(limit, "min").filter(|(name, _)| !is_unchanged(name)) {
         let (request, limit) = (actual.requests.get(name), actual.limits.get(name));
         let limit_error = || limit.and_then(|_| Bound::Min.violation(type_, name, enforced, "limit", limit));
         errors.extend(Bound::Min.violation(type_, name, enforced, "request", request).or_else(limit_error));
     }
-    for (name, enforced) in amounts(limit, "max").filter(|(name, _)| !is_unchanged(name)) {
+    for (name, enforced) in resource_quantities(limit, "max").filter(|(name, _)| !is_unchanged(name)) {
         let (request, limit) = (actual.requests.get(name), actual.limits.get(name));
         let request_error = || request.and_then(|_| Bound::Max.violation(type_, name, enforced, "request", request));
         errors.extend(Bound::Max.violation(type_, name, enforced, "limit", limit).or_else(request_error));
     }
-    for (name, enforced) in amounts(limit, "maxLimitRequestRatio").filter(|(name, _)| !is_unchanged(name)) {
+    for (name, enforced) in resource_quantities(limit, "maxLimitRequestRatio").filter(|(name, _)| !is_unchanged(name)) {
         let rule = format!("{name} max limit to request ratio per {type_} is {enforced}");
         let nonzero = |value: &Amounts| value.get(name).copied().filter(|amount| !amount.is_zero());
         errors.extend(match (nonzero(&actual.requests), nonzero(&actual.limits)) {
@@ -189,7 +209,7 @@ fn check_bounds(errors: &mut Vec<String>, limit: &Value, actual: &Resources, old
             (_, None) => Some(format!("{rule}, but no limit is specified or limit is 0")),
             (Some(request), Some(limit)) => {
                 let ratio = ratio(limit, request);
-                (ratio > ratio_of(enforced)).then(|| format!("{rule}, but provided ratio is {ratio:.6}"))
+                (ratio > to_f64(enforced)).then(|| format!("{rule}, but provided ratio is {ratio:.6}"))
             }
         });
     }
@@ -200,12 +220,12 @@ fn ratio(value: Quantity, divisor: Quantity) -> f64 {
     value.milli_value() as f64 / divisor.milli_value() as f64
 }
 
-fn ratio_of(amount: Quantity) -> f64 {
+fn to_f64(amount: Quantity) -> f64 {
     ratio(amount, Quantity::from_units(1, amount.format()))
 }
 
 /// Deduplicates and joins errors like apimachinery's `Aggregate`.
-fn aggregate(mut errors: Vec<String>) -> Result<(), String> {
+fn aggregate_errors(mut errors: Vec<String>) -> Result<(), String> {
     let mut seen = std::collections::HashSet::new();
     errors.retain(|error| seen.insert(error.clone()));
     match &errors[..] {

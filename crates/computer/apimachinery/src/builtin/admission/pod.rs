@@ -1,7 +1,7 @@
 //! Runs the admission plugins for Pods.
 
 use super::{limits, nodes, priority, runtime_class, service_account};
-use crate::builtin::common::value::text;
+use crate::builtin::common::value::str_field;
 use serde_json::Value;
 
 /// Names of the objects that Pod admission reads.
@@ -31,11 +31,11 @@ pub struct PodAdmissionContext {
 /// Returns the objects that the caller must read to admit `pod`.
 #[must_use]
 pub fn dependencies(pod: &Value) -> PodDependencies<'_> {
-    let named = |field| Some(text(&pod["spec"], field)).filter(|name| !name.is_empty());
+    let non_empty_field = |field| Some(str_field(&pod["spec"], field)).filter(|name| !name.is_empty());
     PodDependencies {
-        service_account: (!service_account::is_mirror(pod)).then(|| service_account::name(pod)),
-        priority_class: named("priorityClassName"),
-        runtime_class: named("runtimeClassName"),
+        service_account: (!service_account::is_mirror(pod)).then(|| service_account::account_name(pod)),
+        priority_class: non_empty_field("priorityClassName"),
+        runtime_class: non_empty_field("runtimeClassName"),
     }
 }
 
@@ -63,30 +63,4 @@ pub fn mutate_update(pod: &mut Value) {
 pub fn check(pod: &Value, context: &PodAdmissionContext) -> Result<(), String> {
     limits::check_pod(pod, None, &context.limit_ranges)?;
     runtime_class::check(pod, context.runtime_class.as_ref())
-}
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `PodAdmissionContext`")]
-pub type Surroundings = PodAdmissionContext;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `PodDependencies`")]
-pub type Needs<'a> = PodDependencies<'a>;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `dependencies`")]
-pub fn needs(pod: &Value) -> PodDependencies<'_> {
-    dependencies(pod)
-}
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `mutate`")]
-pub fn complete(pod: &mut Value, context: &PodAdmissionContext) -> Result<(), String> {
-    mutate(pod, context)
-}
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `mutate_update`")]
-pub fn complete_changed(pod: &mut Value) {
-    mutate_update(pod)
 }

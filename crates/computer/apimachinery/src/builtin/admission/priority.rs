@@ -1,6 +1,8 @@
 //! Resolves a Pod's priority from its PriorityClass. Source: upstream's plugin `Priority`.
 
-use crate::builtin::common::value::{default_text, existing, flag, int, is_empty, set, text};
+use crate::builtin::common::value::{
+    bool_field, int_field, is_empty, object_field_mut, set_default_str, set_field, str_field,
+};
 use serde_json::Value;
 
 /// Used if the Pod has no class, or the class has no `preemptionPolicy`.
@@ -9,37 +11,37 @@ const DEFAULT_PREEMPTION_POLICY: &str = "PreemptLowerPriority";
 /// Sets a new Pod's priority and preemption policy. `classes` holds the Pod's class, or all classes if it specifies
 /// none.
 pub(super) fn mutate(pod: &mut Value, classes: &[Value]) -> Result<(), String> {
-    let Some(spec) = existing(pod, "spec") else {
+    let Some(spec) = object_field_mut(pod, "spec") else {
         return Ok(());
     };
-    let class_name = text(spec, "priorityClassName").to_owned();
+    let class_name = str_field(spec, "priorityClassName").to_owned();
     let class = if class_name.is_empty() {
         // If several classes are marked as default, the lowest priority wins.
-        classes.iter().filter(|class| flag(class, "globalDefault")).min_by_key(|class| value(class))
+        classes.iter().filter(|class| bool_field(class, "globalDefault")).min_by_key(|class| class_priority(class))
     } else {
         Some(classes.first().ok_or_else(|| format!("no PriorityClass with name {class_name} was found"))?)
     };
     if let Some(class) = class.filter(|_| class_name.is_empty()) {
-        set(spec, "priorityClassName", text(&class["metadata"], "name"));
+        set_field(spec, "priorityClassName", str_field(&class["metadata"], "name"));
     }
-    let value = class.map_or(0, value);
-    if let Some(given) = int(spec, "priority").filter(|given| *given != value) {
+    let priority = class.map_or(0, class_priority);
+    if let Some(requested) = int_field(spec, "priority").filter(|requested| *requested != priority) {
         return Err(format!(
-            "the integer value of priority ({given}) must not be provided in pod spec; \
-             priority admission controller computed {value} from the given PriorityClass name"
+            "the integer value of priority ({requested}) must not be provided in pod spec; \
+             priority admission controller computed {priority} from the given PriorityClass name"
         ));
     }
-    set(spec, "priority", value);
-    let policy = class.map(|class| text(class, "preemptionPolicy")).filter(|policy| !policy.is_empty());
+    set_field(spec, "priority", priority);
+    let policy = class.map(|class| str_field(class, "preemptionPolicy")).filter(|policy| !policy.is_empty());
     let policy = policy.unwrap_or(DEFAULT_PREEMPTION_POLICY);
-    let given = text(spec, "preemptionPolicy");
-    if !is_empty(spec, "preemptionPolicy") && given != policy {
+    let requested = str_field(spec, "preemptionPolicy");
+    if !is_empty(spec, "preemptionPolicy") && requested != policy {
         return Err(format!(
-            "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; \
+            "the string value of PreemptionPolicy ({requested}) must not be provided in pod spec; \
              priority admission controller computed {policy} from the given PriorityClass name"
         ));
     }
-    default_text(spec, "preemptionPolicy", policy);
+    set_default_str(spec, "preemptionPolicy", policy);
     Ok(())
 }
 
@@ -48,9 +50,10 @@ pub(super) fn mutate(pod: &mut Value, classes: &[Value]) -> Result<(), String> {
 /// # Errors
 /// Fails if it would be a second global default.
 pub fn check_default(class: &Value, classes: &[Value]) -> Result<(), String> {
-    let name = |class: &Value| text(&class["metadata"], "name").to_owned();
-    let other = |candidate: &&Value| flag(candidate, "globalDefault") && name(candidate) != name(class);
-    match classes.iter().find(other).filter(|_| flag(class, "globalDefault")) {
+    let name = |class: &Value| str_field(&class["metadata"], "name").to_owned();
+    let is_other_default =
+        |candidate: &&Value| bool_field(candidate, "globalDefault") && name(candidate) != name(class);
+    match classes.iter().find(is_other_default).filter(|_| bool_field(class, "globalDefault")) {
         Some(other) => {
             Err(format!("PriorityClass {} is already marked as default. Only one default can exist", name(other)))
         }
@@ -58,6 +61,6 @@ pub fn check_default(class: &Value, classes: &[Value]) -> Result<(), String> {
     }
 }
 
-fn value(class: &Value) -> i64 {
-    int(class, "value").unwrap_or(0)
+fn class_priority(class: &Value) -> i64 {
+    int_field(class, "value").unwrap_or(0)
 }

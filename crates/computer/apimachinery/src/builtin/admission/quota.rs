@@ -4,39 +4,41 @@
 mod scopes;
 mod usage;
 
-pub use usage::counted;
+pub use usage::tracked_kinds;
 
 use super::resources::Amounts;
-use crate::builtin::common::quantities::amounts;
-use crate::builtin::common::value::text;
+use crate::builtin::common::quantities::resource_quantities;
+use crate::builtin::common::value::str_field;
 use crate::definition::GroupResource;
 use crate::quantity::Quantity;
 use serde_json::{Map, Value, json};
 
+pub use crate::builtin::deprecated::quota::*;
+
 /// Whether quotas track this kind. Events are exempt.
 #[must_use]
-pub fn counts(kind: &GroupResource) -> bool {
+pub fn is_tracked(kind: &GroupResource) -> bool {
     !kind.is_events()
 }
 
 /// Whether an update can change the object's quota usage.
 #[must_use]
-pub fn may_differ(kind: &GroupResource, old: &Value, new: &Value) -> bool {
-    usage::varies(kind) && usage_and_scopes(kind, old) != usage_and_scopes(kind, new)
+pub fn update_affects_usage(kind: &GroupResource, old: &Value, new: &Value) -> bool {
+    usage::depends_on_content(kind) && usage_and_scopes(kind, old) != usage_and_scopes(kind, new)
 }
 
 fn usage_and_scopes(kind: &GroupResource, object: &Value) -> (Amounts, Vec<String>) {
-    (usage::compute(kind, object), scopes::mutable_inputs(kind, object))
+    (usage::compute(kind, object), scopes::mutable_scope_inputs(kind, object))
 }
 
 /// Returns the object's usage of `quota`, which is empty if the object is out of scope.
 fn scoped_usage(quota: &Value, kind: &GroupResource, object: Option<&Value>) -> Amounts {
-    let Some(object) = object.filter(|object| scopes::covers(&quota["spec"], kind, object)) else {
+    let Some(object) = object.filter(|object| scopes::is_in_scope(&quota["spec"], kind, object)) else {
         return Amounts::new();
     };
-    let mut scoped_usage = usage::compute(kind, object);
-    scoped_usage.retain(|name, _| quota["spec"]["hard"].get(name).is_some());
-    scoped_usage
+    let mut amounts_used = usage::compute(kind, object);
+    amounts_used.retain(|name, _| quota["spec"]["hard"].get(name).is_some());
+    amounts_used
 }
 
 /// Returns the new `status.used` after `old` is replaced by `new`, or `None` if usage is unchanged.
@@ -49,19 +51,20 @@ pub fn charge(
     old: Option<&Value>,
     new: Option<&Value>,
 ) -> Result<Option<Value>, String> {
-    let (before, after) = (scoped_usage(quota, kind, old), scoped_usage(quota, kind, new));
-    let name = text(&quota["metadata"], "name");
-    let needs_check = |new: &&Value| (old.is_none() || after != before) && scopes::covers(&quota["spec"], kind, new);
+    let (old_usage, new_usage) = (scoped_usage(quota, kind, old), scoped_usage(quota, kind, new));
+    let name = str_field(&quota["metadata"], "name");
+    let needs_check =
+        |new: &&Value| (old.is_none() || new_usage != old_usage) && scopes::is_in_scope(&quota["spec"], kind, new);
     if let Some(new) = new.filter(needs_check) {
         usage::check_required_resources(&quota["spec"], kind, new)
             .map_err(|message| format!("failed quota: {name}: {message}"))?;
     }
-    let mut used = used(quota);
+    let mut used = parse_status_used(quota);
     let mut exceeded = Vec::new();
     let mut changed = false;
-    for resource in before.keys().chain(after.keys().filter(|name| !before.contains_key(*name))) {
-        let amount_in = |scoped_usage: &Amounts| scoped_usage.get(resource).copied().unwrap_or_default();
-        let delta = amount_in(&after) - amount_in(&before);
+    for resource in old_usage.keys().chain(new_usage.keys().filter(|name| !old_usage.contains_key(*name))) {
+        let amount_in = |amounts_used: &Amounts| amounts_used.get(resource).copied().unwrap_or_default();
+        let delta = amount_in(&new_usage) - amount_in(&old_usage);
         if delta.is_zero() {
             continue;
         }
@@ -76,22 +79,22 @@ pub fn charge(
     }
     if !exceeded.is_empty() {
         exceeded.sort_unstable_by_key(|(resource, ..)| *resource);
-        let listing = |select: fn(&(&str, Quantity, Quantity, Quantity)) -> Quantity| {
-            let listing: Vec<_> = exceeded.iter().map(|entry| format!("{}={}", entry.0, select(entry))).collect();
-            listing.join(",")
+        let format_amounts = |select: fn(&(&str, Quantity, Quantity, Quantity)) -> Quantity| {
+            let pairs: Vec<_> = exceeded.iter().map(|entry| format!("{}={}", entry.0, select(entry))).collect();
+            pairs.join(",")
         };
         return Err(format!(
             "exceeded quota: {name}, requested: {}, used: {}, limited: {}",
-            listing(|entry| entry.1),
-            listing(|entry| entry.2),
-            listing(|entry| entry.3)
+            format_amounts(|&(_, requested, _, _)| requested),
+            format_amounts(|&(_, _, used, _)| used),
+            format_amounts(|&(_, _, _, hard)| hard)
         ));
     }
     Ok(changed.then(|| to_json(used)))
 }
 
-fn used(quota: &Value) -> Amounts {
-    amounts(&quota["status"], "used").map(|(name, amount)| (name.to_owned(), amount)).collect()
+fn parse_status_used(quota: &Value) -> Amounts {
+    resource_quantities(&quota["status"], "used").map(|(name, amount)| (name.to_owned(), amount)).collect()
 }
 
 fn to_json(amounts: Amounts) -> Value {
@@ -100,22 +103,23 @@ fn to_json(amounts: Amounts) -> Value {
 
 /// Recomputes a quota's usage from the objects in its namespace.
 #[derive(Debug)]
-pub struct Count<'a> {
+pub struct UsageCounter<'a> {
     quota: &'a Value,
     used: Amounts,
 }
 
-impl<'a> Count<'a> {
+impl<'a> UsageCounter<'a> {
     /// Starts with zero usage.
     #[must_use]
     pub fn new(quota: &'a Value) -> Self {
-        let used = amounts(&quota["spec"], "hard").map(|(name, _)| (name.to_owned(), Quantity::ZERO)).collect();
+        let used =
+            resource_quantities(&quota["spec"], "hard").map(|(name, _)| (name.to_owned(), Quantity::ZERO)).collect();
         Self { quota, used }
     }
 
     /// Adds the usage of one object.
     pub fn add(&mut self, kind: &GroupResource, object: &Value) {
-        super::resources::add(&mut self.used, &scoped_usage(self.quota, kind, Some(object)));
+        super::resources::add_amounts(&mut self.used, &scoped_usage(self.quota, kind, Some(object)));
     }
 
     /// The status of the quota.

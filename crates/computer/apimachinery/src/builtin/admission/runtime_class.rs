@@ -1,49 +1,51 @@
 //! Applies a RuntimeClass's overhead and scheduling constraints to Pods. Source: upstream's plugin `RuntimeClass`.
 
-use super::append;
-use crate::builtin::common::quantities::amounts;
-use crate::builtin::common::value::{entries, existing, is_empty, is_set, list, object, set, text};
+use super::append_to_list;
+use crate::builtin::common::quantities::resource_quantities;
+use crate::builtin::common::value::{
+    ensure_object, is_empty, is_set, list_field, map_entries, object_field_mut, set_field, str_field,
+};
 use crate::quantity::Quantity;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-const MISMATCH: &str = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
+const OVERHEAD_MISMATCH_MESSAGE: &str = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
 
 /// Copies the class's overhead, node selector and tolerations to a new Pod.
 pub(super) fn mutate(pod: &mut Value, class: Option<&Value>) -> Result<(), String> {
-    let name = text(&pod["spec"], "runtimeClassName").to_owned();
+    let name = str_field(&pod["spec"], "runtimeClassName").to_owned();
     if name.is_empty() {
         return Ok(());
     }
     let class = class.ok_or_else(|| format!("pod rejected: RuntimeClass {name:?} not found"))?;
-    let Some(spec) = existing(pod, "spec") else {
+    let Some(spec) = object_field_mut(pod, "spec") else {
         return Ok(());
     };
     if is_set(class, "overhead") {
         if is_set(spec, "overhead") && !overhead_matches(class, spec) {
-            return Err(MISMATCH.into());
+            return Err(OVERHEAD_MISMATCH_MESSAGE.into());
         }
         if !is_empty(&class["overhead"], "podFixed") {
-            set(spec, "overhead", class["overhead"]["podFixed"].clone());
+            set_field(spec, "overhead", class["overhead"]["podFixed"].clone());
         }
     }
     let scheduling = &class["scheduling"];
-    for (key, value) in entries(scheduling, "nodeSelector") {
+    for (key, value) in map_entries(scheduling, "nodeSelector") {
         let expected = value.as_str().unwrap_or_default();
-        let Some(selector) = object(spec, "nodeSelector") else { continue };
+        let Some(selector) = ensure_object(spec, "nodeSelector") else { continue };
         match selector.get(key).and_then(Value::as_str) {
-            Some(given) if given != expected => {
+            Some(actual) if actual != expected => {
                 return Err(format!(
                     "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {expected}; \
-                     pod.spec.nodeSelector[{key}] = {given}"
+                     pod.spec.nodeSelector[{key}] = {actual}"
                 ));
             }
             _ => selector.insert(key.clone(), value.clone()),
         };
     }
-    for toleration in list(scheduling, "tolerations") {
-        if !list(spec, "tolerations").contains(toleration) {
-            append(spec, "tolerations", toleration.clone());
+    for toleration in list_field(scheduling, "tolerations") {
+        if !list_field(spec, "tolerations").contains(toleration) {
+            append_to_list(spec, "tolerations", toleration.clone());
         }
     }
     Ok(())
@@ -53,7 +55,7 @@ pub(super) fn mutate(pod: &mut Value, class: Option<&Value>) -> Result<(), Strin
 pub(super) fn check(pod: &Value, class: Option<&Value>) -> Result<(), String> {
     let spec = &pod["spec"];
     match class.filter(|class| is_set(class, "overhead")) {
-        Some(class) if !overhead_matches(class, spec) => Err(MISMATCH.into()),
+        Some(class) if !overhead_matches(class, spec) => Err(OVERHEAD_MISMATCH_MESSAGE.into()),
         None if !is_empty(spec, "overhead") => {
             Err("pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead".into())
         }
@@ -63,7 +65,7 @@ pub(super) fn check(pod: &Value, class: Option<&Value>) -> Result<(), String> {
 
 fn overhead_matches(class: &Value, spec: &Value) -> bool {
     let parse = |value: &Value, field| -> BTreeMap<String, Quantity> {
-        amounts(value, field).map(|(name, amount)| (name.to_owned(), amount)).collect()
+        resource_quantities(value, field).map(|(name, amount)| (name.to_owned(), amount)).collect()
     };
     parse(&class["overhead"], "podFixed") == parse(spec, "overhead")
 }

@@ -8,11 +8,13 @@ mod spec;
 
 pub use policy::{Level, LevelVersion, Policy, Version};
 
-use crate::builtin::common::value::{is_set, list, text};
+use crate::builtin::common::value::{is_set, list_field, str_field};
 use crate::definition::GroupResource;
 use serde_json::Value;
-use spec::{Violation, pod_parts};
+use spec::{Violation, pod_metadata_and_spec};
 use std::collections::BTreeMap;
+
+pub use crate::builtin::deprecated::security::*;
 
 /// One control of the standards, for a range of versions.
 struct Rule {
@@ -91,7 +93,7 @@ pub fn evaluate(namespace: &Value, kind: &GroupResource, object: &Value) -> Verd
     if policy.warn.is_privileged() && policy.audit.is_privileged() && (!is_pod || policy.enforce.is_privileged()) {
         return Verdict::default();
     }
-    let Some((metadata, spec)) = pod_parts(kind, object) else {
+    let Some((metadata, spec)) = pod_metadata_and_spec(kind, object) else {
         return Verdict::default();
     };
     let violation_message =
@@ -108,11 +110,14 @@ pub fn evaluate(namespace: &Value, kind: &GroupResource, object: &Value) -> Verd
 /// Whether a Pod update needs re-evaluation, because it changes an image or adds a container.
 #[must_use]
 pub fn is_significant_update(new: &Value, old: &Value) -> bool {
-    ["initContainers", "containers", "ephemeralContainers"].iter().any(|containers| {
-        let before = list(&old["spec"], containers);
-        list(&new["spec"], containers).iter().any(|container| {
-            let same_name = |previous: &&Value| text(previous, "name") == text(container, "name");
-            before.iter().find(same_name).is_none_or(|previous| text(previous, "image") != text(container, "image"))
+    ["initContainers", "containers", "ephemeralContainers"].iter().any(|field| {
+        let old_containers = list_field(&old["spec"], field);
+        list_field(&new["spec"], field).iter().any(|container| {
+            let same_name = |previous: &&Value| str_field(previous, "name") == str_field(container, "name");
+            old_containers
+                .iter()
+                .find(same_name)
+                .is_none_or(|previous| str_field(previous, "image") != str_field(container, "image"))
         })
     })
 }
@@ -127,42 +132,44 @@ pub fn tightens(new: &Value, old: &Value) -> bool {
     new != old && !new.is_privileged() && !(new.version == old.version && new.level <= old.level)
 }
 
-/// Returns warnings for existing Pods that violate the new level. `pods` is a subset of the namespace's `total` Pods.
+/// Returns warnings for existing Pods that violate the new level. `total_pods` also counts those not in `pods`.
 #[must_use]
-pub fn check_existing_pods(namespace: &Value, pods: &[Value], total: usize) -> Vec<String> {
+pub fn check_existing_pods(namespace: &Value, pods: &[Value], total_pods: usize) -> Vec<String> {
     let standard = Policy::of(namespace).0.enforce;
     // Maps each set of violations to the first Pod name and the Pod count.
     let mut by_reasons = BTreeMap::<String, (&str, usize)>::new();
     for pod in pods {
-        let reasons: Vec<_> =
-            violations(standard, &pod["metadata"], &pod["spec"]).into_iter().map(|found| found.reason).collect();
+        let reasons: Vec<_> = violations(standard, &pod["metadata"], &pod["spec"])
+            .into_iter()
+            .map(|violation| violation.reason)
+            .collect();
         if reasons.is_empty() {
             continue;
         }
-        let name = text(&pod["metadata"], "name");
-        let (first, count) = by_reasons.entry(reasons.join(", ")).or_insert((name, 0));
-        *first = name.min(first);
+        let name = str_field(&pod["metadata"], "name");
+        let (first_pod, count) = by_reasons.entry(reasons.join(", ")).or_insert((name, 0));
+        *first_pod = name.min(first_pod);
         *count += 1;
     }
     let mut warnings = Vec::new();
-    if pods.len() < total {
-        let checked = pods.len();
+    if pods.len() < total_pods {
+        let checked_count = pods.len();
         warnings.push(format!(
-            "new PodSecurity enforce level only checked against the first {checked} of {total} existing pods"
+            "new PodSecurity enforce level only checked against the first {checked_count} of {total_pods} existing pods"
         ));
     }
     if !by_reasons.is_empty() {
-        let name = text(&namespace["metadata"], "name");
+        let name = str_field(&namespace["metadata"], "name");
         warnings.push(format!(
             "existing pods in namespace {name:?} violate the new PodSecurity enforce level \"{standard}\""
         ));
     }
     let mut details: Vec<_> = by_reasons
         .into_iter()
-        .map(|(reasons, (first, count))| match count {
-            1 => format!("{first}: {reasons}"),
-            2 => format!("{first} (and 1 other pod): {reasons}"),
-            _ => format!("{first} (and {} other pods): {reasons}", count - 1),
+        .map(|(reasons, (first_pod, count))| match count {
+            1 => format!("{first_pod}: {reasons}"),
+            2 => format!("{first_pod} (and 1 other pod): {reasons}"),
+            _ => format!("{first_pod} (and {} other pods): {reasons}", count - 1),
         })
         .collect();
     details.sort_unstable();
@@ -174,33 +181,6 @@ pub fn check_existing_pods(namespace: &Value, pods: &[Value], total: usize) -> V
 fn uses_user_namespace(spec: &Value) -> bool {
     is_set(spec, "hostUsers") && spec["hostUsers"] == false
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `evaluate`")]
-pub fn judge(namespace: &Value, kind: &GroupResource, object: &Value) -> Verdict {
-    evaluate(namespace, kind, object)
-}
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `applies_to`")]
-pub fn concerns(kind: &GroupResource) -> bool {
-    applies_to(kind)
-}
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `is_significant_update`")]
-pub fn matters(new: &Value, old: &Value) -> bool {
-    is_significant_update(new, old)
-}
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `check_existing_pods`")]
-pub fn review(namespace: &Value, pods: &[Value], total: usize) -> Vec<String> {
-    check_existing_pods(namespace, pods, total)
-}
-
-#[allow(deprecated)]
-pub use policy::Demand;
 
 #[cfg(test)]
 mod tests;

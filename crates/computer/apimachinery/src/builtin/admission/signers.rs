@@ -2,21 +2,25 @@
 //! Signing Requests", and upstream's signing controller and its plugin `CertificateSubjectRestriction`.
 
 use crate::auth::{GROUP_MASTERS, GROUP_NODES};
-use crate::builtin::common::value::{int, list, object, set, text};
+use crate::builtin::common::value::{ensure_object, int_field, list_field, set_field, str_field};
 use crate::definition::GroupResource;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+pub use crate::builtin::deprecated::signers::*;
+
 /// API group of CertificateSigningRequest.
 pub const GROUP: &str = "certificates.k8s.io";
 /// Resource name of CertificateSigningRequest.
 pub const REQUESTS: &str = "certificatesigningrequests";
-const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
-const NODE_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
-const NODE_SERVING: &str = "kubernetes.io/kubelet-serving";
+const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
+const NODE_CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
+const NODE_SERVING_SIGNER: &str = "kubernetes.io/kubelet-serving";
 /// Prefix of node user names.
 const NODE_USER_PREFIX: &str = "system:node:";
+/// How long a request that is neither approved nor denied is retained.
+const PENDING_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// Minimum certificate lifetime.
 const MIN_LIFETIME: Duration = Duration::from_secs(600);
 
@@ -55,26 +59,27 @@ pub struct AltNameCounts {
 /// # Errors
 /// Fails if it requests a client certificate for `system:masters`.
 pub fn check_subject(request: &Value, subject: &Subject) -> Result<(), String> {
-    if text(&request["spec"], "signerName") == CLIENT
+    if str_field(&request["spec"], "signerName") == CLIENT_SIGNER
         && subject.organisations.iter().any(|group| group == GROUP_MASTERS)
     {
-        return Err(format!("use of {CLIENT} signer with {GROUP_MASTERS} group is not allowed"));
+        return Err(format!("use of {CLIENT_SIGNER} signer with {GROUP_MASTERS} group is not allowed"));
     }
     Ok(())
 }
 
 /// Whether the request is approved and waiting for a built-in signer.
 #[must_use]
-pub fn is_due(request: &Value) -> bool {
+pub fn awaits_signing(request: &Value) -> bool {
     let status = &request["status"];
     let has_condition =
-        |type_: &str| list(status, "conditions").iter().any(|condition| text(condition, "type") == type_);
-    let built_in = matches!(text(&request["spec"], "signerName"), CLIENT | NODE_CLIENT | NODE_SERVING);
-    built_in
+        |type_: &str| list_field(status, "conditions").iter().any(|condition| str_field(condition, "type") == type_);
+    let has_built_in_signer =
+        matches!(str_field(&request["spec"], "signerName"), CLIENT_SIGNER | NODE_CLIENT_SIGNER | NODE_SERVING_SIGNER);
+    has_built_in_signer
         && has_condition("Approved")
         && !has_condition("Denied")
         && !has_condition("Failed")
-        && text(status, "certificate").is_empty()
+        && str_field(status, "certificate").is_empty()
 }
 
 /// Checks a request against its signer's policy.
@@ -83,33 +88,34 @@ pub fn is_due(request: &Value) -> bool {
 /// Returns the reason that the signer rejects it.
 pub fn check(request: &Value, subject: &Subject) -> Result<(), String> {
     let spec = &request["spec"];
-    let usages: BTreeSet<&str> = list(spec, "usages").iter().filter_map(Value::as_str).collect();
-    match text(spec, "signerName") {
-        CLIENT => client_usages(&usages),
-        NODE_CLIENT => {
+    let usages: BTreeSet<&str> = list_field(spec, "usages").iter().filter_map(Value::as_str).collect();
+    match str_field(spec, "signerName") {
+        CLIENT_SIGNER => check_client_usages(&usages),
+        NODE_CLIENT_SIGNER => {
             check_node_group(subject)?;
-            let found = subject.alternatives;
-            for (count, name_type) in [(found.dns, "DNS"), (found.email, "Email"), (found.ip, "IP"), (found.uri, "URI")]
+            let alt_names = subject.alternatives;
+            for (count, name_type) in
+                [(alt_names.dns, "DNS"), (alt_names.email, "Email"), (alt_names.ip, "IP"), (alt_names.uri, "URI")]
             {
                 if count > 0 {
                     return Err(format!("{name_type} subjectAltNames are not allowed"));
                 }
             }
             check_node_name(subject)?;
-            node_usages(&usages, "client auth")
+            check_node_usages(&usages, "client auth")
         }
-        NODE_SERVING => {
+        NODE_SERVING_SIGNER => {
             check_node_group(subject)?;
-            let found = subject.alternatives;
-            if found.dns + found.ip == 0 {
+            let alt_names = subject.alternatives;
+            if alt_names.dns + alt_names.ip == 0 {
                 return Err("DNS or IP subjectAltName is required".into());
             }
-            for (count, name_type) in [(found.email, "Email"), (found.uri, "URI")] {
+            for (count, name_type) in [(alt_names.email, "Email"), (alt_names.uri, "URI")] {
                 if count > 0 {
                     return Err(format!("{name_type} subjectAltNames are not allowed"));
                 }
             }
-            node_usages(&usages, "server auth")?;
+            check_node_usages(&usages, "server auth")?;
             check_node_name(subject)
         }
         other => Err(format!("unrecognized signerName: {other:?}")),
@@ -126,7 +132,7 @@ fn check_node_name(subject: &Subject) -> Result<(), String> {
     if valid { Ok(()) } else { Err(format!("subject common name does not begin with {NODE_USER_PREFIX}")) }
 }
 
-fn client_usages(usages: &BTreeSet<&str>) -> Result<(), String> {
+fn check_client_usages(usages: &BTreeSet<&str>) -> Result<(), String> {
     const REQUIRED: &str = "client auth";
     if let Some(other) =
         usages.iter().find(|usage| !matches!(**usage, "digital signature" | "key encipherment" | REQUIRED))
@@ -138,11 +144,11 @@ fn client_usages(usages: &BTreeSet<&str>) -> Result<(), String> {
 }
 
 /// `key encipherment` is optional because elliptic curve keys do not support it.
-fn node_usages(usages: &BTreeSet<&str>, required: &str) -> Result<(), String> {
+fn check_node_usages(usages: &BTreeSet<&str>, required: &str) -> Result<(), String> {
     let needed = BTreeSet::from(["digital signature", required]);
-    let mut others = usages.clone();
-    others.remove("key encipherment");
-    if others == needed {
+    let mut mandatory_usages = usages.clone();
+    mandatory_usages.remove("key encipherment");
+    if mandatory_usages == needed {
         return Ok(());
     }
     let expected: Vec<&str> = ["digital signature", "key encipherment", required].into();
@@ -152,7 +158,7 @@ fn node_usages(usages: &BTreeSet<&str>, required: &str) -> Result<(), String> {
 /// Returns the requested certificate lifetime, clamped between ten minutes and `max`.
 #[must_use]
 pub fn lifetime(request: &Value, max: Duration) -> Duration {
-    let requested = int(&request["spec"], "expirationSeconds").and_then(|seconds| u64::try_from(seconds).ok());
+    let requested = int_field(&request["spec"], "expirationSeconds").and_then(|seconds| u64::try_from(seconds).ok());
     requested.map_or(max, |seconds| Duration::from_secs(seconds).max(MIN_LIFETIME).min(max))
 }
 
@@ -162,15 +168,15 @@ pub fn fail(request: &mut Value, message: &str, now: &str) {
         "type": "Failed", "status": "True", "reason": "SignerValidationFailure", "message": message,
         "lastUpdateTime": now, "lastTransitionTime": now,
     });
-    if object(request, "status").is_some() {
-        super::append(&mut request["status"], "conditions", condition);
+    if ensure_object(request, "status").is_some() {
+        super::append_to_list(&mut request["status"], "conditions", condition);
     }
 }
 
 /// Sets `status.certificate` to a base64-encoded PEM certificate.
 pub fn set_certificate(request: &mut Value, certificate: &str) {
-    if object(request, "status").is_some() {
-        set(&mut request["status"], "certificate", certificate);
+    if ensure_object(request, "status").is_some() {
+        set_field(&mut request["status"], "certificate", certificate);
     }
 }
 
@@ -183,35 +189,15 @@ pub const RETENTION: Duration = Duration::from_secs(3600);
 pub fn extra_retention(request: &Value) -> Option<Duration> {
     let status = &request["status"];
     let has_condition =
-        |type_: &str| list(status, "conditions").iter().any(|condition| text(condition, "type") == type_);
-    if list(status, "conditions").is_empty() {
-        Some(23 * RETENTION)
-    } else if has_condition("Denied") || has_condition("Failed") || !text(status, "certificate").is_empty() {
+        |type_: &str| list_field(status, "conditions").iter().any(|condition| str_field(condition, "type") == type_);
+    if list_field(status, "conditions").is_empty() {
+        Some(PENDING_RETENTION - RETENTION)
+    } else if has_condition("Denied") || has_condition("Failed") || !str_field(status, "certificate").is_empty() {
         Some(Duration::ZERO)
     } else {
         None
     }
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `set_certificate`")]
-pub fn answer(request: &mut Value, certificate: &str) {
-    set_certificate(request, certificate)
-}
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `RETENTION`")]
-pub const KEPT: Duration = RETENTION;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `extra_retention`")]
-pub fn kept_longer(request: &Value) -> Option<Duration> {
-    extra_retention(request)
-}
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `AltNameCounts`")]
-pub type Alternatives = AltNameCounts;
 
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,5 @@
 use super::*;
-use crate::builtin::common::value::{list, text};
+use crate::builtin::common::value::{list_field, str_field};
 
 const UID: &str = "00010203-04aa-4bbb-8ccc-dddddddddddd";
 
@@ -42,13 +42,14 @@ fn every_container_gets_the_token() {
 
 #[test]
 fn automount_can_be_disabled() {
-    let (yes, no) = (json!({"automountServiceAccountToken": true}), json!({"automountServiceAccountToken": false}));
+    let (automount_on, automount_off) =
+        (json!({"automountServiceAccountToken": true}), json!({"automountServiceAccountToken": false}));
     // (Pod setting, ServiceAccount, whether a token is mounted)
     let table = [
         (Value::Null, json!({}), true),
-        (Value::Null, no.clone(), false),
-        (json!(true), no, true),
-        (json!(false), yes, false),
+        (Value::Null, automount_off.clone(), false),
+        (json!(true), automount_off, true),
+        (json!(false), automount_on, false),
     ];
     for (automount, account, expected) in table {
         let mut admitted = pod(containers());
@@ -116,11 +117,11 @@ fn mirror_pods_get_no_service_account() {
 fn a_pod_without_class_gets_the_default_one() {
     let class = |name: &str, value: i64, default: bool| json!({"metadata": {"name": name}, "value": value, "globalDefault": default});
     // (classes, Pod spec, expected class and priority or error)
-    let none = json!({});
+    let empty_spec = json!({});
     let table = [
-        (vec![class("a", 5, false)], none.clone(), Ok((None, 0))),
-        (vec![class("a", 5, true)], none.clone(), Ok((Some("a"), 5))),
-        (vec![class("a", 5, true), class("b", 3, true)], none, Ok((Some("b"), 3))),
+        (vec![class("a", 5, false)], empty_spec.clone(), Ok((None, 0))),
+        (vec![class("a", 5, true)], empty_spec.clone(), Ok((Some("a"), 5))),
+        (vec![class("a", 5, true), class("b", 3, true)], empty_spec, Ok((Some("b"), 3))),
         (vec![], json!({"priority": 0}), Ok((None, 0))),
         (vec![], json!({"priority": 9}), Err("the integer value of priority (9)")),
         (vec![], json!({"preemptionPolicy": "Never"}), Err("the string value of PreemptionPolicy (Never)")),
@@ -144,7 +145,7 @@ fn a_pod_without_class_gets_the_default_one() {
 fn adds_default_tolerations() {
     let mut plain = pod(json!({}));
     admit(&mut plain, None, None).unwrap();
-    let keys: Vec<_> = list(&plain["spec"], "tolerations").iter().map(|t| text(t, "key")).collect();
+    let keys: Vec<_> = list_field(&plain["spec"], "tolerations").iter().map(|t| str_field(t, "key")).collect();
     assert_eq!(keys, ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"]);
     assert_eq!(plain["spec"]["tolerations"][0]["tolerationSeconds"], 300);
     for explicit in [
@@ -165,7 +166,7 @@ fn new_node_is_tainted_once() {
     let taint = json!([{"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"}]);
     for node in [json!({}), json!({"spec": {}}), json!({"spec": {"taints": taint}})] {
         let mut tainted = node.clone();
-        taint_new(&mut tainted);
+        taint_new_node(&mut tainted);
         assert_eq!(tainted["spec"]["taints"], taint, "{node}");
     }
 }
@@ -210,25 +211,25 @@ fn applies_runtime_class_overhead_and_scheduling() {
         let context = PodAdmissionContext { runtime_class: class.cloned(), ..PodAdmissionContext::default() };
         mutate(&mut admitted, &context).and_then(|()| check(&admitted, &context)).map(|()| admitted)
     };
-    let named = |mut spec: Value| {
+    let with_runtime_class = |mut spec: Value| {
         spec["runtimeClassName"] = "vm".into();
         spec
     };
-    let spec = &admit(named(json!({"nodeSelector": {"zone": "a"}})), Some(&class)).unwrap()["spec"];
+    let spec = &admit(with_runtime_class(json!({"nodeSelector": {"zone": "a"}})), Some(&class)).unwrap()["spec"];
     assert_eq!(spec["overhead"], json!({"cpu": "100m"}));
     assert_eq!(spec["nodeSelector"], json!({"zone": "a", "kind": "vm"}));
-    assert_eq!(list(spec, "tolerations").last().unwrap()["key"], "vm");
-    assert!(admit(named(json!({"overhead": {"cpu": "0.1"}})), Some(&class)).is_ok(), "the same amount");
+    assert_eq!(list_field(spec, "tolerations").last().unwrap()["key"], "vm");
+    assert!(admit(with_runtime_class(json!({"overhead": {"cpu": "0.1"}})), Some(&class)).is_ok(), "the same amount");
     let mismatch = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
     let no_class_overhead = "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead";
     let conflict = "conflict: runtimeClass.scheduling.nodeSelector[kind] = vm; pod.spec.nodeSelector[kind] = metal";
     let plain = json!({"handler": "x"});
     let table = [
-        (named(json!({})), None, "pod rejected: RuntimeClass \"vm\" not found"),
-        (named(json!({"overhead": {"cpu": "1"}})), Some(&class), mismatch),
-        (named(json!({"overhead": {"cpu": "1"}})), Some(&plain), no_class_overhead),
+        (with_runtime_class(json!({})), None, "pod rejected: RuntimeClass \"vm\" not found"),
+        (with_runtime_class(json!({"overhead": {"cpu": "1"}})), Some(&class), mismatch),
+        (with_runtime_class(json!({"overhead": {"cpu": "1"}})), Some(&plain), no_class_overhead),
         (json!({"overhead": {"cpu": "1"}}), None, no_class_overhead),
-        (named(json!({"nodeSelector": {"kind": "metal"}})), Some(&class), conflict),
+        (with_runtime_class(json!({"nodeSelector": {"kind": "metal"}})), Some(&class), conflict),
     ];
     for (spec, class, message) in table {
         assert_eq!(admit(spec, class).unwrap_err(), message);
@@ -237,21 +238,33 @@ fn applies_runtime_class_overhead_and_scheduling() {
 
 #[test]
 fn assigns_newest_default_class() {
-    use classes::Classified::{Claims, Ingresses};
-    let class = |name: &str, created: &str, mark: &str, default: &str| {
-        let metadata = json!({"name": name, "creationTimestamp": created, "annotations": {mark: default}});
+    use classes::KindWithClass::{Claims, Ingresses};
+    let class = |name: &str, created: &str, annotation: &str, default: &str| {
+        let metadata = json!({"name": name, "creationTimestamp": created, "annotations": {annotation: default}});
         json!({ "metadata": metadata })
     };
-    let (storage, ingress) =
+    let (storage_annotation, ingress_annotation) =
         ("storageclass.kubernetes.io/is-default-class", "ingressclass.kubernetes.io/is-default-class");
     let (early, late) = ("2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z");
-    let beta = "storageclass.beta.kubernetes.io/is-default-class";
+    let beta_annotation = "storageclass.beta.kubernetes.io/is-default-class";
     let table = [
-        (Claims, vec![class("a", early, storage, "true"), class("b", late, storage, "true")], Some("b")),
-        (Claims, vec![class("b", early, storage, "true"), class("a", early, storage, "true")], Some("a")),
-        (Claims, vec![class("a", early, storage, "false"), class("b", early, ingress, "true")], None),
-        (Claims, vec![class("a", early, beta, "true")], Some("a")),
-        (Ingresses, vec![class("a", early, ingress, "true")], Some("a")),
+        (
+            Claims,
+            vec![class("a", early, storage_annotation, "true"), class("b", late, storage_annotation, "true")],
+            Some("b"),
+        ),
+        (
+            Claims,
+            vec![class("b", early, storage_annotation, "true"), class("a", early, storage_annotation, "true")],
+            Some("a"),
+        ),
+        (
+            Claims,
+            vec![class("a", early, storage_annotation, "false"), class("b", early, ingress_annotation, "true")],
+            None,
+        ),
+        (Claims, vec![class("a", early, beta_annotation, "true")], Some("a")),
+        (Ingresses, vec![class("a", early, ingress_annotation, "true")], Some("a")),
         (Ingresses, vec![], None),
     ];
     for (kind, classes, expected) in table {
@@ -271,14 +284,14 @@ fn assigns_newest_default_class() {
 #[test]
 fn expansion_requires_bound_claim_and_class_support() {
     let claim = |size: &str, phase: &str| json!({"spec": {"resources": {"requests": {"storage": size}}}, "status": {"phase": phase}});
-    assert!(classes::grows(&claim("2Gi", "Bound"), &claim("1Gi", "Bound")));
-    assert!(!classes::grows(&claim("1024Mi", "Bound"), &claim("1Gi", "Bound")));
-    let growing = json!({"allowVolumeExpansion": true});
-    assert_eq!(classes::check_growth(&claim("1Gi", "Bound"), Some(&growing)), Ok(()));
-    let message = classes::check_growth(&claim("1Gi", "Pending"), Some(&growing)).unwrap_err();
+    assert!(classes::is_expansion(&claim("2Gi", "Bound"), &claim("1Gi", "Bound")));
+    assert!(!classes::is_expansion(&claim("1024Mi", "Bound"), &claim("1Gi", "Bound")));
+    let expandable_class = json!({"allowVolumeExpansion": true});
+    assert_eq!(classes::check_expansion(&claim("1Gi", "Bound"), Some(&expandable_class)), Ok(()));
+    let message = classes::check_expansion(&claim("1Gi", "Pending"), Some(&expandable_class)).unwrap_err();
     assert_eq!(message, "Only bound persistent volume claims can be expanded");
     for class in [None, Some(&json!({}))] {
-        let message = classes::check_growth(&claim("1Gi", "Bound"), class).unwrap_err();
+        let message = classes::check_expansion(&claim("1Gi", "Bound"), class).unwrap_err();
         assert!(message.starts_with("only dynamically provisioned pvc can be resized"), "{message}");
     }
 }

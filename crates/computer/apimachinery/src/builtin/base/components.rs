@@ -3,15 +3,15 @@
 //! The built-in controllers and scheduler run in the server process and need no role. Nodes use the node authorizer, so
 //! the `system:node` binding has no subjects.
 
-use super::role::Grant::{Named, Paths};
-use super::role::{Grant, Subject, cluster_binding, cluster_role, on, role, role_binding};
+use super::role::Grant::{NamedResources, NonResourceUrls};
+use super::role::{Grant, Subject, allow, cluster_binding, cluster_role, role, role_binding};
 use serde_json::Value;
 
 const READ: &str = "get list watch";
-const EVENTS: Grant = on("create patch update", "core events.k8s.io", "events");
-const TOKEN_REVIEWS: Grant = on("create", "authentication.k8s.io", "tokenreviews");
-const ACCESS_REVIEWS: Grant = on("create", "authorization.k8s.io", "subjectaccessreviews");
-const NEW_LEASES: Grant = on("create", "coordination.k8s.io", "leases");
+const EVENTS: Grant = allow("create patch update", "core events.k8s.io", "events");
+const TOKEN_REVIEWS: Grant = allow("create", "authentication.k8s.io", "tokenreviews");
+const ACCESS_REVIEWS: Grant = allow("create", "authorization.k8s.io", "subjectaccessreviews");
+const CREATE_LEASES: Grant = allow("create", "coordination.k8s.io", "leases");
 
 const CONTROLLER_MANAGER: &str = "system:kube-controller-manager";
 const SCHEDULER: &str = "system:kube-scheduler";
@@ -28,128 +28,146 @@ const CLUSTER_ROLES: &[(&str, &[Grant])] = &[
     ),
     ("system:certificates.k8s.io:kubelet-serving-approver", &[approve("kubernetes.io/kubelet-serving")]),
     ("system:certificates.k8s.io:legacy-unknown-approver", &[approve("kubernetes.io/legacy-unknown")]),
-    ("system:kube-aggregator", &[on(READ, "core", "endpoints services")]),
+    ("system:kube-aggregator", &[allow(READ, "core", "endpoints services")]),
     (
         CONTROLLER_MANAGER,
         &[
             EVENTS,
-            NEW_LEASES,
-            Named {
+            CREATE_LEASES,
+            NamedResources {
                 verbs: "get update",
                 groups: "coordination.k8s.io",
                 resources: "leases",
                 names: "kube-controller-manager",
             },
-            on("create", "core", "secrets serviceaccounts"),
-            on("delete", "core", "secrets"),
-            on("get", "core", "configmaps namespaces secrets serviceaccounts"),
-            on("update", "core", "secrets serviceaccounts"),
+            allow("create", "core", "secrets serviceaccounts"),
+            allow("delete", "core", "secrets"),
+            allow("get", "core", "configmaps namespaces secrets serviceaccounts"),
+            allow("update", "core", "secrets serviceaccounts"),
             TOKEN_REVIEWS,
             ACCESS_REVIEWS,
-            on("list watch", "*", "*"),
-            on("create", "core", "serviceaccounts/token"),
+            allow("list watch", "*", "*"),
+            allow("create", "core", "serviceaccounts/token"),
         ],
     ),
-    ("system:kube-dns", &[on("list watch", "core", "endpoints services")]),
+    ("system:kube-dns", &[allow("list watch", "core", "endpoints services")]),
     (
         SCHEDULER,
         &[
             EVENTS,
-            NEW_LEASES,
-            Named { verbs: "get update", groups: "coordination.k8s.io", resources: "leases", names: "kube-scheduler" },
-            on(READ, "core", "nodes"),
-            on("delete get list watch", "core", "pods"),
-            on("create", "core", "bindings pods/binding"),
-            on("patch update", "core", "pods/status"),
-            on(READ, "core", "replicationcontrollers services"),
-            on(READ, "apps", "replicasets statefulsets"),
-            on(READ, "policy", "poddisruptionbudgets"),
-            on(READ, "core", "persistentvolumeclaims persistentvolumes"),
+            CREATE_LEASES,
+            NamedResources {
+                verbs: "get update",
+                groups: "coordination.k8s.io",
+                resources: "leases",
+                names: "kube-scheduler",
+            },
+            allow(READ, "core", "nodes"),
+            allow("delete get list watch", "core", "pods"),
+            allow("create", "core", "bindings pods/binding"),
+            allow("patch update", "core", "pods/status"),
+            allow(READ, "core", "replicationcontrollers services"),
+            allow(READ, "apps", "replicasets statefulsets"),
+            allow(READ, "policy", "poddisruptionbudgets"),
+            allow(READ, "core", "persistentvolumeclaims persistentvolumes"),
             TOKEN_REVIEWS,
             ACCESS_REVIEWS,
-            on(READ, "core", "namespaces"),
-            on(READ, "storage.k8s.io", "csidrivers csinodes csistoragecapacities"),
+            allow(READ, "core", "namespaces"),
+            allow(READ, "storage.k8s.io", "csidrivers csinodes csistoragecapacities"),
         ],
     ),
     (
         "system:kubelet-api-admin",
         &[
-            on(READ, "core", "nodes"),
-            on("proxy", "core", "nodes"),
-            on("*", "core", "nodes/configz nodes/healthz nodes/log nodes/metrics nodes/pods nodes/proxy nodes/stats"),
+            allow(READ, "core", "nodes"),
+            allow("proxy", "core", "nodes"),
+            allow(
+                "*",
+                "core",
+                "nodes/configz nodes/healthz nodes/log nodes/metrics nodes/pods nodes/proxy nodes/stats",
+            ),
         ],
     ),
-    ("system:monitoring", &[Paths("/healthz /healthz/* /livez /livez/* /metrics /metrics/slis /readyz /readyz/*")]),
-    ("system:node", NODE),
-    ("system:node-bootstrapper", &[on("create get list watch", "certificates.k8s.io", "certificatesigningrequests")]),
-    ("system:node-problem-detector", &[on("get", "core", "nodes"), on("patch", "core", "nodes/status"), EVENTS]),
+    (
+        "system:monitoring",
+        &[NonResourceUrls("/healthz /healthz/* /livez /livez/* /metrics /metrics/slis /readyz /readyz/*")],
+    ),
+    ("system:node", NODE_GRANTS),
+    (
+        "system:node-bootstrapper",
+        &[allow("create get list watch", "certificates.k8s.io", "certificatesigningrequests")],
+    ),
+    ("system:node-problem-detector", &[allow("get", "core", "nodes"), allow("patch", "core", "nodes/status"), EVENTS]),
     (
         "system:node-proxier",
         &[
-            on("list watch", "core", "endpoints services"),
-            on(READ, "core", "nodes"),
+            allow("list watch", "core", "endpoints services"),
+            allow(READ, "core", "nodes"),
             EVENTS,
-            on("list watch", "discovery.k8s.io", "endpointslices"),
+            allow("list watch", "discovery.k8s.io", "endpointslices"),
         ],
     ),
     (
         "system:persistent-volume-provisioner",
         &[
-            on("create delete get list watch", "core", "persistentvolumes"),
-            on("get list update watch", "core", "persistentvolumeclaims"),
-            on(READ, "storage.k8s.io", "storageclasses"),
-            on("watch", "core", "events"),
+            allow("create delete get list watch", "core", "persistentvolumes"),
+            allow("get list update watch", "core", "persistentvolumeclaims"),
+            allow(READ, "storage.k8s.io", "storageclasses"),
+            allow("watch", "core", "events"),
             EVENTS,
         ],
     ),
-    ("system:service-account-issuer-discovery", &[Paths("/.well-known/openid-configuration /openid/v1/jwks")]),
+    (
+        "system:service-account-issuer-discovery",
+        &[NonResourceUrls("/.well-known/openid-configuration /openid/v1/jwks")],
+    ),
     (
         "system:volume-scheduler",
         &[
-            on("get list patch update watch", "core", "persistentvolumes"),
-            on(READ, "storage.k8s.io", "storageclasses"),
-            on("get list patch update watch", "core", "persistentvolumeclaims"),
+            allow("get list patch update watch", "core", "persistentvolumes"),
+            allow(READ, "storage.k8s.io", "storageclasses"),
+            allow("get list patch update watch", "core", "persistentvolumeclaims"),
         ],
     ),
 ];
 
-const CSR_NODE: Grant = on("create", "certificates.k8s.io", "certificatesigningrequests/nodeclient");
-const CSR_SELF_NODE: Grant = on("create", "certificates.k8s.io", "certificatesigningrequests/selfnodeclient");
+const CSR_NODE: Grant = allow("create", "certificates.k8s.io", "certificatesigningrequests/nodeclient");
+const CSR_SELF_NODE: Grant = allow("create", "certificates.k8s.io", "certificatesigningrequests/selfnodeclient");
 
-const NODE: &[Grant] = &[
+const NODE_GRANTS: &[Grant] = &[
     TOKEN_REVIEWS,
-    on("create", "authorization.k8s.io", "localsubjectaccessreviews subjectaccessreviews"),
-    on(READ, "core", "services"),
-    on("create get list watch", "core", "nodes"),
-    on("patch update", "core", "nodes/status"),
-    on("patch update", "core", "nodes"),
-    on("create patch update", "core", "events"),
-    on(READ, "core", "pods"),
-    on("create delete", "core", "pods"),
-    on("patch update", "core", "pods/status"),
-    on("create", "core", "pods/eviction"),
-    on(READ, "core", "configmaps secrets"),
-    on("get", "core", "persistentvolumeclaims persistentvolumes"),
-    on("get", "core", "endpoints"),
-    on("create get list watch", "certificates.k8s.io", "certificatesigningrequests"),
-    on("create delete get patch update", "coordination.k8s.io", "leases"),
-    on("get", "storage.k8s.io", "volumeattachments"),
-    on("create", "core", "serviceaccounts/token"),
-    on("get patch update", "core", "persistentvolumeclaims/status"),
-    on(READ, "storage.k8s.io", "csidrivers"),
-    on("create delete get patch update", "storage.k8s.io", "csinodes"),
-    on(READ, "node.k8s.io", "runtimeclasses"),
+    allow("create", "authorization.k8s.io", "localsubjectaccessreviews subjectaccessreviews"),
+    allow(READ, "core", "services"),
+    allow("create get list watch", "core", "nodes"),
+    allow("patch update", "core", "nodes/status"),
+    allow("patch update", "core", "nodes"),
+    allow("create patch update", "core", "events"),
+    allow(READ, "core", "pods"),
+    allow("create delete", "core", "pods"),
+    allow("patch update", "core", "pods/status"),
+    allow("create", "core", "pods/eviction"),
+    allow(READ, "core", "configmaps secrets"),
+    allow("get", "core", "persistentvolumeclaims persistentvolumes"),
+    allow("get", "core", "endpoints"),
+    allow("create get list watch", "certificates.k8s.io", "certificatesigningrequests"),
+    allow("create delete get patch update", "coordination.k8s.io", "leases"),
+    allow("get", "storage.k8s.io", "volumeattachments"),
+    allow("create", "core", "serviceaccounts/token"),
+    allow("get patch update", "core", "persistentvolumeclaims/status"),
+    allow(READ, "storage.k8s.io", "csidrivers"),
+    allow("create delete get patch update", "storage.k8s.io", "csinodes"),
+    allow(READ, "node.k8s.io", "runtimeclasses"),
 ];
 
 /// Grants approval of one signer's certificate requests.
 const fn approve(signer: &'static str) -> Grant {
-    Named { verbs: "approve", groups: "certificates.k8s.io", resources: "signers", names: signer }
+    NamedResources { verbs: "approve", groups: "certificates.k8s.io", resources: "signers", names: signer }
 }
 
 /// ClusterRoleBindings and their subjects.
 const CLUSTER_BINDINGS: &[(&str, &[Subject])] = &[
     (CONTROLLER_MANAGER, &[Subject::User(CONTROLLER_MANAGER)]),
-    ("system:kube-dns", &[Subject::Account("kube-dns")]),
+    ("system:kube-dns", &[Subject::ServiceAccount("kube-dns")]),
     (SCHEDULER, &[Subject::User(SCHEDULER)]),
     ("system:monitoring", &[Subject::Group("system:monitoring")]),
     ("system:node", &[]),
@@ -159,7 +177,7 @@ const CLUSTER_BINDINGS: &[(&str, &[Subject])] = &[
 ];
 
 /// Leader election Roles in `kube-system`, and their users.
-const LEADER_LOCKS: [(&str, &str); 2] = [
+const LEADER_ELECTION_ROLES: [(&str, &str); 2] = [
     ("system::leader-locking-kube-controller-manager", CONTROLLER_MANAGER),
     ("system::leader-locking-kube-scheduler", SCHEDULER),
 ];
@@ -170,8 +188,8 @@ pub(super) fn objects() -> Vec<Value> {
     let mut objects: Vec<Value> =
         CLUSTER_ROLES.iter().map(|(name, grants)| cluster_role(name, grants.iter().copied())).collect();
     objects.extend(CLUSTER_BINDINGS.iter().map(|(name, subjects)| cluster_binding(name, subjects)));
-    for (name, user) in LEADER_LOCKS {
-        let leases = on("create get list update watch", "coordination.k8s.io", "leases leasecandidates");
+    for (name, user) in LEADER_ELECTION_ROLES {
+        let leases = allow("create get list update watch", "coordination.k8s.io", "leases leasecandidates");
         objects.push(role(NAMESPACE, name, [leases]));
         objects.push(role_binding(NAMESPACE, name, &[Subject::User(user)]));
     }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 const NAMESPACE: &str = "kube-system";
 /// The ConfigMap from which extension API servers learn how to authenticate proxied requests.
-const AUTHENTICATION: &str = "extension-apiserver-authentication";
+const AUTHENTICATION_CONFIG_MAP: &str = "extension-apiserver-authentication";
 /// Common name of the API server's client certificate for proxied requests.
 pub const FRONT_PROXY: &str = "front-proxy-client";
 
@@ -36,14 +36,18 @@ const PRIORITIES: [(&str, i64, &str, i64); 21] = [
 
 /// `ca_pem` is the CA that signs the front proxy client certificate.
 pub(super) fn objects(ca_pem: &str) -> Vec<Value> {
-    let reads =
-        Grant::Named { verbs: "get list watch", groups: "core", resources: "configmaps", names: AUTHENTICATION };
+    let read_grant = Grant::NamedResources {
+        verbs: "get list watch",
+        groups: "core",
+        resources: "configmaps",
+        names: AUTHENTICATION_CONFIG_MAP,
+    };
     let mut objects = vec![
-        role(NAMESPACE, "extension-apiserver-authentication-reader", [reads]),
+        role(NAMESPACE, "extension-apiserver-authentication-reader", [read_grant]),
         json!({
             "apiVersion": "v1",
             "kind": "ConfigMap",
-            "metadata": {"name": AUTHENTICATION, "namespace": NAMESPACE},
+            "metadata": {"name": AUTHENTICATION_CONFIG_MAP, "namespace": NAMESPACE},
             "data": {
                 // Filled in per cluster.
                 "client-ca-file": "",
@@ -56,13 +60,13 @@ pub(super) fn objects(ca_pem: &str) -> Vec<Value> {
             },
         }),
     ];
-    objects.extend(
-        PRIORITIES.map(|(group, minimum, version, priority)| local_api_service(group, minimum, version, priority)),
-    );
+    objects.extend(PRIORITIES.map(|(group, group_priority, version, version_priority)| {
+        local_api_service(group, group_priority, version, version_priority)
+    }));
     objects
 }
 
-fn local_api_service(group: &str, minimum: i64, version: &str, priority: i64) -> Value {
+fn local_api_service(group: &str, group_priority: i64, version: &str, version_priority: i64) -> Value {
     let mut service = json!({
         "apiVersion": "apiregistration.k8s.io/v1",
         "kind": "APIService",
@@ -70,7 +74,7 @@ fn local_api_service(group: &str, minimum: i64, version: &str, priority: i64) ->
             "name": format!("{version}.{group}"),
             "labels": {"kube-aggregator.kubernetes.io/automanaged": "onstart"},
         },
-        "spec": {"version": version, "groupPriorityMinimum": minimum, "versionPriority": priority},
+        "spec": {"version": version, "groupPriorityMinimum": group_priority, "versionPriority": version_priority},
         "status": {"conditions": [{
             "type": "Available", "status": "True", "reason": "Local",
             "message": "Local APIServices are always available",

@@ -5,14 +5,14 @@ use serde_json::{Value, json};
 use std::net::Ipv4Addr;
 
 /// Name of the API server's Service and of its endpoints.
-const KUBERNETES: &str = "kubernetes";
+const API_SERVICE_NAME: &str = "kubernetes";
 
 pub(super) fn objects(params: &BaseParams) -> [Value; 5] {
     [
-        kubernetes(params),
+        kubernetes_service(params),
         endpoints(params),
         endpoint_slice(params),
-        kube_dns(params),
+        kube_dns_service(params),
         service_cidr(params.service_network),
     ]
 }
@@ -23,7 +23,7 @@ fn endpoints(params: &BaseParams) -> Value {
         "apiVersion": "v1",
         "kind": "Endpoints",
         "metadata": {
-            "name": KUBERNETES,
+            "name": API_SERVICE_NAME,
             "namespace": "default",
             "labels": {"endpointslice.kubernetes.io/skip-mirror": "true"},
         },
@@ -39,9 +39,9 @@ fn endpoint_slice(params: &BaseParams) -> Value {
         "apiVersion": "discovery.k8s.io/v1",
         "kind": "EndpointSlice",
         "metadata": {
-            "name": KUBERNETES,
+            "name": API_SERVICE_NAME,
             "namespace": "default",
-            "labels": {"kubernetes.io/service-name": KUBERNETES},
+            "labels": {"kubernetes.io/service-name": API_SERVICE_NAME},
         },
         "addressType": if params.api_server.is_ipv4() { "IPv4" } else { "IPv6" },
         "endpoints": [{"addresses": [params.api_server.ip()], "conditions": {"ready": true}}],
@@ -49,29 +49,29 @@ fn endpoint_slice(params: &BaseParams) -> Value {
     })
 }
 
-fn service_cidr((base, length): (Ipv4Addr, u8)) -> Value {
+fn service_cidr((network_address, prefix_length): (Ipv4Addr, u8)) -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "ServiceCIDR",
-        "metadata": {"name": KUBERNETES},
-        "spec": {"cidrs": [format!("{base}/{length}")]},
+        "metadata": {"name": API_SERVICE_NAME},
+        "spec": {"cidrs": [format!("{network_address}/{prefix_length}")]},
         "status": {"conditions": [{
             "type": "Ready", "status": "True", "reason": "", "message": "Kubernetes Service CIDR is ready",
         }]},
     })
 }
 
-fn kubernetes(params: &BaseParams) -> Value {
+fn kubernetes_service(params: &BaseParams) -> Value {
     let ports = json!([{"name": "https", "port": 443, "protocol": "TCP", "targetPort": params.api_server.port()}]);
     let metadata = json!({
-        "name": KUBERNETES,
+        "name": API_SERVICE_NAME,
         "namespace": "default",
         "labels": {"component": "apiserver", "provider": "kubernetes"},
     });
     service(metadata, params.kubernetes_ip, ports)
 }
 
-fn kube_dns(params: &BaseParams) -> Value {
+fn kube_dns_service(params: &BaseParams) -> Value {
     let ports = json!([
         {"name": "dns", "port": 53, "protocol": "UDP", "targetPort": 53},
         {"name": "dns-tcp", "port": 53, "protocol": "TCP", "targetPort": 53},
@@ -85,15 +85,15 @@ fn kube_dns(params: &BaseParams) -> Value {
 }
 
 /// A Service without selector at `address`, with every default set.
-fn service(metadata: Value, address: Ipv4Addr, ports: Value) -> Value {
-    let address = address.to_string();
+fn service(metadata: Value, cluster_ip: Ipv4Addr, ports: Value) -> Value {
+    let cluster_ip = cluster_ip.to_string();
     json!({
         "apiVersion": "v1",
         "kind": "Service",
         "metadata": metadata,
         "spec": {
-            "clusterIP": address,
-            "clusterIPs": [address],
+            "clusterIP": cluster_ip,
+            "clusterIPs": [cluster_ip],
             "internalTrafficPolicy": "Cluster",
             "ipFamilies": ["IPv4"],
             "ipFamilyPolicy": "SingleStack",

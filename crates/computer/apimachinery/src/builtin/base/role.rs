@@ -9,49 +9,49 @@ use serde_json::{Map, Value, json};
 #[derive(Clone, Copy)]
 pub(super) enum Grant {
     /// Verbs on resources of API groups.
-    On { verbs: &'static str, groups: &'static str, resources: &'static str },
-    /// Like `On`, restricted to `resourceNames`.
-    Named { verbs: &'static str, groups: &'static str, resources: &'static str, names: &'static str },
+    Resources { verbs: &'static str, groups: &'static str, resources: &'static str },
+    /// Like `Resources`, restricted to `resourceNames`.
+    NamedResources { verbs: &'static str, groups: &'static str, resources: &'static str, names: &'static str },
     /// `get` on non-resource URLs.
-    Paths(&'static str),
+    NonResourceUrls(&'static str),
     /// All verbs on all non-resource URLs.
-    EveryPath,
+    AllNonResourceUrls,
 }
 
 /// Verbs on resources of API groups.
-pub(super) const fn on(verbs: &'static str, groups: &'static str, resources: &'static str) -> Grant {
-    Grant::On { verbs, groups, resources }
+pub(super) const fn allow(verbs: &'static str, groups: &'static str, resources: &'static str) -> Grant {
+    Grant::Resources { verbs, groups, resources }
 }
 
 impl Grant {
-    fn rule(self) -> Value {
+    fn to_policy_rule(self) -> Value {
         match self {
-            Self::On { verbs, groups, resources } => {
-                json!({"verbs": words(verbs), "apiGroups": api_groups(groups), "resources": words(resources)})
+            Self::Resources { verbs, groups, resources } => {
+                json!({"verbs": split_list(verbs), "apiGroups": api_groups(groups), "resources": split_list(resources)})
             }
-            Self::Named { verbs, groups, resources, names } => json!({
-                "verbs": words(verbs),
+            Self::NamedResources { verbs, groups, resources, names } => json!({
+                "verbs": split_list(verbs),
                 "apiGroups": api_groups(groups),
-                "resources": words(resources),
-                "resourceNames": words(names),
+                "resources": split_list(resources),
+                "resourceNames": split_list(names),
             }),
-            Self::Paths(paths) => json!({"verbs": ["get"], "nonResourceURLs": words(paths)}),
-            Self::EveryPath => json!({"verbs": ["*"], "nonResourceURLs": ["*"]}),
+            Self::NonResourceUrls(paths) => json!({"verbs": ["get"], "nonResourceURLs": split_list(paths)}),
+            Self::AllNonResourceUrls => json!({"verbs": ["*"], "nonResourceURLs": ["*"]}),
         }
     }
 }
 
-fn words(text: &str) -> Vec<&str> {
+fn split_list(text: &str) -> Vec<&str> {
     text.split_whitespace().collect()
 }
 
 fn api_groups(text: &str) -> Vec<&str> {
-    words(text).into_iter().map(|group| if group == "core" { "" } else { group }).collect()
+    split_list(text).into_iter().map(|group| if group == "core" { "" } else { group }).collect()
 }
 
 /// A ClusterRole.
 pub(super) fn cluster_role(name: &str, grants: impl IntoIterator<Item = Grant>) -> Value {
-    let rules: Vec<Value> = grants.into_iter().map(Grant::rule).collect();
+    let rules: Vec<Value> = grants.into_iter().map(Grant::to_policy_rule).collect();
     json!({"apiVersion": api_version(), "kind": "ClusterRole", "metadata": metadata(name), "rules": rules})
 }
 
@@ -71,15 +71,15 @@ pub(super) enum Subject {
     /// A group by name.
     Group(&'static str),
     /// A ServiceAccount of `kube-system` by name.
-    Account(&'static str),
+    ServiceAccount(&'static str),
 }
 
 impl Subject {
-    fn value(self) -> Value {
+    fn to_json(self) -> Value {
         let (kind, name) = match self {
             Self::User(name) => ("User", name),
             Self::Group(name) => ("Group", name),
-            Self::Account(name) => {
+            Self::ServiceAccount(name) => {
                 return json!({"kind": "ServiceAccount", "name": name, "namespace": "kube-system"});
             }
         };
@@ -99,15 +99,15 @@ pub(super) fn role_binding(namespace: &str, name: &str, subjects: &[Subject]) ->
     binding
 }
 
-fn binding(kind: &str, role: &str, name: &str, subjects: &[Subject]) -> Value {
+fn binding(kind: &str, role_kind: &str, name: &str, subjects: &[Subject]) -> Value {
     let mut binding = json!({
         "apiVersion": api_version(),
         "kind": kind,
         "metadata": metadata(name),
-        "roleRef": {"apiGroup": GROUP, "kind": role, "name": name},
+        "roleRef": {"apiGroup": GROUP, "kind": role_kind, "name": name},
     });
     if !subjects.is_empty() {
-        binding["subjects"] = subjects.iter().map(|subject| subject.value()).collect();
+        binding["subjects"] = subjects.iter().map(|subject| subject.to_json()).collect();
     }
     binding
 }
@@ -129,14 +129,14 @@ fn aggregation_label(role: &str) -> String {
     format!("{GROUP}/aggregate-to-{role}")
 }
 
-/// Labels the ClusterRole `part` for aggregation into `role`.
-pub(super) fn part_of(mut part: Value, role: &str) -> Value {
-    part["metadata"]["labels"][aggregation_label(role)] = "true".into();
-    part
+/// Labels the ClusterRole `member` for aggregation into `aggregate_name`.
+pub(super) fn aggregated_into(mut member: Value, aggregate_name: &str) -> Value {
+    member["metadata"]["labels"][aggregation_label(aggregate_name)] = "true".into();
+    member
 }
 
 /// Builds an aggregated ClusterRole. `grants` must be the combined rules of its bootstrap parts.
-pub(super) fn aggregate(name: &str, grants: impl IntoIterator<Item = Grant>) -> Value {
+pub(super) fn aggregated_role(name: &str, grants: impl IntoIterator<Item = Grant>) -> Value {
     let mut role = cluster_role(name, grants);
     let labels = Map::from_iter([(aggregation_label(name), "true".into())]);
     role["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": labels}]});

@@ -21,7 +21,7 @@ fn definition(object: &Value) -> &'static ResourceDefinition {
         .unwrap()
 }
 
-fn find<'a>(objects: &'a [Value], kind: &str, name: &str) -> &'a Value {
+fn find_object<'a>(objects: &'a [Value], kind: &str, name: &str) -> &'a Value {
     objects.iter().find(|object| object["kind"] == kind && object["metadata"]["name"] == name).unwrap()
 }
 
@@ -61,11 +61,11 @@ fn objects_are_unique() {
     let objects = objects(&params());
     let keys: HashSet<_> = objects
         .iter()
-        .map(|o| format!("{} {} {}", o["kind"], o["metadata"]["namespace"], o["metadata"]["name"]))
+        .map(|object| format!("{} {} {}", object["kind"], object["metadata"]["namespace"], object["metadata"]["name"]))
         .collect();
     assert_eq!(keys.len(), objects.len());
     for namespace in NAMESPACES {
-        find(&objects, "Namespace", namespace);
+        find_object(&objects, "Namespace", namespace);
         assert!(keys.contains(&format!("\"ServiceAccount\" \"{namespace}\" \"default\"")));
         assert!(keys.contains(&format!("\"ConfigMap\" \"{namespace}\" \"kube-root-ca.crt\"")));
     }
@@ -77,7 +77,7 @@ fn every_binding_has_its_role() {
     let bindings = objects.iter().filter(|object| object.get("roleRef").is_some());
     for binding in bindings {
         let role = &binding["roleRef"];
-        find(&objects, role["kind"].as_str().unwrap(), role["name"].as_str().unwrap());
+        find_object(&objects, role["kind"].as_str().unwrap(), role["name"].as_str().unwrap());
     }
 }
 
@@ -85,21 +85,21 @@ fn every_binding_has_its_role() {
 fn kube_dns_role_is_bound_to_its_service_account() {
     let objects = objects(&params());
     let account = json!([{"kind": "ServiceAccount", "name": "kube-dns", "namespace": "kube-system"}]);
-    assert_eq!(find(&objects, "ClusterRoleBinding", "system:kube-dns")["subjects"], account);
+    assert_eq!(find_object(&objects, "ClusterRoleBinding", "system:kube-dns")["subjects"], account);
 }
 
 /// Whether a ClusterRole allows `verb` on a resource.
 fn allows(objects: &[Value], role: &str, verb: &str, group: &str, resource: &str) -> bool {
-    let has = |rule: &Value, key: &str, target: &str| {
+    let field_matches = |rule: &Value, key: &str, target: &str| {
         let items = rule[key].as_array().map(Vec::as_slice).unwrap_or_default();
         items.iter().any(|item| item == target || item == "*")
     };
-    let rules = find(objects, "ClusterRole", role)["rules"].as_array().unwrap();
+    let rules = find_object(objects, "ClusterRole", role)["rules"].as_array().unwrap();
     rules.iter().any(|rule| {
         rule.get("resourceNames").is_none()
-            && has(rule, "verbs", verb)
-            && has(rule, "apiGroups", group)
-            && has(rule, "resources", resource)
+            && field_matches(rule, "verbs", verb)
+            && field_matches(rule, "apiGroups", group)
+            && field_matches(rule, "resources", resource)
     })
 }
 
@@ -131,18 +131,19 @@ fn user_facing_roles_grant_expected_access() {
 }
 
 #[test]
-fn aggregates_are_the_sum_of_their_parts() {
+fn aggregated_roles_have_the_rules_of_their_members() {
     let objects = objects(&params());
     for name in ["admin", "edit", "view"] {
-        let role = find(&objects, "ClusterRole", name);
+        let role = find_object(&objects, "ClusterRole", name);
         let label = format!("rbac.authorization.k8s.io/aggregate-to-{name}");
         assert_eq!(role["aggregationRule"]["clusterRoleSelectors"][0]["matchLabels"][&label], "true");
-        let mut parts: Vec<_> = objects.iter().filter(|o| o["metadata"]["labels"].get(&label).is_some()).collect();
-        parts.sort_by_key(|part| part["metadata"]["name"].as_str().unwrap().to_owned());
-        let sum: HashSet<_> =
-            parts.iter().flat_map(|part| part["rules"].as_array().unwrap()).map(Value::to_string).collect();
-        let have: HashSet<_> = role["rules"].as_array().unwrap().iter().map(Value::to_string).collect();
-        assert_eq!(sum, have, "{name}");
+        let mut members: Vec<_> =
+            objects.iter().filter(|object| object["metadata"]["labels"].get(&label).is_some()).collect();
+        members.sort_by_key(|member| member["metadata"]["name"].as_str().unwrap().to_owned());
+        let member_rules: HashSet<_> =
+            members.iter().flat_map(|member| member["rules"].as_array().unwrap()).map(Value::to_string).collect();
+        let actual_rules: HashSet<_> = role["rules"].as_array().unwrap().iter().map(Value::to_string).collect();
+        assert_eq!(member_rules, actual_rules, "{name}");
     }
 }
 
@@ -151,8 +152,10 @@ fn anonymous_users_get_only_public_info() {
     let objects = objects(&params());
     let anonymous_bindings: Vec<_> = objects
         .iter()
-        .filter(|o| o["subjects"].as_array().is_some_and(|s| s.iter().any(|s| s["name"] == "system:unauthenticated")))
-        .map(|o| o["metadata"]["name"].as_str().unwrap())
+        .filter(|object| {
+            object["subjects"].as_array().is_some_and(|s| s.iter().any(|s| s["name"] == "system:unauthenticated"))
+        })
+        .map(|object| object["metadata"]["name"].as_str().unwrap())
         .collect();
     assert_eq!(anonymous_bindings, ["system:public-info-viewer"]);
 }
@@ -160,18 +163,19 @@ fn anonymous_users_get_only_public_info() {
 #[test]
 fn objects_reflect_base_params() {
     let objects = objects(&params());
-    let kubernetes = find(&objects, "Service", "kubernetes");
+    let kubernetes = find_object(&objects, "Service", "kubernetes");
     assert_eq!(kubernetes["spec"]["clusterIP"], "10.96.0.1");
     assert_eq!(kubernetes["spec"]["ports"][0]["targetPort"], 6443);
-    let (endpoints, slice) = (find(&objects, "Endpoints", "kubernetes"), find(&objects, "EndpointSlice", "kubernetes"));
+    let (endpoints, slice) =
+        (find_object(&objects, "Endpoints", "kubernetes"), find_object(&objects, "EndpointSlice", "kubernetes"));
     assert_eq!(endpoints["subsets"][0]["addresses"][0]["ip"], "10.0.2.2");
     assert_eq!(
         (&slice["endpoints"][0]["addresses"][0], &slice["ports"][0]["port"]),
         (&json!("10.0.2.2"), &json!(6443))
     );
-    assert_eq!(find(&objects, "ServiceCIDR", "kubernetes")["spec"]["cidrs"], json!(["10.96.0.0/16"]));
-    assert_eq!(find(&objects, "Service", "kube-dns")["spec"]["clusterIPs"], json!(["10.96.0.10"]));
-    assert_eq!(find(&objects, "ConfigMap", ROOT_CA_CONFIG_MAP)["data"]["ca.crt"], "pem");
+    assert_eq!(find_object(&objects, "ServiceCIDR", "kubernetes")["spec"]["cidrs"], json!(["10.96.0.0/16"]));
+    assert_eq!(find_object(&objects, "Service", "kube-dns")["spec"]["clusterIPs"], json!(["10.96.0.10"]));
+    assert_eq!(find_object(&objects, "ConfigMap", ROOT_CA_CONFIG_MAP)["data"]["ca.crt"], "pem");
 }
 
 #[test]
@@ -181,7 +185,7 @@ fn every_group_has_its_api_service() {
         let (group, version) = (&definition.gvk.group, &definition.gvk.version);
         // `apiregistration.k8s.io` has no APIService of its own.
         if group != "apiregistration.k8s.io" {
-            find(&objects, "APIService", &format!("{version}.{group}"));
+            find_object(&objects, "APIService", &format!("{version}.{group}"));
         }
     }
 }
@@ -193,6 +197,6 @@ fn every_flow_has_its_priority_level() {
     assert_eq!(schemas.len(), 13);
     for schema in schemas {
         let level = schema["spec"]["priorityLevelConfiguration"]["name"].as_str().unwrap();
-        find(&objects, "PriorityLevelConfiguration", level);
+        find_object(&objects, "PriorityLevelConfiguration", level);
     }
 }

@@ -1,6 +1,6 @@
 //! Building blocks of the printer columns.
 
-use crate::builtin::common::value::{entries, list, text};
+use crate::builtin::common::value::{list_field, map_entries, str_field};
 use crate::definition::{Cell, PrinterColumn};
 use crate::table::{human_duration, translate_timestamp};
 use jiff::Timestamp;
@@ -15,12 +15,12 @@ pub(crate) const UNKNOWN: &str = "<unknown>";
 pub(crate) type CellFn = fn(&Value, Timestamp) -> Value;
 
 /// A column of strings.
-pub(crate) fn string(name: &str, description: &str, cell: CellFn) -> PrinterColumn {
+pub(crate) fn string_column(name: &str, description: &str, cell: CellFn) -> PrinterColumn {
     column(name, "string", description, cell)
 }
 
 /// A column of numbers.
-pub(crate) fn number(name: &str, description: &str, cell: CellFn) -> PrinterColumn {
+pub(crate) fn integer_column(name: &str, description: &str, cell: CellFn) -> PrinterColumn {
     column(name, "integer", description, cell)
 }
 
@@ -35,72 +35,76 @@ fn column(name: &str, type_: &str, description: &str, cell: CellFn) -> PrinterCo
     }
 }
 
-/// The column only shows in wide output.
-pub(crate) fn wide(mut column: PrinterColumn) -> PrinterColumn {
+/// Marks a column as shown only by `kubectl get -o wide`.
+pub(crate) fn wide_only(mut column: PrinterColumn) -> PrinterColumn {
     column.priority = 1;
     column
 }
 
-/// `Name`.
-pub(crate) fn name() -> PrinterColumn {
+pub(crate) fn name_column() -> PrinterColumn {
     let description = "Name must be unique within a namespace.";
-    let mut column = string("Name", description, |object, _| text(&object["metadata"], "name").into());
+    let mut column = string_column("Name", description, |object, _| str_field(&object["metadata"], "name").into());
     column.format = "name".into();
     column
 }
 
-/// `Age`.
-pub(crate) fn age() -> PrinterColumn {
-    string("Age", "Time since the object was created.", |object, now| {
+pub(crate) fn age_column() -> PrinterColumn {
+    string_column("Age", "Time since the object was created.", |object, now| {
         translate_timestamp(&object["metadata"]["creationTimestamp"], now).into()
     })
 }
 
 /// `Containers`, `Images` and `Selector` of a workload, in wide output.
-pub(crate) fn workload() -> [PrinterColumn; 3] {
+pub(crate) fn workload_columns() -> [PrinterColumn; 3] {
     [
-        wide(string("Containers", "Names of each container in the template.", |o, _| containers(o, "name"))),
-        wide(string("Images", "Images referenced by each container in the template.", |o, _| containers(o, "image"))),
-        wide(string("Selector", "Label selector of the Pods.", |o, _| selector(&o["spec"]["selector"]).into())),
+        wide_only(string_column("Containers", "Names of each container in the template.", |object, _| {
+            join_container_field(object, "name")
+        })),
+        wide_only(string_column("Images", "Images referenced by each container in the template.", |object, _| {
+            join_container_field(object, "image")
+        })),
+        wide_only(string_column("Selector", "Label selector of the Pods.", |object, _| {
+            format_selector(&object["spec"]["selector"]).into()
+        })),
     ]
 }
 
 /// Joins `field` of all containers in a workload's template with commas.
-pub(crate) fn containers(workload: &Value, field: &str) -> Value {
-    let containers = list(&workload["spec"]["template"]["spec"], "containers");
-    containers.iter().map(|container| text(container, field)).collect::<Vec<_>>().join(",").into()
+pub(crate) fn join_container_field(workload: &Value, field: &str) -> Value {
+    let containers = list_field(&workload["spec"]["template"]["spec"], "containers");
+    containers.iter().map(|container| str_field(container, field)).collect::<Vec<_>>().join(",").into()
 }
 
 /// A `LabelSelector` as text.
-pub(crate) fn selector(selector: &Value) -> String {
+pub(crate) fn format_selector(selector: &Value) -> String {
     if selector.is_null() {
         return NONE.into();
     }
-    let mut parts = label_parts(selector, "matchLabels");
-    for expression in list(selector, "matchExpressions") {
-        let key = text(expression, "key");
-        let values: Vec<_> = list(expression, "values").iter().filter_map(Value::as_str).collect();
-        parts.push(match text(expression, "operator") {
+    let mut parts = label_pairs(selector, "matchLabels");
+    for expression in list_field(selector, "matchExpressions") {
+        let key = str_field(expression, "key");
+        let values: Vec<_> = list_field(expression, "values").iter().filter_map(Value::as_str).collect();
+        parts.push(match str_field(expression, "operator") {
             "In" => format!("{key} in ({})", values.join(",")),
             "NotIn" => format!("{key} notin ({})", values.join(",")),
             "DoesNotExist" => format!("!{key}"),
             _ => key.to_owned(),
         });
     }
-    joined(&parts)
+    join_or_none(&parts)
 }
 
 /// A map of labels as text.
-pub(crate) fn labels(object: &Value, field: &str) -> String {
-    joined(&label_parts(object, field))
+pub(crate) fn format_labels(object: &Value, field: &str) -> String {
+    join_or_none(&label_pairs(object, field))
 }
 
-fn label_parts(object: &Value, field: &str) -> Vec<String> {
-    entries(object, field).map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default())).collect()
+fn label_pairs(object: &Value, field: &str) -> Vec<String> {
+    map_entries(object, field).map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default())).collect()
 }
 
 /// A list as text; `<none>` for an empty one.
-pub(crate) fn joined<S: AsRef<str>>(parts: &[S]) -> String {
+pub(crate) fn join_or_none<S: AsRef<str>>(parts: &[S]) -> String {
     if parts.is_empty() {
         return NONE.into();
     }
@@ -113,39 +117,41 @@ pub(crate) fn or_none(text: &str) -> Value {
 }
 
 /// A count; zero when absent.
-pub(crate) fn count(object: &Value, field: &str) -> Value {
+pub(crate) fn count_cell(object: &Value, field: &str) -> Value {
     object.get(field).and_then(Value::as_i64).unwrap_or(0).into()
 }
 
 /// Formats the time between two timestamps as a human-readable duration.
-pub(crate) fn between(from: &Value, to: Timestamp) -> Option<String> {
+pub(crate) fn format_duration_between(from: &Value, to: Timestamp) -> Option<String> {
     let from: Timestamp = from.as_str()?.parse().ok()?;
     let duration = std::time::Duration::try_from(to.duration_since(from)).unwrap_or_default();
     Some(human_duration(duration))
 }
 
 /// Joins the first three items and appends the count of the rest.
-pub(crate) fn shortened(all: &[String]) -> String {
-    const SHOWN: usize = 3;
-    let shown = joined(&all[..all.len().min(SHOWN)]);
-    match all.len().saturating_sub(SHOWN) {
+pub(crate) fn join_truncated(items: &[String]) -> String {
+    const MAX_SHOWN: usize = 3;
+    let shown = join_or_none(&items[..items.len().min(MAX_SHOWN)]);
+    match items.len().saturating_sub(MAX_SHOWN) {
         0 => shown,
-        extra => format!("{shown} + {extra} more..."),
+        hidden_count => format!("{shown} + {hidden_count} more..."),
     }
 }
 
 /// The default columns: `Name` and `Created At`.
-pub(crate) fn created() -> Vec<PrinterColumn> {
-    vec![name(), created_at()]
+pub(crate) fn name_and_created_columns() -> Vec<PrinterColumn> {
+    vec![name_column(), created_at_column()]
 }
 
-fn created_at() -> PrinterColumn {
-    string("Created At", "When the object was created.", |o, _| text(&o["metadata"], "creationTimestamp").into())
+fn created_at_column() -> PrinterColumn {
+    string_column("Created At", "When the object was created.", |object, _| {
+        str_field(&object["metadata"], "creationTimestamp").into()
+    })
 }
 
 /// A column of booleans.
-pub(crate) fn boolean(name: &str, description: &str, cell: CellFn) -> PrinterColumn {
-    let mut column = string(name, description, cell);
+pub(crate) fn boolean_column(name: &str, description: &str, cell: CellFn) -> PrinterColumn {
+    let mut column = string_column(name, description, cell);
     column.type_ = "boolean".into();
     column
 }

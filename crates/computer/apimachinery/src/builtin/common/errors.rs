@@ -4,7 +4,7 @@ use crate::status::{FieldError, FieldErrorKind};
 use serde_json::Value;
 
 /// The message for a field that may not change.
-pub(crate) const IMMUTABLE: &str = "field is immutable";
+pub(crate) const IMMUTABLE_MESSAGE: &str = "field is immutable";
 
 /// Violations found so far.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ impl Errors {
     }
 
     /// Adds an `Invalid` error for each message.
-    pub(crate) fn each_invalid(&mut self, field: &str, value: &str, messages: Vec<String>) {
+    pub(crate) fn add_messages(&mut self, field: &str, value: &str, messages: Vec<String>) {
         for message in messages {
             self.invalid(field, value, message);
         }
@@ -49,7 +49,7 @@ impl Errors {
     }
 
     pub(crate) fn unsupported(&mut self, field: &str, value: &str, supported: &[&str]) {
-        let quoted: Vec<_> = supported.iter().map(|word| format!("{word:?}")).collect();
+        let quoted: Vec<_> = supported.iter().map(|allowed| format!("{allowed:?}")).collect();
         let detail = format!("supported values: {}", quoted.join(", "));
         self.push(FieldErrorKind::NotSupported, field, Some(value.into()), detail);
     }
@@ -59,42 +59,42 @@ impl Errors {
     }
 
     /// Reports a list with more than `limit` items.
-    pub(crate) fn too_many(&mut self, field: &str, items: usize, limit: usize) {
-        self.push(FieldErrorKind::TooMany, field, Some(items.into()), format!("must have at most {limit} items"));
+    pub(crate) fn too_many(&mut self, field: &str, item_count: usize, limit: usize) {
+        self.push(FieldErrorKind::TooMany, field, Some(item_count.into()), format!("must have at most {limit} items"));
     }
 
     /// Requires `value` to be non-negative if set.
-    pub(crate) fn non_negative(&mut self, field: &str, value: Option<i64>) {
+    pub(crate) fn check_non_negative(&mut self, field: &str, value: Option<i64>) {
         if let Some(value) = value.filter(|value| *value < 0) {
             self.invalid(field, value, "must be greater than or equal to 0");
         }
     }
 
     /// Requires a valid port number.
-    pub(crate) fn port(&mut self, field: &str, value: i64) {
+    pub(crate) fn check_port(&mut self, field: &str, value: i64) {
         if !(1..=65535).contains(&value) {
             self.invalid(field, value, "must be between 1 and 65535, inclusive");
         }
     }
 
     /// Requires a valid IP address.
-    pub(crate) fn ip(&mut self, field: &str, value: &str) {
+    pub(crate) fn check_ip(&mut self, field: &str, value: &str) {
         if !super::names::is_ip(value) {
             self.invalid(field, value, "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)");
         }
     }
 
     /// Requires `key` to be unchanged between `old` and `new`.
-    pub(crate) fn immutable(&mut self, field: &str, new: &Value, old: &Value, key: &str) {
-        if !super::value::same(new, old, key) {
-            self.invalid(field, new.get(key).cloned().unwrap_or_default(), IMMUTABLE);
+    pub(crate) fn check_immutable(&mut self, field: &str, new: &Value, old: &Value, key: &str) {
+        if !super::value::field_equals(new, old, key) {
+            self.invalid(field, new.get(key).cloned().unwrap_or_default(), IMMUTABLE_MESSAGE);
         }
     }
 
     /// Appends errors up to the limit.
-    pub(crate) fn extend(&mut self, found: Vec<FieldError>) {
+    pub(crate) fn extend(&mut self, errors: Vec<FieldError>) {
         let remaining = MAX_ERRORS.saturating_sub(self.0.len());
-        self.0.extend(found.into_iter().take(remaining));
+        self.0.extend(errors.into_iter().take(remaining));
     }
 
     pub(crate) fn finish(self) -> Vec<FieldError> {

@@ -1,7 +1,7 @@
 //! Name formats that only built-in kinds use.
 
-/// The name of a port, `IANA_SVC_NAME`.
-pub(crate) fn port_name(name: &str) -> Vec<String> {
+/// Validates the name of a port, `IANA_SVC_NAME`.
+pub(crate) fn port_name_errors(name: &str) -> Vec<String> {
     let mut messages = Vec::new();
     if name.len() > 15 {
         messages.push("must be no more than 15 characters".to_owned());
@@ -21,8 +21,8 @@ pub(crate) fn port_name(name: &str) -> Vec<String> {
     messages
 }
 
-/// The key of a ConfigMap or Secret.
-pub(crate) fn config_key(key: &str) -> Vec<String> {
+/// Validates a key of a ConfigMap or Secret.
+pub(crate) fn config_key_errors(key: &str) -> Vec<String> {
     let mut messages = Vec::new();
     if key.len() > 253 {
         messages.push("must be no more than 253 bytes".to_owned());
@@ -39,8 +39,8 @@ pub(crate) fn config_key(key: &str) -> Vec<String> {
     messages
 }
 
-/// The name of an environment variable: printable ASCII without `=`.
-pub(crate) fn env_name(name: &str) -> Vec<String> {
+/// Validates the name of an environment variable: printable ASCII without `=`.
+pub(crate) fn env_name_errors(name: &str) -> Vec<String> {
     if !name.is_empty() && name.bytes().all(|b| (0x20..0x7f).contains(&b) && b != b'=') {
         return Vec::new();
     }

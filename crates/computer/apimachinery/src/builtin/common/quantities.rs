@@ -1,7 +1,7 @@
 //! Helpers for resource lists, which map resource names to quantities.
 
 use crate::builtin::common::errors::Errors;
-use crate::builtin::common::value::{entries, set};
+use crate::builtin::common::value::{map_entries, set_field};
 use crate::quantity::Quantity;
 use serde_json::Value;
 
@@ -19,24 +19,24 @@ const INTEGER_RESOURCES: [&str; 9] = [
 ];
 
 /// Iterates over a resource list, skipping invalid quantities, which schema validation reports.
-pub(crate) fn amounts<'a>(object: &'a Value, field: &str) -> impl Iterator<Item = (&'a str, Quantity)> {
-    entries(object, field).filter_map(|(name, value)| Some((name.as_str(), Quantity::from_value(value).ok()?)))
+pub(crate) fn resource_quantities<'a>(object: &'a Value, field: &str) -> impl Iterator<Item = (&'a str, Quantity)> {
+    map_entries(object, field).filter_map(|(name, value)| Some((name.as_str(), Quantity::from_value(value).ok()?)))
 }
 
 /// Returns one quantity from a resource list.
-pub(crate) fn amount(object: &Value, field: &str, name: &str) -> Option<Quantity> {
+pub(crate) fn resource_quantity(object: &Value, field: &str, name: &str) -> Option<Quantity> {
     Quantity::from_value(object.get(field)?.get(name)?).ok()
 }
 
 /// Rewrites a quantity field in canonical form.
-pub(crate) fn canonical(object: &mut Value, field: &str) {
+pub(crate) fn canonicalize_quantity(object: &mut Value, field: &str) {
     if let Some(amount) = object.get(field).and_then(|amount| Quantity::from_value(amount).ok()) {
-        set(object, field, amount.to_string());
+        set_field(object, field, amount.to_string());
     }
 }
 
 /// Whether `name` is an extended resource such as `example.com/gpu`.
-pub(crate) fn is_extended(name: &str) -> bool {
+pub(crate) fn is_extended_resource(name: &str) -> bool {
     name.contains('/') && !name.contains("kubernetes.io/") && !name.starts_with("requests.")
 }
 
@@ -45,16 +45,16 @@ pub(crate) fn validate_quantity(errors: &mut Errors, path: &str, name: &str, amo
     if amount.is_negative() {
         errors.invalid(path, amount.to_string(), "must be greater than or equal to 0");
     }
-    if (INTEGER_RESOURCES.contains(&name) || is_extended(name)) && amount.milli_value() % 1000 != 0 {
+    if (INTEGER_RESOURCES.contains(&name) || is_extended_resource(name)) && amount.milli_value() % 1000 != 0 {
         errors.invalid(path, amount.to_string(), "must be an integer");
     }
 }
 
 /// Requires a positive quantity and returns whether it is.
-pub(crate) fn positive(errors: &mut Errors, path: &str, amount: Quantity) -> bool {
-    let positive = !amount.is_zero() && !amount.is_negative();
-    if !positive {
+pub(crate) fn validate_positive(errors: &mut Errors, path: &str, amount: Quantity) -> bool {
+    let is_positive = !amount.is_zero() && !amount.is_negative();
+    if !is_positive {
         errors.invalid(path, amount.to_string(), "must be greater than zero");
     }
-    positive
+    is_positive
 }

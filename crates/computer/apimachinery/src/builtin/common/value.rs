@@ -4,27 +4,27 @@
 use serde_json::{Map, Value};
 
 /// A string field; empty when absent.
-pub(crate) fn text<'a>(value: &'a Value, key: &str) -> &'a str {
+pub(crate) fn str_field<'a>(value: &'a Value, key: &str) -> &'a str {
     value.get(key).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// An integer field.
-pub(crate) fn int(value: &Value, key: &str) -> Option<i64> {
+pub(crate) fn int_field(value: &Value, key: &str) -> Option<i64> {
     value.get(key).and_then(Value::as_i64)
 }
 
 /// A boolean field; false when absent.
-pub(crate) fn flag(value: &Value, key: &str) -> bool {
+pub(crate) fn bool_field(value: &Value, key: &str) -> bool {
     value.get(key).and_then(Value::as_bool).unwrap_or_default()
 }
 
 /// A list field; empty when absent.
-pub(crate) fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
+pub(crate) fn list_field<'a>(value: &'a Value, key: &str) -> &'a [Value] {
     value.get(key).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
 /// The entries of a map field.
-pub(crate) fn entries<'a>(value: &'a Value, key: &str) -> impl Iterator<Item = (&'a String, &'a Value)> {
+pub(crate) fn map_entries<'a>(value: &'a Value, key: &str) -> impl Iterator<Item = (&'a String, &'a Value)> {
     value.get(key).and_then(Value::as_object).into_iter().flatten()
 }
 
@@ -45,12 +45,12 @@ pub(crate) fn is_set(value: &Value, key: &str) -> bool {
 }
 
 /// Iterates mutably over a list field.
-pub(crate) fn each<'a>(value: &'a mut Value, key: &str) -> impl Iterator<Item = &'a mut Value> {
+pub(crate) fn list_items_mut<'a>(value: &'a mut Value, key: &str) -> impl Iterator<Item = &'a mut Value> {
     value.get_mut(key).and_then(Value::as_array_mut).into_iter().flatten()
 }
 
 /// Returns a mutable object field, creating it if absent. Returns `None` if it has another type.
-pub(crate) fn object<'a>(value: &'a mut Value, key: &str) -> Option<&'a mut Map<String, Value>> {
+pub(crate) fn ensure_object<'a>(value: &'a mut Value, key: &str) -> Option<&'a mut Map<String, Value>> {
     let field = value.as_object_mut()?.entry(key).or_insert(Value::Null);
     if field.is_null() {
         *field = Value::Object(Map::new());
@@ -59,12 +59,12 @@ pub(crate) fn object<'a>(value: &'a mut Value, key: &str) -> Option<&'a mut Map<
 }
 
 /// Returns a mutable object field if it exists.
-pub(crate) fn existing<'a>(value: &'a mut Value, key: &str) -> Option<&'a mut Value> {
+pub(crate) fn object_field_mut<'a>(value: &'a mut Value, key: &str) -> Option<&'a mut Value> {
     value.get_mut(key).filter(|field| field.is_object())
 }
 
 /// Sets a field that is absent or null.
-pub(crate) fn default(value: &mut Value, key: &str, default: impl Into<Value>) {
+pub(crate) fn set_default(value: &mut Value, key: &str, default: impl Into<Value>) {
     if let Some(fields) = value.as_object_mut() {
         let field = fields.entry(key).or_insert(Value::Null);
         if field.is_null() {
@@ -74,27 +74,27 @@ pub(crate) fn default(value: &mut Value, key: &str, default: impl Into<Value>) {
 }
 
 /// Sets a field that is absent, null or an empty string.
-pub(crate) fn default_text(value: &mut Value, key: &str, default: &str) {
+pub(crate) fn set_default_str(value: &mut Value, key: &str, default: &str) {
     if value.is_object() && is_empty(value, key) {
-        set(value, key, default);
+        set_field(value, key, default);
     }
 }
 
 /// Sets a field of an object.
-pub(crate) fn set(value: &mut Value, key: &str, new: impl Into<Value>) {
+pub(crate) fn set_field(value: &mut Value, key: &str, new: impl Into<Value>) {
     if let Some(fields) = value.as_object_mut() {
         fields.insert(key.to_owned(), new.into());
     }
 }
 
 /// Removes a field of an object.
-pub(crate) fn remove(value: &mut Value, key: &str) {
+pub(crate) fn remove_field(value: &mut Value, key: &str) {
     if let Some(fields) = value.as_object_mut() {
         fields.remove(key);
     }
 }
 
 /// Null-tolerant equality: an absent field, null and an empty value are the same.
-pub(crate) fn same(a: &Value, b: &Value, key: &str) -> bool {
+pub(crate) fn field_equals(a: &Value, b: &Value, key: &str) -> bool {
     a.get(key) == b.get(key) || (is_empty(a, key) && is_empty(b, key))
 }

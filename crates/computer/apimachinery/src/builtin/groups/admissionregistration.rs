@@ -22,7 +22,7 @@ pub(super) fn kinds() -> Vec<Kind> {
             .columns(webhooks::columns())
             .rules(webhooks::WEBHOOKS),
         kind("ValidatingAdmissionPolicy", "validatingadmissionpolicies")
-            .status()
+            .status_subresource()
             .columns(policies::validating_columns())
             .rules(policies::VALIDATING),
         kind("ValidatingAdmissionPolicyBinding", "validatingadmissionpolicybindings")

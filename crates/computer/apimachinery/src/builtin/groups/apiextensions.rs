@@ -18,13 +18,15 @@ pub use versions::version_priority;
 
 pub(crate) use formats::warnings;
 
-use crate::builtin::common::columns::created;
-use crate::builtin::common::value::text;
+use crate::builtin::common::columns::name_and_created_columns;
+use crate::builtin::common::value::str_field;
 use crate::builtin::conditions::has_condition;
 use crate::builtin::kind::Kind;
 use crate::definition::Rules;
 use crate::definition::Scope::Cluster;
 use serde_json::{Map, Value, json};
+
+pub use crate::builtin::deprecated::apiextensions::*;
 
 /// API group of the kind.
 pub const GROUP: &str = "apiextensions.k8s.io";
@@ -34,18 +36,18 @@ pub const PLURAL: &str = "customresourcedefinitions";
 pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 
 /// Rules of the kind itself.
-const RULES: Rules = Rules { default: Some(default), prepare: Some(prepare), validate: Some(check::check) };
+const RULES: Rules = Rules { default: Some(default_crd), prepare: Some(prepare), validate: Some(check::validate_crd) };
 
 pub(super) fn kinds() -> Vec<Kind> {
     let package = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1";
     let (name, plural) = ("CustomResourceDefinition", "customresourcedefinitions");
     vec![
-        Kind::of_package("apiextensions.k8s.io", package, name, plural, Cluster)
-            .short("crd")
-            .short("crds")
+        Kind::in_package("apiextensions.k8s.io", package, name, plural, Cluster)
+            .short_name("crd")
+            .short_name("crds")
             .category("api-extensions")
-            .status()
-            .columns(created())
+            .status_subresource()
+            .columns(name_and_created_columns())
             .rules(RULES),
     ]
 }
@@ -56,13 +58,13 @@ pub fn is_established(crd: &Value) -> bool {
     has_condition(crd, "Established")
 }
 
-fn default(object: &mut Value) {
+fn default_crd(object: &mut Value) {
     let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else { return };
     if let Some(names) = spec.get_mut("names").and_then(Value::as_object_mut) {
         let kind = names.get("kind").and_then(Value::as_str).unwrap_or_default().to_owned();
         if !kind.is_empty() {
-            fill(names, "singular", kind.to_lowercase());
-            fill(names, "listKind", format!("{kind}List"));
+            set_if_empty(names, "singular", kind.to_lowercase());
+            set_if_empty(names, "listKind", format!("{kind}List"));
         }
     }
     let conversion = spec.entry("conversion").or_insert_with(|| json!({"strategy": "None"}));
@@ -71,7 +73,7 @@ fn default(object: &mut Value) {
     }
 }
 
-fn fill(fields: &mut Map<String, Value>, key: &str, value: String) {
+fn set_if_empty(fields: &mut Map<String, Value>, key: &str, value: String) {
     if fields.get(key).and_then(Value::as_str).unwrap_or_default().is_empty() {
         fields.insert(key.to_owned(), value.into());
     }
@@ -93,7 +95,7 @@ fn prepare(new: &mut Value, old: Option<&Value>) {
     }
     let versions = new["spec"]["versions"].as_array();
     let storage_version = versions.into_iter().flatten().find(|version| version["storage"] == true);
-    let Some(storage_version) = storage_version.map(|version| text(version, "name").to_owned()) else { return };
+    let Some(storage_version) = storage_version.map(|version| str_field(version, "name").to_owned()) else { return };
     let status = &mut new["status"];
     if !status.is_object() {
         *status = json!({});
@@ -104,6 +106,3 @@ fn prepare(new: &mut Value, old: Option<&Value>) {
         None => status["storedVersions"] = json!([storage_version]),
     }
 }
-
-#[allow(deprecated)]
-pub use resources::{Brought, brought};

@@ -8,9 +8,10 @@ use crate::builtin::kind::Kind;
 use crate::definition::Scope::Namespaced;
 
 pub(super) fn kinds() -> Vec<Kind> {
-    let kind = |name, plural| Kind::new("batch", "batch.v1", name, plural, Namespaced).all().status();
+    let kind =
+        |name, plural| Kind::new("batch", "batch.v1", name, plural, Namespaced).in_all_category().status_subresource();
     vec![
-        kind("Job", "jobs").fields(&["status.successful"]).columns(printers::job()).rules(job::JOB),
-        kind("CronJob", "cronjobs").short("cj").columns(printers::cron_job()).rules(cron_job::CRON_JOB),
+        kind("Job", "jobs").selectable_fields(&["status.successful"]).columns(printers::job_columns()).rules(job::JOB),
+        kind("CronJob", "cronjobs").short_name("cj").columns(printers::cron_job_columns()).rules(cron_job::CRON_JOB),
     ]
 }

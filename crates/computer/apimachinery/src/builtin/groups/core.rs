@@ -15,13 +15,13 @@ mod volume;
 pub(crate) mod volume_claim;
 
 use super::events;
-use crate::builtin::common::columns::created;
+use crate::builtin::common::columns::name_and_created_columns;
 use crate::builtin::kind::{Kind, gvk};
 use crate::definition::Scope::{self, Cluster, Namespaced};
 
 /// Namespaces do not support `deletecollection`.
 const NAMESPACE_VERBS: &[&str] = &["create", "delete", "get", "list", "patch", "update", "watch"];
-const PROXY: &[&str] = &["create", "delete", "get", "patch", "update"];
+const PROXY_VERBS: &[&str] = &["create", "delete", "get", "patch", "update"];
 
 pub(super) fn kinds() -> Vec<Kind> {
     let mut kinds = config_kinds();
@@ -38,25 +38,28 @@ fn kind(name: &str, plural: &str, scope: Scope) -> Kind {
 fn config_kinds() -> Vec<Kind> {
     vec![
         kind("Namespace", "namespaces", Cluster)
-            .short("ns")
+            .short_name("ns")
             .verbs(NAMESPACE_VERBS)
-            .status()
-            .connect("finalize", "Namespace", &["update"])
-            .fields(&["status.phase"])
-            .columns(printers::namespace())
+            .status_subresource()
+            .subresource("finalize", "Namespace", &["update"])
+            .selectable_fields(&["status.phase"])
+            .columns(printers::namespace_columns())
             .rules(namespace::NAMESPACE),
         kind("ConfigMap", "configmaps", Namespaced)
-            .short("cm")
-            .columns(printers::config_map())
+            .short_name("cm")
+            .columns(printers::config_map_columns())
             .rules(config::CONFIG_MAP),
-        kind("Secret", "secrets", Namespaced).fields(&["type"]).columns(printers::secret()).rules(config::SECRET),
+        kind("Secret", "secrets", Namespaced)
+            .selectable_fields(&["type"])
+            .columns(printers::secret_columns())
+            .rules(config::SECRET),
         kind("ServiceAccount", "serviceaccounts", Namespaced)
-            .short("sa")
-            .connect_foreign("token", gvk("authentication.k8s.io", "v1", "TokenRequest"), &["create"])
-            .columns(printers::service_account()),
+            .short_name("sa")
+            .subresource_with_gvk("token", gvk("authentication.k8s.io", "v1", "TokenRequest"), &["create"])
+            .columns(printers::service_account_columns()),
         kind("Event", "events", Namespaced)
-            .short("ev")
-            .fields(&[
+            .short_name("ev")
+            .selectable_fields(&[
                 "involvedObject.kind",
                 "involvedObject.namespace",
                 "involvedObject.name",
@@ -72,38 +75,38 @@ fn config_kinds() -> Vec<Kind> {
             .columns(events::columns())
             .rules(events::EVENT),
         kind("LimitRange", "limitranges", Namespaced)
-            .short("limits")
-            .columns(created())
+            .short_name("limits")
+            .columns(name_and_created_columns())
             .rules(limit_range::LIMIT_RANGE),
         kind("ResourceQuota", "resourcequotas", Namespaced)
-            .short("quota")
-            .status()
+            .short_name("quota")
+            .status_subresource()
             .columns(quota::columns())
             .rules(quota::QUOTA),
         // Computed on request and never stored.
         kind("ComponentStatus", "componentstatuses", Cluster)
-            .short("cs")
+            .short_name("cs")
             .verbs(&["get", "list"])
-            .columns(printers::component_status()),
+            .columns(printers::component_status_columns()),
     ]
 }
 
 fn pod_kinds() -> Vec<Kind> {
     vec![
         kind("Pod", "pods", Namespaced)
-            .short("po")
-            .all()
-            .status()
-            .connect("attach", "PodAttachOptions", &["create", "get"])
-            .connect("binding", "Binding", &["create"])
-            .edit(pod::edit::EPHEMERAL_CONTAINERS)
-            .connect_foreign("eviction", gvk("policy", "v1", "Eviction"), &["create"])
-            .connect("exec", "PodExecOptions", &["create", "get"])
-            .connect("log", "Pod", &["get"])
-            .connect("portforward", "PodPortForwardOptions", &["create", "get"])
-            .connect("proxy", "PodProxyOptions", PROXY)
-            .edit(pod::edit::RESIZE)
-            .fields(&[
+            .short_name("po")
+            .in_all_category()
+            .status_subresource()
+            .subresource("attach", "PodAttachOptions", &["create", "get"])
+            .subresource("binding", "Binding", &["create"])
+            .edit_subresource(pod::edit::EPHEMERAL_CONTAINERS)
+            .subresource_with_gvk("eviction", gvk("policy", "v1", "Eviction"), &["create"])
+            .subresource("exec", "PodExecOptions", &["create", "get"])
+            .subresource("log", "Pod", &["get"])
+            .subresource("portforward", "PodPortForwardOptions", &["create", "get"])
+            .subresource("proxy", "PodProxyOptions", PROXY_VERBS)
+            .edit_subresource(pod::edit::RESIZE)
+            .selectable_fields(&[
                 "spec.nodeName",
                 "spec.restartPolicy",
                 "spec.schedulerName",
@@ -120,19 +123,19 @@ fn pod_kinds() -> Vec<Kind> {
             .columns(replication_controller::template_columns())
             .rules(replication_controller::POD_TEMPLATE),
         kind("ReplicationController", "replicationcontrollers", Namespaced)
-            .short("rc")
-            .all()
-            .status()
-            .scale()
-            .fields(&["status.replicas"])
+            .short_name("rc")
+            .in_all_category()
+            .status_subresource()
+            .scale_subresource()
+            .selectable_fields(&["status.replicas"])
             .columns(replication_controller::columns())
             .rules(replication_controller::CONTROLLER),
         kind("Node", "nodes", Cluster)
-            .short("no")
-            .status()
-            .connect("proxy", "NodeProxyOptions", PROXY)
-            .fields(&["spec.unschedulable"])
-            .columns(printers::node())
+            .short_name("no")
+            .status_subresource()
+            .subresource("proxy", "NodeProxyOptions", PROXY_VERBS)
+            .selectable_fields(&["spec.unschedulable"])
+            .columns(printers::node_columns())
             .rules(node::NODE),
     ]
 }
@@ -140,16 +143,16 @@ fn pod_kinds() -> Vec<Kind> {
 fn network_kinds() -> Vec<Kind> {
     vec![
         kind("Service", "services", Namespaced)
-            .short("svc")
-            .all()
-            .status()
-            .connect("proxy", "ServiceProxyOptions", PROXY)
-            .fields(&["spec.clusterIP", "spec.type"])
-            .columns(printers::service())
+            .short_name("svc")
+            .in_all_category()
+            .status_subresource()
+            .subresource("proxy", "ServiceProxyOptions", PROXY_VERBS)
+            .selectable_fields(&["spec.clusterIP", "spec.type"])
+            .columns(printers::service_columns())
             .rules(service::RULES),
         kind("Endpoints", "endpoints", Namespaced)
-            .short("ep")
-            .columns(printers::endpoints())
+            .short_name("ep")
+            .columns(printers::endpoints_columns())
             .rules(endpoints::ENDPOINTS),
     ]
 }
@@ -157,13 +160,13 @@ fn network_kinds() -> Vec<Kind> {
 fn volume_kinds() -> Vec<Kind> {
     vec![
         kind("PersistentVolume", "persistentvolumes", Cluster)
-            .short("pv")
-            .status()
+            .short_name("pv")
+            .status_subresource()
             .columns(volume::columns())
             .rules(volume::VOLUME),
         kind("PersistentVolumeClaim", "persistentvolumeclaims", Namespaced)
-            .short("pvc")
-            .status()
+            .short_name("pvc")
+            .status_subresource()
             .columns(volume_claim::columns())
             .rules(volume_claim::CLAIM),
     ]

@@ -1,15 +1,14 @@
 //! Event, which is served in `v1` and `events.k8s.io/v1` and stored as `v1`.
 
-use crate::builtin::common::columns::{name, string, wide};
+use crate::builtin::common::columns::{name_column, string_column, wide_only};
 use crate::builtin::common::errors::Errors;
-use crate::builtin::common::value::{int, is_empty, is_set, remove, set, text};
+use crate::builtin::common::value::{int_field, is_empty, is_set, remove_field, set_field, str_field};
 use crate::builtin::kind::Kind;
 use crate::definition::Scope::Namespaced;
 use crate::definition::{GroupVersionKind, PrinterColumn, Rules, StorageConversion};
 use crate::status::FieldError;
 use crate::table::translate_timestamp;
 use crate::validation::qualified_name;
-use jiff::Timestamp;
 use serde_json::Value;
 use std::borrow::Cow;
 
@@ -31,13 +30,13 @@ const RENAMED_FIELDS: [(&str, &str); 7] = [
 /// Maximum length of `reportingInstance`, `action` and `reason`.
 const MAX_FIELD_BYTES: usize = 128;
 /// Maximum length of the message, in bytes.
-const MAX_MESSAGE: usize = 1024;
+const MAX_MESSAGE_BYTES: usize = 1024;
 
 pub(super) fn kinds() -> Vec<Kind> {
     vec![
         Kind::new("events.k8s.io", "events.v1", "Event", "events", Namespaced)
-            .short("ev")
-            .fields(&[
+            .short_name("ev")
+            .selectable_fields(&[
                 "reason",
                 "regarding.kind",
                 "regarding.namespace",
@@ -51,12 +50,12 @@ pub(super) fn kinds() -> Vec<Kind> {
             ])
             .columns(columns())
             .rules(EVENTS_V1)
-            .kept_as(kept_as()),
+            .stored_as(storage_conversion()),
     ]
 }
 
-/// Returns the conversion to the storage version, core `v1`.
-pub(crate) fn kept_as() -> StorageConversion {
+/// Returns the conversions to (`keep`) and from (`show`) the storage version, core `v1`.
+pub(crate) fn storage_conversion() -> StorageConversion {
     StorageConversion {
         gvk: GroupVersionKind { group: String::new(), version: "v1".into(), kind: "Event".into() },
         keep: to_core,
@@ -65,48 +64,58 @@ pub(crate) fn kept_as() -> StorageConversion {
 }
 
 fn to_core(event: &mut Value) {
-    set(event, "apiVersion", "v1");
-    RENAMED_FIELDS.iter().for_each(|(newer, older)| rename(event, newer, older));
+    set_field(event, "apiVersion", "v1");
+    RENAMED_FIELDS.iter().for_each(|(events_field, core_field)| rename_field(event, events_field, core_field));
 }
 
 fn from_core(event: &mut Value) {
-    set(event, "apiVersion", API_VERSION);
-    RENAMED_FIELDS.iter().for_each(|(newer, older)| rename(event, older, newer));
+    set_field(event, "apiVersion", API_VERSION);
+    RENAMED_FIELDS.iter().for_each(|(events_field, core_field)| rename_field(event, core_field, events_field));
 }
 
-fn rename(event: &mut Value, from: &str, to: &str) {
+fn rename_field(event: &mut Value, from: &str, to: &str) {
     if let Some(value) = event.as_object_mut().and_then(|event| event.remove(from)) {
-        set(event, to, value);
+        set_field(event, to, value);
     }
 }
 
 pub(crate) fn columns() -> Vec<PrinterColumn> {
-    let mut named = wide(name());
-    named.description = "Name of the event.".into();
+    let mut event_name_column = wide_only(name_column());
+    event_name_column.description = "Name of the event.".into();
     vec![
-        string("Last Seen", "Time since this event was last seen.", |o, now| seen(&as_core(o), now, true)),
-        string("Type", "Type of this event (Normal, Warning).", |o, _| text(o, "type").into()),
-        string("Reason", "Machine-readable reason for the event.", |o, _| text(o, "reason").into()),
-        string("Object", "The object that this event is about.", |o, _| {
-            let object = &as_core(o)["involvedObject"];
-            format!("{}/{}", text(object, "kind").to_lowercase(), text(object, "name")).into()
+        string_column("Last Seen", "Time since this event was last seen.", |object, now| {
+            translate_timestamp(last_seen(&as_core(object)), now).into()
         }),
-        wide(string("Subobject", "The part of the object.", |o, _| {
-            text(&as_core(o)["involvedObject"], "fieldPath").into()
+        string_column("Type", "Type of this event (Normal, Warning).", |object, _| str_field(object, "type").into()),
+        string_column("Reason", "Machine-readable reason for the event.", |object, _| {
+            str_field(object, "reason").into()
+        }),
+        string_column("Object", "The object that this event is about.", |object, _| {
+            let involved = &as_core(object)["involvedObject"];
+            format!("{}/{}", str_field(involved, "kind").to_lowercase(), str_field(involved, "name")).into()
+        }),
+        wide_only(string_column("Subobject", "The part of the object.", |object, _| {
+            str_field(&as_core(object)["involvedObject"], "fieldPath").into()
         })),
-        wide(string("Source", "The component that reported this event.", |o, _| source(&as_core(o)).into())),
-        string("Message", "Human-readable description of the event.", |o, _| {
-            text(&as_core(o), "message").trim().into()
+        wide_only(string_column("Source", "The component that reported this event.", |object, _| {
+            format_source(&as_core(object)).into()
+        })),
+        string_column("Message", "Human-readable description of the event.", |object, _| {
+            str_field(&as_core(object), "message").trim().into()
         }),
-        wide(string("First Seen", "Time since this event was first seen.", |o, now| seen(&as_core(o), now, false))),
-        wide(string("Count", "How often this event was seen.", |o, _| occurrences(&as_core(o)).to_string().into())),
-        named,
+        wide_only(string_column("First Seen", "Time since this event was first seen.", |object, now| {
+            translate_timestamp(first_seen(&as_core(object)), now).into()
+        })),
+        wide_only(string_column("Count", "How often this event was seen.", |object, _| {
+            occurrence_count(&as_core(object)).to_string().into()
+        })),
+        event_name_column,
     ]
 }
 
 /// Converts an Event of either group to core `v1`.
 fn as_core(event: &Value) -> Cow<'_, Value> {
-    if text(event, "apiVersion") != API_VERSION {
+    if str_field(event, "apiVersion") != API_VERSION {
         return Cow::Borrowed(event);
     }
     let mut event = event.clone();
@@ -114,32 +123,32 @@ fn as_core(event: &Value) -> Cow<'_, Value> {
     Cow::Owned(event)
 }
 
-fn seen(event: &Value, now: Timestamp, last: bool) -> Value {
-    let first = if is_set(event, "firstTimestamp") { &event["firstTimestamp"] } else { &event["eventTime"] };
-    let at = if !last {
-        first
-    } else if event["series"].is_object() {
+fn first_seen(event: &Value) -> &Value {
+    if is_set(event, "firstTimestamp") { &event["firstTimestamp"] } else { &event["eventTime"] }
+}
+
+fn last_seen(event: &Value) -> &Value {
+    if event["series"].is_object() {
         &event["series"]["lastObservedTime"]
     } else if is_set(event, "lastTimestamp") {
         &event["lastTimestamp"]
     } else {
-        first
-    };
-    translate_timestamp(at, now).into()
+        first_seen(event)
+    }
 }
 
-fn source(event: &Value) -> String {
-    let component = text(&event["source"], "component");
+fn format_source(event: &Value) -> String {
+    let component = str_field(&event["source"], "component");
     if component.is_empty() {
-        let (controller, instance) = (text(event, "reportingComponent"), text(event, "reportingInstance"));
+        let (controller, instance) = (str_field(event, "reportingComponent"), str_field(event, "reportingInstance"));
         return [controller, instance].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(", ");
     }
-    let host = text(&event["source"], "host");
+    let host = str_field(&event["source"], "host");
     if host.is_empty() { component.to_owned() } else { format!("{component}, {host}") }
 }
 
-fn occurrences(event: &Value) -> i64 {
-    int(&event["series"], "count").or_else(|| int(event, "count").filter(|count| *count > 0)).unwrap_or(1)
+fn occurrence_count(event: &Value) -> i64 {
+    int_field(&event["series"], "count").or_else(|| int_field(event, "count").filter(|count| *count > 0)).unwrap_or(1)
 }
 
 fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
@@ -148,36 +157,39 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     errors.finish()
 }
 
-/// Validation shared by both groups. `reporter` is the name of the reporting controller field.
-fn validate_common(errors: &mut Errors, event: &Value, reporter: &str) {
+/// Validation shared by both groups. `controller_field` is the name of the reporting controller field.
+fn validate_common(errors: &mut Errors, event: &Value, controller_field: &str) {
     let core_event = as_core(event);
-    let namespace = text(&core_event["metadata"], "namespace");
-    let involved = text(&core_event["involvedObject"], "namespace");
+    let namespace = str_field(&core_event["metadata"], "namespace");
+    let involved_namespace = str_field(&core_event["involvedObject"], "namespace");
     // Events about cluster-scoped objects live in the default namespace.
-    let agrees =
-        if involved.is_empty() { matches!(namespace, "default" | "kube-system") } else { involved == namespace };
-    if !agrees {
-        errors.invalid("involvedObject.namespace", involved, "does not match event.namespace");
+    let namespace_matches = if involved_namespace.is_empty() {
+        matches!(namespace, "default" | "kube-system")
+    } else {
+        involved_namespace == namespace
+    };
+    if !namespace_matches {
+        errors.invalid("involvedObject.namespace", involved_namespace, "does not match event.namespace");
     }
     if !is_set(&core_event, "eventTime") {
         return;
     }
-    let controller = text(&core_event, "reportingComponent");
+    let controller = str_field(&core_event, "reportingComponent");
     if controller.is_empty() {
-        errors.required(reporter, "");
+        errors.required(controller_field, "");
     } else {
-        errors.each_invalid(reporter, controller, qualified_name(controller));
+        errors.add_messages(controller_field, controller, qualified_name(controller));
     }
     for field in ["reportingInstance", "action", "reason"] {
-        let value = text(&core_event, field);
+        let value = str_field(&core_event, field);
         if value.is_empty() {
             errors.required(field, "");
         } else if value.len() > MAX_FIELD_BYTES {
             errors.invalid(field, "", format!("can have at most {MAX_FIELD_BYTES} characters"));
         }
     }
-    if text(&core_event, "message").len() > MAX_MESSAGE {
-        errors.invalid("message", "", format!("can have at most {MAX_MESSAGE} characters"));
+    if str_field(&core_event, "message").len() > MAX_MESSAGE_BYTES {
+        errors.invalid("message", "", format!("can have at most {MAX_MESSAGE_BYTES} characters"));
     }
 }
 
@@ -188,13 +200,14 @@ fn validate_events_v1(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         if !is_set(new, "eventTime") {
             errors.required("eventTime", "");
         }
-        let type_ = text(new, "type");
+        let type_ = str_field(new, "type");
         if !matches!(type_, "Normal" | "Warning") {
             errors.invalid("type", "", format!("has invalid value: {type_}"));
         }
-        for (newer, older) in &RENAMED_FIELDS[..4] {
-            if !is_empty(new, newer) && int(new, newer) != Some(0) {
-                errors.invalid(older, "", "needs to be unset");
+        // The first four are the `deprecated*` fields.
+        for (events_field, core_field) in &RENAMED_FIELDS[..4] {
+            if !is_empty(new, events_field) && int_field(new, events_field) != Some(0) {
+                errors.invalid(core_field, "", "needs to be unset");
             }
         }
         return errors.finish();
@@ -202,12 +215,12 @@ fn validate_events_v1(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     // Only `metadata` and `series` are mutable.
     let immutable_part = |event: &Value| {
         let mut event = event.clone();
-        ["apiVersion", "kind", "metadata", "series"].iter().for_each(|field| remove(&mut event, field));
+        ["apiVersion", "kind", "metadata", "series"].iter().for_each(|field| remove_field(&mut event, field));
         event
     };
-    if let (Value::Object(now), Value::Object(before)) = (immutable_part(new), immutable_part(old)) {
-        for field in now.keys().chain(before.keys().filter(|field| !now.contains_key(*field))) {
-            errors.immutable(field, new, old, field);
+    if let (Value::Object(new_fields), Value::Object(old_fields)) = (immutable_part(new), immutable_part(old)) {
+        for field in new_fields.keys().chain(old_fields.keys().filter(|field| !new_fields.contains_key(*field))) {
+            errors.check_immutable(field, new, old, field);
         }
     }
     errors.finish()

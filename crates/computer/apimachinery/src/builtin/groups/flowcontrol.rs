@@ -1,9 +1,11 @@
 //! `flowcontrol.apiserver.k8s.io/v1`: FlowSchema and PriorityLevelConfiguration. They are stored for compatibility
 //! only; this server has its own flow control.
 
-use crate::builtin::common::columns::{NONE, age, name, string};
+use crate::builtin::common::columns::{NONE, age_column, name_column, string_column};
 use crate::builtin::common::errors::Errors;
-use crate::builtin::common::value::{default, existing, flag, int, is_empty, is_set, list, set, text};
+use crate::builtin::common::value::{
+    bool_field, int_field, is_empty, is_set, list_field, object_field_mut, set_default, set_field, str_field,
+};
 use crate::builtin::kind::Kind;
 use crate::definition::Scope::Cluster;
 use crate::definition::{PrinterColumn, Rules};
@@ -11,8 +13,10 @@ use crate::status::FieldError;
 use crate::validation::{dns1123_label, dns1123_subdomain};
 use serde_json::{Value, json};
 
-const SCHEMA: Rules = Rules { default: Some(default_schema), prepare: Some(prepare), validate: Some(validate_schema) };
-const LEVEL: Rules = Rules { default: Some(default_level), prepare: Some(prepare), validate: Some(validate_level) };
+const FLOW_SCHEMA: Rules =
+    Rules { default: Some(default_flow_schema), prepare: Some(prepare), validate: Some(validate_flow_schema) };
+const PRIORITY_LEVEL: Rules =
+    Rules { default: Some(default_priority_level), prepare: Some(prepare), validate: Some(validate_priority_level) };
 
 /// Default `matchingPrecedence`.
 const DEFAULT_PRECEDENCE: i64 = 1000;
@@ -23,97 +27,107 @@ const VERBS: [&str; 9] = ["create", "delete", "deletecollection", "get", "list",
 pub(super) fn kinds() -> Vec<Kind> {
     let kind = |name, plural| Kind::new("flowcontrol.apiserver.k8s.io", "flowcontrol.v1", name, plural, Cluster);
     vec![
-        kind("FlowSchema", "flowschemas").status().columns(schema_columns()).rules(SCHEMA),
+        kind("FlowSchema", "flowschemas").status_subresource().columns(schema_columns()).rules(FLOW_SCHEMA),
         kind("PriorityLevelConfiguration", "prioritylevelconfigurations")
-            .status()
+            .status_subresource()
             .columns(level_columns())
-            .rules(LEVEL),
+            .rules(PRIORITY_LEVEL),
     ]
 }
 
 fn schema_columns() -> Vec<PrinterColumn> {
     vec![
-        name(),
-        string("PriorityLevel", "The priority level of matching requests.", |o, _| {
-            text(&o["spec"]["priorityLevelConfiguration"], "name").into()
+        name_column(),
+        string_column("PriorityLevel", "The priority level of matching requests.", |object, _| {
+            str_field(&object["spec"]["priorityLevelConfiguration"], "name").into()
         }),
-        string("MatchingPrecedence", "Matching order; the lowest value wins.", |o, _| {
-            int(&o["spec"], "matchingPrecedence").unwrap_or(0).to_string().into()
+        string_column("MatchingPrecedence", "Matching order; the lowest value wins.", |object, _| {
+            int_field(&object["spec"], "matchingPrecedence").unwrap_or(0).to_string().into()
         }),
-        string("DistinguisherMethod", "How requests are grouped into flows.", |o, _| {
-            let method = &o["spec"]["distinguisherMethod"];
-            if method.is_object() { text(method, "type").into() } else { NONE.into() }
+        string_column("DistinguisherMethod", "How requests are grouped into flows.", |object, _| {
+            let method = &object["spec"]["distinguisherMethod"];
+            if method.is_object() { str_field(method, "type").into() } else { NONE.into() }
         }),
-        age(),
-        string("MissingPL", "Whether its priority level is missing.", |o, _| {
-            let mut conditions = list(&o["status"], "conditions").iter();
-            let dangling = conditions.find(|condition| text(condition, "type") == "Dangling");
-            dangling.map_or("?", |condition| text(condition, "status")).into()
+        age_column(),
+        string_column("MissingPL", "Whether its priority level is missing.", |object, _| {
+            let mut conditions = list_field(&object["status"], "conditions").iter();
+            let dangling = conditions.find(|condition| str_field(condition, "type") == "Dangling");
+            dangling.map_or("?", |condition| str_field(condition, "status")).into()
         }),
     ]
 }
 
 fn level_columns() -> Vec<PrinterColumn> {
     fn number_cell(object: &Value, field: &str) -> Value {
-        int(object, field).map_or_else(|| NONE.to_owned(), |number| number.to_string()).into()
+        int_field(object, field).map_or_else(|| NONE.to_owned(), |number| number.to_string()).into()
     }
     fn queuing(level: &Value) -> &Value {
         &level["spec"]["limited"]["limitResponse"]["queuing"]
     }
     vec![
-        name(),
-        string("Type", "Whether its requests are limited.", |o, _| text(&o["spec"], "type").into()),
-        string("NominalConcurrencyShares", "Share of the server's concurrency limit.", |o, _| {
-            number_cell(&o["spec"]["limited"], "nominalConcurrencyShares")
+        name_column(),
+        string_column("Type", "Whether its requests are limited.", |object, _| {
+            str_field(&object["spec"], "type").into()
         }),
-        string("Queues", "Number of queues.", |o, _| number_cell(queuing(o), "queues")),
-        string("HandSize", "How many queues a flow may be in.", |o, _| number_cell(queuing(o), "handSize")),
-        string("QueueLengthLimit", "Maximum requests per queue.", |o, _| number_cell(queuing(o), "queueLengthLimit")),
-        age(),
+        string_column("NominalConcurrencyShares", "Share of the server's concurrency limit.", |object, _| {
+            number_cell(&object["spec"]["limited"], "nominalConcurrencyShares")
+        }),
+        string_column("Queues", "Number of queues.", |object, _| number_cell(queuing(object), "queues")),
+        string_column("HandSize", "How many queues a flow may be in.", |object, _| {
+            number_cell(queuing(object), "handSize")
+        }),
+        string_column("QueueLengthLimit", "Maximum requests per queue.", |object, _| {
+            number_cell(queuing(object), "queueLengthLimit")
+        }),
+        age_column(),
     ]
 }
 
 fn prepare(new: &mut Value, old: Option<&Value>) {
     if old.is_none() {
-        set(new, "status", json!({}));
+        set_field(new, "status", json!({}));
     }
 }
 
-fn default_schema(schema: &mut Value) {
-    if let Some(spec) = existing(schema, "spec").filter(|spec| int(spec, "matchingPrecedence").unwrap_or(0) == 0) {
-        set(spec, "matchingPrecedence", DEFAULT_PRECEDENCE);
+fn default_flow_schema(schema: &mut Value) {
+    if let Some(spec) =
+        object_field_mut(schema, "spec").filter(|spec| int_field(spec, "matchingPrecedence").unwrap_or(0) == 0)
+    {
+        set_field(spec, "matchingPrecedence", DEFAULT_PRECEDENCE);
     }
 }
 
-fn default_level(level: &mut Value) {
-    let Some(spec) = existing(level, "spec") else {
+fn default_priority_level(level: &mut Value) {
+    let Some(spec) = object_field_mut(level, "spec") else {
         return;
     };
-    if let Some(exempt) = existing(spec, "exempt") {
-        default(exempt, "nominalConcurrencyShares", 0);
-        default(exempt, "lendablePercent", 0);
+    if let Some(exempt) = object_field_mut(spec, "exempt") {
+        set_default(exempt, "nominalConcurrencyShares", 0);
+        set_default(exempt, "lendablePercent", 0);
     }
-    let Some(limited) = existing(spec, "limited") else {
+    let Some(limited) = object_field_mut(spec, "limited") else {
         return;
     };
-    default(limited, "nominalConcurrencyShares", 30);
-    default(limited, "lendablePercent", 0);
-    if let Some(queuing) = existing(limited, "limitResponse").and_then(|response| existing(response, "queuing")) {
+    set_default(limited, "nominalConcurrencyShares", 30);
+    set_default(limited, "lendablePercent", 0);
+    if let Some(queuing) =
+        object_field_mut(limited, "limitResponse").and_then(|response| object_field_mut(response, "queuing"))
+    {
         for (field, number) in [("queues", 64), ("handSize", 8), ("queueLengthLimit", 50)] {
-            if int(queuing, field).unwrap_or(0) == 0 {
-                set(queuing, field, number);
+            if int_field(queuing, field).unwrap_or(0) == 0 {
+                set_field(queuing, field, number);
             }
         }
     }
 }
 
-fn validate_schema(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
+fn validate_flow_schema(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let spec = &new["spec"];
-    let (field, precedence) = ("spec.matchingPrecedence", int(spec, "matchingPrecedence").unwrap_or(0));
+    let (field, precedence) = ("spec.matchingPrecedence", int_field(spec, "matchingPrecedence").unwrap_or(0));
     match precedence {
         ..=0 => errors.invalid(field, precedence, "must be a positive value"),
-        1 if text(&new["metadata"], "name") != "exempt" => {
+        1 if str_field(&new["metadata"], "name") != "exempt" => {
             errors.invalid(field, precedence, "only the schema named 'exempt' may have matchingPrecedence 1");
         }
         _ if precedence > MAX_PRECEDENCE => {
@@ -121,53 +135,62 @@ fn validate_schema(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
         }
         _ => {}
     }
-    let level = text(&spec["priorityLevelConfiguration"], "name");
+    let level = str_field(&spec["priorityLevelConfiguration"], "name");
     if level.is_empty() {
         errors.required("spec.priorityLevelConfiguration.name", "must reference a priority level");
     } else {
-        errors.each_invalid("spec.priorityLevelConfiguration.name", level, dns1123_subdomain(level));
+        errors.add_messages("spec.priorityLevelConfiguration.name", level, dns1123_subdomain(level));
     }
     let method = &spec["distinguisherMethod"];
-    if method.is_object() && !matches!(text(method, "type"), "ByNamespace" | "ByUser") {
-        errors.unsupported("spec.distinguisherMethod.type", text(method, "type"), &["ByNamespace", "ByUser"]);
+    if method.is_object() && !matches!(str_field(method, "type"), "ByNamespace" | "ByUser") {
+        errors.unsupported("spec.distinguisherMethod.type", str_field(method, "type"), &["ByNamespace", "ByUser"]);
     }
-    for (i, rule) in list(spec, "rules").iter().enumerate() {
+    for (i, rule) in list_field(spec, "rules").iter().enumerate() {
         let path = format!("spec.rules[{i}]");
         if is_empty(rule, "subjects") {
             errors.required(&format!("{path}.subjects"), "subjects must contain at least one value");
         }
-        for (j, entry) in list(rule, "subjects").iter().enumerate() {
-            subject(&mut errors, entry, &format!("{path}.subjects[{j}]"));
+        for (j, entry) in list_field(rule, "subjects").iter().enumerate() {
+            validate_subject(&mut errors, entry, &format!("{path}.subjects[{j}]"));
         }
         if is_empty(rule, "resourceRules") && is_empty(rule, "nonResourceRules") {
             errors.required(&path, "at least one of resourceRules and nonResourceRules has to be non-empty");
         }
-        for (j, entry) in list(rule, "resourceRules").iter().enumerate() {
-            resource_rule(&mut errors, entry, &format!("{path}.resourceRules[{j}]"));
+        for (j, entry) in list_field(rule, "resourceRules").iter().enumerate() {
+            validate_resource_rule(&mut errors, entry, &format!("{path}.resourceRules[{j}]"));
         }
-        for (j, entry) in list(rule, "nonResourceRules").iter().enumerate() {
+        for (j, entry) in list_field(rule, "nonResourceRules").iter().enumerate() {
             let path = format!("{path}.nonResourceRules[{j}]");
-            verbs(&mut errors, entry, &path);
-            let missing = "nonResourceURLs must contain at least one value";
-            wildcard_list(&mut errors, entry, ("nonResourceURLs", missing, "non-resource URLs"), &path);
+            validate_verbs(&mut errors, entry, &path);
+            let missing_message = "nonResourceURLs must contain at least one value";
+            validate_wildcard_list(
+                &mut errors,
+                entry,
+                ("nonResourceURLs", missing_message, "non-resource URLs"),
+                &path,
+            );
         }
     }
     errors.finish()
 }
 
-fn subject(errors: &mut Errors, subject: &Value, path: &str) {
+fn validate_subject(errors: &mut Errors, subject: &Value, path: &str) {
     let kinds = [("User", "user"), ("Group", "group"), ("ServiceAccount", "serviceAccount")];
-    let kind = text(subject, "kind");
-    if !kinds.iter().any(|(known, _)| *known == kind) {
+    let kind = str_field(subject, "kind");
+    if !kinds.iter().any(|(known_kind, _)| *known_kind == kind) {
         errors.unsupported(&format!("{path}.kind"), kind, &["Group", "ServiceAccount", "User"]);
         return;
     }
-    for (known, field) in kinds {
-        let at = format!("{path}.{field}");
-        match (known == kind, is_set(subject, field)) {
-            (true, false) => errors.required(&at, &format!("{field} is required when subject kind is '{known}'")),
-            (false, true) => errors.forbidden(&at, format!("{field} is forbidden when subject kind is not '{known}'")),
-            (true, true) if is_empty(&subject[field], "name") => errors.required(&format!("{at}.name"), ""),
+    for (known_kind, field) in kinds {
+        let field_path = format!("{path}.{field}");
+        match (known_kind == kind, is_set(subject, field)) {
+            (true, false) => {
+                errors.required(&field_path, &format!("{field} is required when subject kind is '{known_kind}'"))
+            }
+            (false, true) => {
+                errors.forbidden(&field_path, format!("{field} is forbidden when subject kind is not '{known_kind}'"))
+            }
+            (true, true) if is_empty(&subject[field], "name") => errors.required(&format!("{field_path}.name"), ""),
             _ => {}
         }
     }
@@ -180,82 +203,97 @@ fn subject(errors: &mut Errors, subject: &Value, path: &str) {
     }
 }
 
-fn resource_rule(errors: &mut Errors, rule: &Value, path: &str) {
-    verbs(errors, rule, path);
-    wildcard_list(errors, rule, ("apiGroups", "resource rules must supply at least one api group", "api groups"), path);
-    wildcard_list(errors, rule, ("resources", "resource rules must supply at least one resource", "resources"), path);
-    let namespaces = list(rule, "namespaces");
-    if namespaces.is_empty() && flag(rule, "clusterScope") {
+fn validate_resource_rule(errors: &mut Errors, rule: &Value, path: &str) {
+    validate_verbs(errors, rule, path);
+    validate_wildcard_list(
+        errors,
+        rule,
+        ("apiGroups", "resource rules must supply at least one api group", "api groups"),
+        path,
+    );
+    validate_wildcard_list(
+        errors,
+        rule,
+        ("resources", "resource rules must supply at least one resource", "resources"),
+        path,
+    );
+    let namespaces = list_field(rule, "namespaces");
+    if namespaces.is_empty() && bool_field(rule, "clusterScope") {
         return;
     }
-    let missing = "resource rules that are not cluster scoped must supply at least one namespace";
-    wildcard_list(errors, rule, ("namespaces", missing, "namespaces"), path);
+    let missing_message = "resource rules that are not cluster scoped must supply at least one namespace";
+    validate_wildcard_list(errors, rule, ("namespaces", missing_message, "namespaces"), path);
     for (i, namespace) in namespaces.iter().filter_map(Value::as_str).enumerate().filter(|(_, name)| *name != "*") {
         let intro = "each member of this list must be '*' or a DNS-1123 label; ";
         let messages = dns1123_label(namespace).into_iter().map(|message| format!("{intro}{message}"));
-        errors.each_invalid(&format!("{path}.namespaces[{i}]"), namespace, messages.collect());
+        errors.add_messages(&format!("{path}.namespaces[{i}]"), namespace, messages.collect());
     }
 }
 
-fn verbs(errors: &mut Errors, rule: &Value, path: &str) {
-    wildcard_list(errors, rule, ("verbs", "verbs must contain at least one value", "verbs"), path);
+fn validate_verbs(errors: &mut Errors, rule: &Value, path: &str) {
+    validate_wildcard_list(errors, rule, ("verbs", "verbs must contain at least one value", "verbs"), path);
     let unknown =
-        list(rule, "verbs").iter().filter_map(Value::as_str).find(|verb| *verb != "*" && !VERBS.contains(verb));
+        list_field(rule, "verbs").iter().filter_map(Value::as_str).find(|verb| *verb != "*" && !VERBS.contains(verb));
     if let Some(verb) = unknown {
         errors.unsupported(&format!("{path}.verbs"), verb, &VERBS);
     }
 }
 
 /// Requires a non-empty list in which `*`, if present, is the only item.
-fn wildcard_list(errors: &mut Errors, rule: &Value, (field, missing, label): (&str, &str, &str), path: &str) {
-    let (path, values) = (format!("{path}.{field}"), list(rule, field));
+fn validate_wildcard_list(
+    errors: &mut Errors,
+    rule: &Value,
+    (field, missing_message, label): (&str, &str, &str),
+    path: &str,
+) {
+    let (path, values) = (format!("{path}.{field}"), list_field(rule, field));
     if values.is_empty() {
-        errors.required(&path, missing);
+        errors.required(&path, missing_message);
     } else if values.len() > 1 && values.iter().any(|value| value == "*") {
         errors.invalid(&path, values.to_vec(), format!("if '*' is present, must not specify other {label}"));
     }
 }
 
-fn validate_level(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
+fn validate_priority_level(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let spec = &new["spec"];
-    let type_ = text(spec, "type");
-    if (text(&new["metadata"], "name") == "exempt") != (type_ == "Exempt") {
+    let type_ = str_field(spec, "type");
+    if (str_field(&new["metadata"], "name") == "exempt") != (type_ == "Exempt") {
         errors.invalid("spec.type", type_, "type must be 'Exempt' if and only if name is 'exempt'");
     }
     match type_ {
         "Exempt" if is_set(spec, "limited") => {
             errors.forbidden("spec.limited", "must be nil if the type is not Limited");
         }
-        "Exempt" => shares(&mut errors, &spec["exempt"], "spec.exempt"),
+        "Exempt" => validate_shares(&mut errors, &spec["exempt"], "spec.exempt"),
         "Limited" if is_set(spec, "exempt") => errors.forbidden("spec.exempt", "must be nil if the type is Limited"),
         "Limited" if !is_set(spec, "limited") => {
             errors.required("spec.limited", "must not be empty when type is Limited");
         }
         "Limited" => {
-            shares(&mut errors, &spec["limited"], "spec.limited");
-            response(&mut errors, &spec["limited"]["limitResponse"], "spec.limited.limitResponse");
+            validate_shares(&mut errors, &spec["limited"], "spec.limited");
+            validate_limit_response(&mut errors, &spec["limited"]["limitResponse"], "spec.limited.limitResponse");
         }
         _ => errors.unsupported("spec.type", type_, &["Exempt", "Limited"]),
     }
     errors.finish()
 }
 
-fn shares(errors: &mut Errors, level: &Value, path: &str) {
+fn validate_shares(errors: &mut Errors, level: &Value, path: &str) {
     for field in ["nominalConcurrencyShares", "borrowingLimitPercent"] {
-        if let Some(number) = int(level, field).filter(|number| *number < 0) {
+        if let Some(number) = int_field(level, field).filter(|number| *number < 0) {
             errors.invalid(&format!("{path}.{field}"), number, "must be a non-negative integer");
         }
     }
-    if let Some(percent) = int(level, "lendablePercent").filter(|percent| !(0..=100).contains(percent)) {
+    if let Some(percent) = int_field(level, "lendablePercent").filter(|percent| !(0..=100).contains(percent)) {
         errors.invalid(&format!("{path}.lendablePercent"), percent, "must be between 0 and 100, inclusive");
     }
 }
 
-fn response(errors: &mut Errors, response: &Value, path: &str) {
+fn validate_limit_response(errors: &mut Errors, response: &Value, path: &str) {
     let queuing = &response["queuing"];
     let queuing_path = format!("{path}.queuing");
-    match (text(response, "type"), queuing.is_object()) {
+    match (str_field(response, "type"), queuing.is_object()) {
         ("Reject", true) => {
             errors.forbidden(&queuing_path, "must be nil if limited.limitResponse.type is not Limited");
         }
@@ -264,17 +302,17 @@ fn response(errors: &mut Errors, response: &Value, path: &str) {
             errors.required(&queuing_path, "must not be empty if limited.limitResponse.type is Limited");
         }
         ("Queue", true) => {
-            let number = |field| int(queuing, field).unwrap_or(0);
-            for field in ["queueLengthLimit", "queues", "handSize"].into_iter().filter(|field| number(field) <= 0) {
-                errors.invalid(&format!("{queuing_path}.{field}"), number(field), "must be positive");
+            let setting = |field| int_field(queuing, field).unwrap_or(0);
+            for field in ["queueLengthLimit", "queues", "handSize"].into_iter().filter(|field| setting(field) <= 0) {
+                errors.invalid(&format!("{queuing_path}.{field}"), setting(field), "must be positive");
             }
-            if number("queues") > MAX_QUEUES {
+            if setting("queues") > MAX_QUEUES {
                 let detail = format!("must not be greater than {MAX_QUEUES}");
-                errors.invalid(&format!("{queuing_path}.queues"), number("queues"), detail);
+                errors.invalid(&format!("{queuing_path}.queues"), setting("queues"), detail);
             }
-            if number("handSize") > number("queues") {
-                let detail = format!("should not be greater than queues ({})", number("queues"));
-                errors.invalid(&format!("{queuing_path}.handSize"), number("handSize"), detail);
+            if setting("handSize") > setting("queues") {
+                let detail = format!("should not be greater than queues ({})", setting("queues"));
+                errors.invalid(&format!("{queuing_path}.handSize"), setting("handSize"), detail);
             }
         }
         (other, _) => errors.unsupported(&format!("{path}.type"), other, &["Queue", "Reject"]),

@@ -1,8 +1,11 @@
 //! `resource.k8s.io/v1`: dynamic resource allocation. The objects are stored for external drivers and schedulers.
 
-use crate::builtin::common::columns::{age, name, string};
+use crate::builtin::common::columns::{age_column, name_column, string_column};
 use crate::builtin::common::errors::Errors;
-use crate::builtin::common::value::{default, default_text, each, existing, int, is_empty, is_set, list, set, text};
+use crate::builtin::common::value::{
+    int_field, is_empty, is_set, list_field, list_items_mut, object_field_mut, set_default, set_default_str, set_field,
+    str_field,
+};
 use crate::builtin::kind::Kind;
 use crate::definition::Scope::{Cluster, Namespaced};
 use crate::definition::{PrinterColumn, Rules};
@@ -22,7 +25,7 @@ const MAX_REQUESTS: usize = 32;
 /// Maximum devices per slice.
 const MAX_DEVICES: usize = 128;
 /// Maximum length of a driver name, in bytes.
-const MAX_DRIVER: usize = 63;
+const MAX_DRIVER_NAME_BYTES: usize = 63;
 /// The mutually exclusive node selection fields of a slice.
 const NODE_SELECTION_FIELDS: [&str; 4] = ["nodeName", "nodeSelector", "allNodes", "perDeviceNodeSelection"];
 
@@ -30,135 +33,143 @@ pub(super) fn kinds() -> Vec<Kind> {
     let kind = |name, plural, scope| Kind::new("resource.k8s.io", "resource.v1", name, plural, scope);
     vec![
         kind("DeviceClass", "deviceclasses", Cluster).rules(CLASS),
-        kind("ResourceClaim", "resourceclaims", Namespaced).status().columns(claim_columns()).rules(CLAIM),
+        kind("ResourceClaim", "resourceclaims", Namespaced).status_subresource().columns(claim_columns()).rules(CLAIM),
         kind("ResourceClaimTemplate", "resourceclaimtemplates", Namespaced).rules(TEMPLATE),
         kind("ResourceSlice", "resourceslices", Cluster)
-            .fields(&["spec.nodeName", "spec.driver"])
+            .selectable_fields(&["spec.nodeName", "spec.driver"])
             .columns(slice_columns())
             .rules(SLICE),
     ]
 }
 
 fn claim_columns() -> Vec<PrinterColumn> {
-    vec![name(), string("State", "Whether the claim is allocated and reserved.", |o, _| state(o).into()), age()]
+    vec![
+        name_column(),
+        string_column("State", "Whether the claim is allocated and reserved.", |object, _| claim_state(object).into()),
+        age_column(),
+    ]
 }
 
-fn state(claim: &Value) -> String {
-    let deleted = is_set(&claim["metadata"], "deletionTimestamp");
-    let allocated = is_set(&claim["status"], "allocation");
+fn claim_state(claim: &Value) -> String {
+    let is_deleted = is_set(&claim["metadata"], "deletionTimestamp");
+    let is_allocated = is_set(&claim["status"], "allocation");
     let states = [
-        (deleted, "deleted"),
-        (!allocated && !deleted, "pending"),
-        (allocated, "allocated"),
-        (allocated && !is_empty(&claim["status"], "reservedFor"), "reserved"),
+        (is_deleted, "deleted"),
+        (!is_allocated && !is_deleted, "pending"),
+        (is_allocated, "allocated"),
+        (is_allocated && !is_empty(&claim["status"], "reservedFor"), "reserved"),
     ];
-    states.iter().filter(|(holds, _)| *holds).map(|(_, state)| *state).collect::<Vec<_>>().join(",")
+    states.iter().filter(|(applies, _)| *applies).map(|(_, state)| *state).collect::<Vec<_>>().join(",")
 }
 
 fn slice_columns() -> Vec<PrinterColumn> {
     vec![
-        name(),
-        string("Node", "The node that has the devices.", |o, _| text(&o["spec"], "nodeName").into()),
-        string("Driver", "The driver of the devices.", |o, _| text(&o["spec"], "driver").into()),
-        string("Pool", "The pool that the devices are in.", |o, _| text(&o["spec"]["pool"], "name").into()),
-        age(),
+        name_column(),
+        string_column("Node", "The node that has the devices.", |object, _| {
+            str_field(&object["spec"], "nodeName").into()
+        }),
+        string_column("Driver", "The driver of the devices.", |object, _| str_field(&object["spec"], "driver").into()),
+        string_column("Pool", "The pool that the devices are in.", |object, _| {
+            str_field(&object["spec"]["pool"], "name").into()
+        }),
+        age_column(),
     ]
 }
 
 fn default_claim(claim: &mut Value) {
-    if let Some(spec) = existing(claim, "spec") {
+    if let Some(spec) = object_field_mut(claim, "spec") {
         default_spec(spec);
     }
 }
 
 fn default_template(template: &mut Value) {
-    if let Some(spec) = existing(template, "spec").and_then(|spec| existing(spec, "spec")) {
+    if let Some(spec) = object_field_mut(template, "spec").and_then(|spec| object_field_mut(spec, "spec")) {
         default_spec(spec);
     }
 }
 
 fn default_spec(spec: &mut Value) {
-    fn count(request: &mut Value) {
-        default_text(request, "allocationMode", "ExactCount");
-        if text(request, "allocationMode") == "ExactCount" && int(request, "count").unwrap_or(0) == 0 {
-            set(request, "count", 1);
+    fn default_count(request: &mut Value) {
+        set_default_str(request, "allocationMode", "ExactCount");
+        if str_field(request, "allocationMode") == "ExactCount" && int_field(request, "count").unwrap_or(0) == 0 {
+            set_field(request, "count", 1);
         }
     }
-    let Some(devices) = existing(spec, "devices") else {
+    let Some(devices) = object_field_mut(spec, "devices") else {
         return;
     };
-    for request in each(devices, "requests") {
-        if let Some(exactly) = existing(request, "exactly") {
-            count(exactly);
+    for request in list_items_mut(devices, "requests") {
+        if let Some(exactly) = object_field_mut(request, "exactly") {
+            default_count(exactly);
         }
-        each(request, "firstAvailable").for_each(count);
+        list_items_mut(request, "firstAvailable").for_each(default_count);
     }
 }
 
 /// Restores zero values that Go clients omit.
 fn default_slice(slice: &mut Value) {
-    let Some(spec) = existing(slice, "spec") else {
+    let Some(spec) = object_field_mut(slice, "spec") else {
         return;
     };
-    default(spec, "pool", json!({}));
-    if let Some(pool) = existing(spec, "pool") {
-        default(pool, "name", "");
-        default(pool, "generation", 0);
-        default(pool, "resourceSliceCount", 0);
+    set_default(spec, "pool", json!({}));
+    if let Some(pool) = object_field_mut(spec, "pool") {
+        set_default(pool, "name", "");
+        set_default(pool, "generation", 0);
+        set_default(pool, "resourceSliceCount", 0);
     }
 }
 
 fn prepare_claim(new: &mut Value, old: Option<&Value>) {
     if old.is_none() {
-        set(new, "status", json!({}));
+        set_field(new, "status", json!({}));
     }
 }
 
 fn validate_class(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    selectors(&mut errors, &new["spec"], "spec");
+    validate_selectors(&mut errors, &new["spec"], "spec");
     errors.finish()
 }
 
 fn validate_claim(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    claim(&mut errors, &new["spec"], "spec");
+    validate_claim_spec(&mut errors, &new["spec"], "spec");
     let status = &new["status"];
     if !is_empty(status, "reservedFor") && !is_set(status, "allocation") {
         errors.forbidden("status.reservedFor", "may not be specified when `allocated` is not set");
     }
     if let Some(old) = old {
-        errors.immutable("spec", new, old, "spec");
+        errors.check_immutable("spec", new, old, "spec");
     }
     errors.finish()
 }
 
 fn validate_template(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    claim(&mut errors, &new["spec"]["spec"], "spec.spec");
+    validate_claim_spec(&mut errors, &new["spec"]["spec"], "spec.spec");
     if let Some(old) = old {
-        errors.immutable("spec", new, old, "spec");
+        errors.check_immutable("spec", new, old, "spec");
     }
     errors.finish()
 }
 
-fn claim(errors: &mut Errors, spec: &Value, path: &str) {
-    let (path, requests) = (format!("{path}.devices.requests"), list(&spec["devices"], "requests"));
+fn validate_claim_spec(errors: &mut Errors, spec: &Value, path: &str) {
+    let (path, requests) = (format!("{path}.devices.requests"), list_field(&spec["devices"], "requests"));
     if requests.len() > MAX_REQUESTS {
         errors.too_many(&path, requests.len(), MAX_REQUESTS);
     }
-    let mut names = HashSet::new();
-    for (i, entry) in requests.iter().enumerate() {
+    let mut seen_names = HashSet::new();
+    for (i, request) in requests.iter().enumerate() {
         let path = format!("{path}[{i}]");
-        request_name(errors, entry, &path, &mut names);
-        match (is_set(entry, "exactly"), !is_empty(entry, "firstAvailable")) {
-            (true, false) => request(errors, &entry["exactly"], &format!("{path}.exactly")),
+        validate_unique_name(errors, request, &path, &mut seen_names);
+        match (is_set(request, "exactly"), !is_empty(request, "firstAvailable")) {
+            (true, false) => validate_device_request(errors, &request["exactly"], &format!("{path}.exactly")),
             (false, true) => {
-                let mut names = HashSet::new();
-                for (j, alternative) in list(entry, "firstAvailable").iter().enumerate() {
+                let mut seen_names = HashSet::new();
+                for (j, alternative) in list_field(request, "firstAvailable").iter().enumerate() {
                     let path = format!("{path}.firstAvailable[{j}]");
-                    request_name(errors, alternative, &path, &mut names);
-                    request(errors, alternative, &path);
+                    validate_unique_name(errors, alternative, &path, &mut seen_names);
+                    validate_device_request(errors, alternative, &path);
                 }
             }
             (true, true) => {
@@ -170,26 +181,26 @@ fn claim(errors: &mut Errors, spec: &Value, path: &str) {
     }
 }
 
-fn request_name<'a>(errors: &mut Errors, request: &'a Value, path: &str, names: &mut HashSet<&'a str>) {
-    let (path, name) = (format!("{path}.name"), text(request, "name"));
+fn validate_unique_name<'a>(errors: &mut Errors, request: &'a Value, path: &str, seen_names: &mut HashSet<&'a str>) {
+    let (path, name) = (format!("{path}.name"), str_field(request, "name"));
     if name.is_empty() {
         errors.required(&path, "");
-    } else if names.insert(name) {
-        errors.each_invalid(&path, name, dns1123_label(name));
+    } else if seen_names.insert(name) {
+        errors.add_messages(&path, name, dns1123_label(name));
     } else {
         errors.duplicate(&path, name);
     }
 }
 
-fn request(errors: &mut Errors, request: &Value, path: &str) {
-    let class = text(request, "deviceClassName");
+fn validate_device_request(errors: &mut Errors, request: &Value, path: &str) {
+    let class = str_field(request, "deviceClassName");
     if class.is_empty() {
         errors.required(&format!("{path}.deviceClassName"), "");
     } else {
-        errors.each_invalid(&format!("{path}.deviceClassName"), class, dns1123_subdomain(class));
+        errors.add_messages(&format!("{path}.deviceClassName"), class, dns1123_subdomain(class));
     }
-    let count = int(request, "count").unwrap_or(0);
-    match text(request, "allocationMode") {
+    let count = int_field(request, "count").unwrap_or(0);
+    match str_field(request, "allocationMode") {
         "All" if count != 0 => {
             let detail = "must not be specified when allocationMode is 'All'";
             errors.invalid(&format!("{path}.count"), count, detail);
@@ -198,16 +209,16 @@ fn request(errors: &mut Errors, request: &Value, path: &str) {
         "All" | "ExactCount" => {}
         other => errors.unsupported(&format!("{path}.allocationMode"), other, &["All", "ExactCount"]),
     }
-    selectors(errors, request, path);
+    validate_selectors(errors, request, path);
 }
 
 /// Requires each selector to have an expression. The allocator evaluates it.
-fn selectors(errors: &mut Errors, object: &Value, path: &str) {
-    for (i, selector) in list(object, "selectors").iter().enumerate() {
+fn validate_selectors(errors: &mut Errors, object: &Value, path: &str) {
+    for (i, selector) in list_field(object, "selectors").iter().enumerate() {
         let path = format!("{path}.selectors[{i}].cel");
         if !is_set(selector, "cel") {
             errors.required(&path, "");
-        } else if text(&selector["cel"], "expression").trim().is_empty() {
+        } else if str_field(&selector["cel"], "expression").trim().is_empty() {
             errors.required(&format!("{path}.expression"), "");
         }
     }
@@ -216,43 +227,43 @@ fn selectors(errors: &mut Errors, object: &Value, path: &str) {
 fn validate_slice(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let spec = &new["spec"];
-    let driver = text(spec, "driver");
+    let driver = str_field(spec, "driver");
     if driver.is_empty() {
         errors.required("spec.driver", "");
     } else {
-        errors.each_invalid("spec.driver", driver, dns1123_subdomain(driver));
-        if driver.len() > MAX_DRIVER {
-            errors.too_long("spec.driver", MAX_DRIVER);
+        errors.add_messages("spec.driver", driver, dns1123_subdomain(driver));
+        if driver.len() > MAX_DRIVER_NAME_BYTES {
+            errors.too_long("spec.driver", MAX_DRIVER_NAME_BYTES);
         }
     }
     let pool = &spec["pool"];
     if is_empty(pool, "name") {
         errors.required("spec.pool.name", "");
     }
-    errors.non_negative("spec.pool.generation", int(pool, "generation"));
-    if let Some(count) = int(pool, "resourceSliceCount").filter(|count| *count <= 0) {
+    errors.check_non_negative("spec.pool.generation", int_field(pool, "generation"));
+    if let Some(count) = int_field(pool, "resourceSliceCount").filter(|count| *count <= 0) {
         errors.invalid("spec.pool.resourceSliceCount", count, "must be greater than zero");
     }
-    let given =
+    let node_selection_count =
         NODE_SELECTION_FIELDS.iter().filter(|field| !is_empty(spec, field) || spec[**field].is_object()).count();
     let detail = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
-    match given {
+    match node_selection_count {
         0 => errors.required("spec", detail),
         1 => {}
         _ => errors.invalid("spec", Value::Null, format!("{detail}, but multiple fields are set")),
     }
-    let devices = list(spec, "devices");
+    let devices = list_field(spec, "devices");
     if devices.len() > MAX_DEVICES {
         errors.too_many("spec.devices", devices.len(), MAX_DEVICES);
     }
-    let mut names = HashSet::new();
+    let mut seen_names = HashSet::new();
     for (i, device) in devices.iter().enumerate() {
-        request_name(&mut errors, device, &format!("spec.devices[{i}]"), &mut names);
+        validate_unique_name(&mut errors, device, &format!("spec.devices[{i}]"), &mut seen_names);
     }
     if let Some(old) = old.map(|old| &old["spec"]) {
-        errors.immutable("spec.driver", spec, old, "driver");
-        errors.immutable("spec.pool.name", pool, &old["pool"], "name");
-        errors.immutable("spec.nodeName", spec, old, "nodeName");
+        errors.check_immutable("spec.driver", spec, old, "driver");
+        errors.check_immutable("spec.pool.name", pool, &old["pool"], "name");
+        errors.check_immutable("spec.nodeName", spec, old, "nodeName");
     }
     errors.finish()
 }

@@ -1,8 +1,8 @@
 //! `scheduling.k8s.io/v1`: PriorityClass.
 
-use crate::builtin::common::columns::{age, count, name, number, string};
+use crate::builtin::common::columns::{age_column, count_cell, integer_column, name_column, string_column};
 use crate::builtin::common::errors::Errors;
-use crate::builtin::common::value::{default_text, flag, int, text};
+use crate::builtin::common::value::{bool_field, int_field, set_default_str, str_field};
 use crate::builtin::kind::Kind;
 use crate::definition::Scope::Cluster;
 use crate::definition::{PrinterColumn, Rules};
@@ -18,52 +18,53 @@ const HIGHEST_USER_PRIORITY: i64 = 1_000_000_000;
 pub(super) fn kinds() -> Vec<Kind> {
     vec![
         Kind::new("scheduling.k8s.io", "scheduling.v1", "PriorityClass", "priorityclasses", Cluster)
-            .short("pc")
+            .short_name("pc")
             .columns(columns())
             .rules(PRIORITY_CLASS),
     ]
 }
 
 fn default_priority_class(class: &mut Value) {
-    default_text(class, "preemptionPolicy", "PreemptLowerPriority");
+    set_default_str(class, "preemptionPolicy", "PreemptLowerPriority");
 }
 
 fn validate_priority_class(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let name = text(&new["metadata"], "name");
-    let value = int(new, "value").unwrap_or(0);
-    let system = matches!(name, "system-cluster-critical" | "system-node-critical");
-    if name.starts_with("system-") && !system {
+    let name = str_field(&new["metadata"], "name");
+    let priority = int_field(new, "value").unwrap_or(0);
+    let is_system_class = matches!(name, "system-cluster-critical" | "system-node-critical");
+    if name.starts_with("system-") && !is_system_class {
         let detail = "priority class names with 'system-' prefix are reserved for system use only";
         errors.forbidden("metadata.name", detail);
     }
-    if value > HIGHEST_USER_PRIORITY && !system {
+    if priority > HIGHEST_USER_PRIORITY && !is_system_class {
         let detail = format!("maximum allowed value of a user defined priority is {HIGHEST_USER_PRIORITY}");
         errors.forbidden("value", detail);
     }
     if let Some(old) = old {
-        if int(old, "value").unwrap_or(0) != value {
+        if int_field(old, "value").unwrap_or(0) != priority {
             errors.forbidden("value", "may not be changed in an update.");
         }
-        errors.immutable("preemptionPolicy", new, old, "preemptionPolicy");
+        errors.check_immutable("preemptionPolicy", new, old, "preemptionPolicy");
     }
     errors.finish()
 }
 
 fn columns() -> Vec<PrinterColumn> {
     vec![
-        name(),
-        number("Value", "The priority.", |o, _| count(o, "value")),
+        name_column(),
+        integer_column("Value", "The priority.", |object, _| count_cell(object, "value")),
         {
-            let mut column = string("Global-Default", "Whether Pods without a class get this one.", |o, _| {
-                flag(o, "globalDefault").into()
-            });
+            let mut column =
+                string_column("Global-Default", "Whether Pods without a class get this one.", |object, _| {
+                    bool_field(object, "globalDefault").into()
+                });
             column.type_ = "boolean".into();
             column
         },
-        age(),
-        string("PreemptionPolicy", "Whether lower-priority Pods can be preempted.", |o, _| {
-            text(o, "preemptionPolicy").into()
+        age_column(),
+        string_column("PreemptionPolicy", "Whether lower-priority Pods can be preempted.", |object, _| {
+            str_field(object, "preemptionPolicy").into()
         }),
     ]
 }

@@ -9,7 +9,8 @@ fn pem(type_: &str, der: &[u8]) -> String {
     STANDARD.encode(format!("-----BEGIN {type_}-----\n{}\n-----END {type_}-----\n", STANDARD.encode(der)))
 }
 
-fn request() -> Value {
+fn sample_csr() -> Value {
+    // An ASN.1 SEQUENCE header for 256 bytes of content.
     let der = [&[0x30, 0x82, 0x01, 0x00][..], &[0; 256]].concat();
     json!({"metadata": {"name": "r"}, "spec": {
         "request": pem("CERTIFICATE REQUEST", &der), "signerName": "example.com/signer", "usages": ["client auth"],
@@ -18,15 +19,15 @@ fn request() -> Value {
 
 #[test]
 fn server_sets_csr_requester() {
-    let forged = with_spec(with_spec(request(), "username", json!("admin")), "groups", json!(["system:masters"]));
+    let forged = with_spec(with_spec(sample_csr(), "username", json!("admin")), "groups", json!(["system:masters"]));
     let mut stored = assert_valid("CertificateSigningRequest", forged, None);
     assert!(stored["spec"].get("username").is_none() && stored["spec"].get("groups").is_none());
     let user = UserInfo { name: "me".into(), groups: vec!["us".into()], ..UserInfo::default() };
-    certificates::requested_by(&mut stored, &user);
+    certificates::set_requester(&mut stored, &user);
     assert_eq!((&stored["spec"]["username"], &stored["spec"]["groups"]), (&json!("me"), &json!(["us"])));
-    let other =
-        assert_valid("CertificateSigningRequest", with_spec(request(), "username", json!("admin")), Some(&stored));
-    assert_eq!(other["spec"], stored["spec"], "the spec is immutable");
+    let updated =
+        assert_valid("CertificateSigningRequest", with_spec(sample_csr(), "username", json!("admin")), Some(&stored));
+    assert_eq!(updated["spec"], stored["spec"], "the spec is immutable");
 }
 
 #[test]
@@ -50,31 +51,31 @@ fn csr_errors_match_upstream() {
             "spec.expirationSeconds: Invalid value: 60: may not specify a duration less than 600 seconds (10 minutes)",
         ),
     ] {
-        assert_eq!(errors_for("CertificateSigningRequest", with_spec(request(), field, value), None), [expected]);
+        assert_eq!(errors_for("CertificateSigningRequest", with_spec(sample_csr(), field, value), None), [expected]);
     }
     for wrong_request in
         ["", "bm90IGEgcmVxdWVzdA==", &pem("CERTIFICATE", &[0x30, 0]), &pem("CERTIFICATE REQUEST", &[1])]
     {
         let errors =
-            errors_for("CertificateSigningRequest", with_spec(request(), "request", json!(wrong_request)), None);
+            errors_for("CertificateSigningRequest", with_spec(sample_csr(), "request", json!(wrong_request)), None);
         assert!(errors[0].ends_with("PEM block type must be CERTIFICATE REQUEST"), "{errors:?}");
     }
-    let mut decided = assert_valid("CertificateSigningRequest", request(), None);
-    decided["status"]["conditions"] =
+    let mut reviewed = assert_valid("CertificateSigningRequest", sample_csr(), None);
+    reviewed["status"]["conditions"] =
         json!([{"type": "Approved", "status": "True"}, {"type": "Denied", "status": "True"}]);
     assert!(
-        errors_for("CertificateSigningRequest", decided.clone(), Some(&decided))[0].ends_with("mutually exclusive")
+        errors_for("CertificateSigningRequest", reviewed.clone(), Some(&reviewed))[0].ends_with("mutually exclusive")
     );
-    decided["status"]["conditions"] = json!([{"type": "Checked", "status": "Maybe"}]);
+    reviewed["status"]["conditions"] = json!([{"type": "Checked", "status": "Maybe"}]);
     assert_eq!(
-        errors_for("CertificateSigningRequest", decided.clone(), Some(&decided)),
+        errors_for("CertificateSigningRequest", reviewed.clone(), Some(&reviewed)),
         ["status.conditions[0].status: Unsupported value: \"Maybe\": supported values: \"False\", \"True\", \
              \"Unknown\""]
     );
-    decided["status"] =
+    reviewed["status"] =
         json!({"conditions": [{"type": "Approved", "status": "True"}], "certificate": pem("CERTIFICATE", &[0x30, 0])});
     assert_eq!(
-        cells(&row("CertificateSigningRequest", decided), &["SignerName", "RequestedDuration", "Condition"]),
+        cells(&table_row("CertificateSigningRequest", reviewed), &["SignerName", "RequestedDuration", "Condition"]),
         ["example.com/signer", "<none>", "Approved,Issued"]
     );
 }
@@ -85,8 +86,8 @@ fn flow_control_defaults_and_validation() {
         "type": "Limited", "limited": {"limitResponse": {"type": "Queue", "queuing": {}}},
     }});
     let stored = assert_valid("PriorityLevelConfiguration", level, None);
-    let shown = ["Type", "NominalConcurrencyShares", "Queues", "HandSize", "QueueLengthLimit"];
-    assert_eq!(cells(&row("PriorityLevelConfiguration", stored), &shown), ["Limited", "30", "64", "8", "50"]);
+    let headings = ["Type", "NominalConcurrencyShares", "Queues", "HandSize", "QueueLengthLimit"];
+    assert_eq!(cells(&table_row("PriorityLevelConfiguration", stored), &headings), ["Limited", "30", "64", "8", "50"]);
     let schema = json!({"metadata": {"name": "s"}, "spec": {
         "priorityLevelConfiguration": {"name": "l"},
         "rules": [{

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn named(object: Value) -> Value {
+fn with_name(object: Value) -> Value {
     let mut object = object;
     object["metadata"] = json!({"name": "x"});
     object
@@ -10,25 +10,25 @@ fn named(object: Value) -> Value {
 
 #[test]
 fn storage_defaults_and_immutable_fields() {
-    let class = assert_valid("StorageClass", named(json!({"provisioner": "example.com/Disks"})), None);
+    let class = assert_valid("StorageClass", with_name(json!({"provisioner": "example.com/Disks"})), None);
     assert_eq!((&class["reclaimPolicy"], &class["volumeBindingMode"]), (&json!("Delete"), &json!("Immediate")));
-    let mut other = class.clone();
-    other["provisioner"] = "example.com/tapes".into();
-    other["volumeBindingMode"] = "WaitForFirstConsumer".into();
+    let mut updated = class.clone();
+    updated["provisioner"] = "example.com/tapes".into();
+    updated["volumeBindingMode"] = "WaitForFirstConsumer".into();
     assert_eq!(
-        errors_for("StorageClass", other, Some(&class)),
+        errors_for("StorageClass", updated, Some(&class)),
         [
             "provisioner: Forbidden: updates to provisioner are forbidden.",
             "volumeBindingMode: Invalid value: \"WaitForFirstConsumer\": field is immutable",
         ]
     );
-    let driver = assert_valid("CSIDriver", named(json!({"spec": {}})), None);
+    let driver = assert_valid("CSIDriver", with_name(json!({"spec": {}})), None);
     let expected = json!({
         "attachRequired": true, "podInfoOnMount": false, "storageCapacity": false, "requiresRepublish": false,
         "seLinuxMount": false, "fsGroupPolicy": "ReadWriteOnceWithFSType", "volumeLifecycleModes": ["Persistent"],
     });
     assert_eq!(driver["spec"], expected);
-    let attachment = named(json!({"spec": {
+    let attachment = with_name(json!({"spec": {
         "attacher": "example.com", "nodeName": "n", "source": {"persistentVolumeName": "v"},
     }}));
     let stored = assert_valid("VolumeAttachment", attachment, None);
@@ -79,11 +79,11 @@ fn validation_errors_match_upstream() {
         ("IPAddress", json!({"spec": {}}), "spec.parentRef: Required value"),
         ("RuntimeClass", json!({"handler": "Fast"}), "handler: Invalid value: \"Fast\""),
     ] {
-        let errors = errors_for(kind, named(object), None);
+        let errors = errors_for(kind, with_name(object), None);
         assert!(errors[0].starts_with(expected), "{kind}: {errors:?}");
     }
     for range in ["0.0.0.0/0", "10.0.0.0/24", "::/0", "2001:db8::/64"] {
-        assert_valid("ServiceCIDR", named(json!({"spec": {"cidrs": [range]}})), None);
+        assert_valid("ServiceCIDR", with_name(json!({"spec": {"cidrs": [range]}})), None);
     }
     let address = GroupResource { group: "networking.k8s.io".into(), resource: "ipaddresses".into() };
     assert!(name_rule(&address)("10.96.0.1").is_empty());
@@ -94,13 +94,13 @@ fn validation_errors_match_upstream() {
 fn storage_and_address_columns() {
     let class = json!({"metadata": {"annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}});
     assert_eq!(
-        cells(&row("StorageClass", class), &["Name", "ReclaimPolicy", "AllowVolumeExpansion"]),
+        cells(&table_row("StorageClass", class), &["Name", "ReclaimPolicy", "AllowVolumeExpansion"]),
         ["x (default)", "Delete", "false"]
     );
     let driver = json!({"metadata": {}, "spec": {"tokenRequests": [{"audience": "a"}, {"audience": "b"}]}});
-    let shown = ["AttachRequired", "TokenRequests", "Modes"];
-    assert_eq!(cells(&row("CSIDriver", driver), &shown), ["true", "a,b", "<none>"]);
+    let headings = ["AttachRequired", "TokenRequests", "Modes"];
+    assert_eq!(cells(&table_row("CSIDriver", driver), &headings), ["true", "a,b", "<none>"]);
     let parent = json!({"resource": "services", "namespace": "default", "name": "kubernetes"});
     let address = json!({"metadata": {}, "spec": {"parentRef": parent}});
-    assert_eq!(cells(&row("IPAddress", address), &["ParentRef"]), ["services/default/kubernetes"]);
+    assert_eq!(cells(&table_row("IPAddress", address), &["ParentRef"]), ["services/default/kubernetes"]);
 }

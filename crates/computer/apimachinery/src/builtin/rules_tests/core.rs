@@ -1,4 +1,4 @@
-//! Volumes, claims, quotas, limits and ReplicationControllers.
+//! Tests of PersistentVolume, PersistentVolumeClaim, ResourceQuota, LimitRange and ReplicationController.
 
 use super::*;
 
@@ -25,9 +25,9 @@ fn new_claims_are_defaulted_and_pending() {
     assert_eq!(stored["spec"]["resources"]["requests"]["storage"], "1Gi");
     assert_eq!(assert_valid("PersistentVolumeClaim", stored.clone(), Some(&stored)), stored);
     let snapshot = json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "s"});
-    for (given, other) in [("dataSource", "dataSourceRef"), ("dataSourceRef", "dataSource")] {
-        let stored = assert_valid("PersistentVolumeClaim", with_spec(claim(), given, snapshot.clone()), None);
-        assert_eq!(stored["spec"][other], snapshot, "{given}");
+    for (written_field, synced_field) in [("dataSource", "dataSourceRef"), ("dataSourceRef", "dataSource")] {
+        let stored = assert_valid("PersistentVolumeClaim", with_spec(claim(), written_field, snapshot.clone()), None);
+        assert_eq!(stored["spec"][synced_field], snapshot, "{written_field}");
     }
     for ignored in [json!({"kind": "Pod", "name": "p"}), json!({"apiGroup": "a.b", "kind": "Backup", "name": "b"})] {
         let stored = assert_valid("PersistentVolumeClaim", with_spec(claim(), "dataSource", ignored), None);
@@ -38,10 +38,10 @@ fn new_claims_are_defaulted_and_pending() {
 /// Claim templates get the same defaults as claims.
 #[test]
 fn stateful_set_claim_templates_are_defaulted() {
-    let mut set = with_spec(workload(), "volumeClaimTemplates", json!([claim()]));
-    let container = &mut set["spec"]["template"]["spec"]["containers"][0];
+    let mut stateful_set = with_spec(workload(), "volumeClaimTemplates", json!([claim()]));
+    let container = &mut stateful_set["spec"]["template"]["spec"]["containers"][0];
     container["volumeMounts"] = json!([{"name": "c", "mountPath": "/data"}]);
-    let stored = assert_valid("StatefulSet", set, None);
+    let stored = assert_valid("StatefulSet", stateful_set, None);
     let template = &stored["spec"]["volumeClaimTemplates"][0];
     assert_eq!(
         (&template["kind"], &template["spec"]["volumeMode"]),
@@ -53,10 +53,10 @@ fn stateful_set_claim_templates_are_defaulted() {
 fn most_claim_fields_are_immutable() {
     let mut stored = assert_valid("PersistentVolumeClaim", claim(), None);
     let resized = |size: &str| json!({"requests": {"storage": size}});
-    let immutable = "spec: Forbidden: spec is immutable after creation except resources.requests and volumeAttributesClassName for \
+    let immutable_error = "spec: Forbidden: spec is immutable after creation except resources.requests and volumeAttributesClassName for \
          bound claims";
     let grown = with_spec(stored.clone(), "resources", resized("2Gi"));
-    assert_eq!(errors_for("PersistentVolumeClaim", grown, Some(&stored)), [immutable], "before it is bound");
+    assert_eq!(errors_for("PersistentVolumeClaim", grown, Some(&stored)), [immutable_error], "before it is bound");
     assert_valid("PersistentVolumeClaim", with_spec(stored.clone(), "storageClassName", json!("fast")), Some(&stored));
     stored["spec"]["volumeName"] = "v".into();
     stored["status"] = json!({"phase": "Bound", "capacity": {"storage": "1Gi"}});
@@ -66,13 +66,13 @@ fn most_claim_fields_are_immutable() {
         errors_for("PersistentVolumeClaim", shrunk, Some(&stored)),
         ["spec.resources.requests.storage: Forbidden: field can not be less than status.capacity"]
     );
-    let moved = with_spec(stored.clone(), "volumeName", json!("w"));
-    assert_eq!(errors_for("PersistentVolumeClaim", moved, Some(&stored)), [immutable]);
+    let rebound = with_spec(stored.clone(), "volumeName", json!("w"));
+    assert_eq!(errors_for("PersistentVolumeClaim", rebound, Some(&stored)), [immutable_error]);
 }
 
 #[test]
 fn claim_and_volume_errors_match_upstream() {
-    let host = || json!({"hostPath": {"path": "/data"}});
+    let host_path = || json!({"hostPath": {"path": "/data"}});
     let volume_with = |mut spec: Value, field: &str, value: Value| {
         spec[field] = value;
         volume(spec)
@@ -107,10 +107,10 @@ fn claim_and_volume_errors_match_upstream() {
         ("PersistentVolume", volume(json!({})), "spec: Required value: must specify a volume type"),
         (
             "PersistentVolume",
-            volume_with(host(), "nfs", json!({"server": "s", "path": "/"})),
+            volume_with(host_path(), "nfs", json!({"server": "s", "path": "/"})),
             "spec.nfs: Forbidden: may not specify more than 1 volume type",
         ),
-        ("PersistentVolume", volume_with(host(), "capacity", json!({})), "spec.capacity: Required value"),
+        ("PersistentVolume", volume_with(host_path(), "capacity", json!({})), "spec.capacity: Required value"),
         (
             "PersistentVolume",
             volume(json!({"local": {"path": "/data"}})),
@@ -118,18 +118,18 @@ fn claim_and_volume_errors_match_upstream() {
         ),
         (
             "PersistentVolume",
-            volume_with(host(), "persistentVolumeReclaimPolicy", json!("Keep")),
+            volume_with(host_path(), "persistentVolumeReclaimPolicy", json!("Keep")),
             "spec.persistentVolumeReclaimPolicy: Unsupported value: \"Keep\": supported values: \"Delete\", \"Recycle\", \
              \"Retain\"",
         ),
     ] {
         assert_eq!(errors_for(kind, object, None).first().map(String::as_str), Some(expected), "{kind}");
     }
-    let stored = assert_valid("PersistentVolume", volume(host()), None);
+    let stored = assert_valid("PersistentVolume", volume(host_path()), None);
     assert_eq!(stored["spec"]["hostPath"]["type"], "");
-    let elsewhere = with_spec(stored.clone(), "hostPath", json!({"path": "/other"}));
+    let changed_path = with_spec(stored.clone(), "hostPath", json!({"path": "/other"}));
     assert_eq!(
-        errors_for("PersistentVolume", elsewhere, Some(&stored)),
+        errors_for("PersistentVolume", changed_path, Some(&stored)),
         ["spec.persistentvolumesource: Forbidden: spec.persistentvolumesource is immutable after creation"]
     );
 }
@@ -171,9 +171,9 @@ fn limit_range_defaults_and_validation() {
     let range = |limit: Value| json!({"metadata": {"name": "l"}, "spec": {"limits": [limit]}});
     let limit = json!({"type": "Container", "max": {"cpu": "2"}, "min": {"memory": "1Mi"}});
     let stored = assert_valid("LimitRange", range(limit), None);
-    let filled = &stored["spec"]["limits"][0];
-    assert_eq!(filled["default"], json!({"cpu": "2"}));
-    assert_eq!(filled["defaultRequest"], json!({"cpu": "2", "memory": "1Mi"}));
+    let defaulted = &stored["spec"]["limits"][0];
+    assert_eq!(defaulted["default"], json!({"cpu": "2"}));
+    assert_eq!(defaulted["defaultRequest"], json!({"cpu": "2", "memory": "1Mi"}));
     for (limit, expected) in [
         (
             json!({"type": "Pod", "default": {"cpu": "1"}}),
@@ -203,47 +203,47 @@ fn limit_range_defaults_and_validation() {
 
 #[test]
 fn replication_controllers_select_by_their_templates_labels() {
-    let bare = json!({"metadata": {"name": "r"}, "spec": {"template": template(None)}});
-    let stored = assert_valid("ReplicationController", bare, None);
+    let minimal = json!({"metadata": {"name": "r"}, "spec": {"template": pod_template(None)}});
+    let stored = assert_valid("ReplicationController", minimal, None);
     let labels = json!({"app": "a"});
     assert_eq!((&stored["spec"]["selector"], &stored["metadata"]["labels"]), (&labels, &labels));
     assert_eq!((&stored["spec"]["replicas"], &stored["status"]), (&json!(1), &json!({"replicas": 0})));
-    let other = with_spec(stored, "selector", json!({"app": "b"}));
+    let mismatched = with_spec(stored, "selector", json!({"app": "b"}));
     assert_eq!(
-        errors_for("ReplicationController", other, None),
+        errors_for("ReplicationController", mismatched, None),
         ["spec.template.metadata.labels: Invalid value: {\"app\":\"a\"}: `selector` does not match template `labels`"]
     );
-    let shown = row("PodTemplate", json!({"metadata": {}, "template": template(None)}));
-    assert_eq!(cells(&shown, &["Containers", "Images", "Pod Labels"]), ["c", "i", "app=a"]);
+    let row = table_row("PodTemplate", json!({"metadata": {}, "template": pod_template(None)}));
+    assert_eq!(cells(&row, &["Containers", "Images", "Pod Labels"]), ["c", "i", "app=a"]);
 }
 
 #[test]
 fn volume_and_quota_columns() {
     let mut bound = claim();
-    let shown = ["Status", "Volume", "Capacity", "Access Modes", "StorageClass", "VolumeMode"];
-    assert_eq!(cells(&row("PersistentVolumeClaim", bound.clone()), &shown), ["", "", "", "", "", "<unset>"]);
+    let headings = ["Status", "Volume", "Capacity", "Access Modes", "StorageClass", "VolumeMode"];
+    assert_eq!(cells(&table_row("PersistentVolumeClaim", bound.clone()), &headings), ["", "", "", "", "", "<unset>"]);
     bound["spec"]["volumeName"] = "v".into();
     bound["spec"]["storageClassName"] = "fast".into();
     bound["status"] = json!({
         "phase": "Bound", "capacity": {"storage": "1Gi"}, "accessModes": ["ReadOnlyMany", "ReadWriteOnce"],
     });
     assert_eq!(
-        cells(&row("PersistentVolumeClaim", bound), &shown),
+        cells(&table_row("PersistentVolumeClaim", bound), &headings),
         ["Bound", "v", "1Gi", "RWO,ROX", "fast", "<unset>"]
     );
     let mut claimed = volume(json!({"claimRef": {"namespace": "n", "name": "c"}}));
     claimed["metadata"]["deletionTimestamp"] = "2026-01-01T00:04:00Z".into();
     assert_eq!(
-        cells(&row("PersistentVolume", claimed), &["Capacity", "Access Modes", "Status", "Claim"]),
+        cells(&table_row("PersistentVolume", claimed), &["Capacity", "Access Modes", "Status", "Claim"]),
         ["1Gi", "RWO", "Terminating", "n/c"]
     );
     let quota = json!({"metadata": {}, "status": {
         "hard": {"pods": "10", "limits.cpu": "2", "configmaps": "5"}, "used": {"pods": "3", "limits.cpu": "500m"},
     }});
     assert_eq!(
-        cells(&row("ResourceQuota", quota), &["Request", "Limit"]),
+        cells(&table_row("ResourceQuota", quota), &["Request", "Limit"]),
         ["configmaps: 0/5, pods: 3/10", "limits.cpu: 500m/2"]
     );
     let component = json!({"metadata": {}, "conditions": [{"type": "Healthy", "status": "True", "message": "ok"}]});
-    assert_eq!(cells(&row("ComponentStatus", component), &["Status", "Message", "Error"]), ["Healthy", "ok", ""]);
+    assert_eq!(cells(&table_row("ComponentStatus", component), &["Status", "Message", "Error"]), ["Healthy", "ok", ""]);
 }

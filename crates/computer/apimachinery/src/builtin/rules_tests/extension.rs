@@ -1,4 +1,4 @@
-//! Webhooks, admission policies, APIServices and devices.
+//! Tests of webhook configurations, admission policies, APIService and the dynamic resource allocation kinds.
 
 use super::*;
 
@@ -81,10 +81,10 @@ fn webhook_errors_match_upstream() {
 }
 
 #[test]
-fn admission_policies() {
-    let policy = |rest: Value| {
+fn admission_policy_defaults_and_validation() {
+    let policy = |extra_fields: Value| {
         let mut spec = json!({"matchConstraints": {"resourceRules": rules()}});
-        spec.as_object_mut().unwrap().extend(rest.as_object().unwrap().clone());
+        spec.as_object_mut().unwrap().extend(extra_fields.as_object().unwrap().clone());
         json!({"metadata": {"name": "p"}, "spec": spec})
     };
     let stored =
@@ -125,23 +125,26 @@ fn admission_policies() {
         assert_eq!(errors_for(kind, object, None).first().map(String::as_str), Some(expected), "{kind}");
     }
     let binding = json!({"metadata": {}, "spec": {"policyName": "p", "paramRef": {"name": "x"}}});
-    assert_eq!(cells(&row("ValidatingAdmissionPolicyBinding", binding), &["PolicyName", "ParamRef"]), ["p", "*/x"]);
+    assert_eq!(
+        cells(&table_row("ValidatingAdmissionPolicyBinding", binding), &["PolicyName", "ParamRef"]),
+        ["p", "*/x"]
+    );
 }
 
 #[test]
 fn api_service_defaults_and_validation() {
-    let service = |name: &str, rest: Value| {
+    let service = |name: &str, extra_fields: Value| {
         let mut spec =
             json!({"group": "example.com", "version": "v1", "groupPriorityMinimum": 1000, "versionPriority": 15});
-        spec.as_object_mut().unwrap().extend(rest.as_object().unwrap().clone());
+        spec.as_object_mut().unwrap().extend(extra_fields.as_object().unwrap().clone());
         json!({"metadata": {"name": name, "creationTimestamp": "2026-01-01T00:00:00Z"}, "spec": spec})
     };
     let local = assert_valid("APIService", service("v1.example.com", json!({})), None);
-    assert_eq!(cells(&row("APIService", local), &["Service", "Available"]), ["Local", "True"]);
+    assert_eq!(cells(&table_row("APIService", local), &["Service", "Available"]), ["Local", "True"]);
     let reference = json!({"service": {"namespace": "n", "name": "s"}});
     let remote = assert_valid("APIService", service("v1.example.com", reference), None);
     assert_eq!(remote["spec"]["service"]["port"], 443);
-    assert_eq!(cells(&row("APIService", remote), &["Service", "Available"]), ["n/s", "Unknown"]);
+    assert_eq!(cells(&table_row("APIService", remote), &["Service", "Available"]), ["n/s", "Unknown"]);
     for (object, expected) in [
         (
             service("example.com", json!({})),
@@ -169,10 +172,10 @@ fn resource_claim_and_slice_defaults_and_validation() {
     assert_eq!(stored["spec"]["devices"]["requests"][0]["exactly"], request);
     let template = json!({"metadata": {"name": "t"}, "spec": claim(exactly)});
     assert_eq!(assert_valid("ResourceClaimTemplate", template, None)["spec"]["spec"], stored["spec"]);
-    assert_eq!(cells(&row("ResourceClaim", stored.clone()), &["State"]), ["pending"]);
-    let mut used = stored.clone();
-    used["status"] = json!({"allocation": {}, "reservedFor": [{"resource": "pods", "name": "p", "uid": "u"}]});
-    assert_eq!(cells(&row("ResourceClaim", used), &["State"]), ["allocated,reserved"]);
+    assert_eq!(cells(&table_row("ResourceClaim", stored.clone()), &["State"]), ["pending"]);
+    let mut reserved = stored.clone();
+    reserved["status"] = json!({"allocation": {}, "reservedFor": [{"resource": "pods", "name": "p", "uid": "u"}]});
+    assert_eq!(cells(&table_row("ResourceClaim", reserved), &["State"]), ["allocated,reserved"]);
     assert!(
         errors_for("ResourceClaim", with_spec(stored.clone(), "devices", json!({})), Some(&stored))[0]
             .ends_with("immutable")
@@ -193,7 +196,10 @@ fn resource_claim_and_slice_defaults_and_validation() {
     let slice = json!({"metadata": {"name": "s"}, "spec": {"driver": "example.com", "pool": pool, "nodeName": "n"}});
     let stored = assert_valid("ResourceSlice", slice, None);
     assert_eq!(stored["spec"]["pool"]["generation"], 0, "Go clients omit zero values");
-    assert_eq!(cells(&row("ResourceSlice", stored.clone()), &["Node", "Driver", "Pool"]), ["n", "example.com", "p"]);
+    assert_eq!(
+        cells(&table_row("ResourceSlice", stored.clone()), &["Node", "Driver", "Pool"]),
+        ["n", "example.com", "p"]
+    );
     assert!(
         errors_for("ResourceSlice", with_spec(stored, "allNodes", json!(true)), None)[0]
             .ends_with("multiple fields are set")

@@ -2,7 +2,7 @@
 
 use super::*;
 
-const SUBDOMAIN: &str = "a lowercase RFC 1123 subdomain must consist of";
+const SUBDOMAIN_MESSAGE: &str = "a lowercase RFC 1123 subdomain must consist of";
 
 /// Asserts that each object has exactly one error per expected prefix.
 fn assert_errors(table: impl IntoIterator<Item = (&'static str, Value, Vec<String>)>) {
@@ -12,9 +12,9 @@ fn assert_errors(table: impl IntoIterator<Item = (&'static str, Value, Vec<Strin
         }
         object["metadata"]["name"] = "x".into();
         let errors = errors_for(kind, object, None);
-        let same =
-            errors.len() == expected.len() && errors.iter().zip(&expected).all(|(e, start)| e.starts_with(start));
-        assert!(same, "{kind}: {errors:#?} instead of {expected:#?}");
+        let all_match =
+            errors.len() == expected.len() && errors.iter().zip(&expected).all(|(e, prefix)| e.starts_with(prefix));
+        assert!(all_match, "{kind}: {errors:#?} instead of {expected:#?}");
     }
 }
 
@@ -50,7 +50,7 @@ fn validates_ingresses_and_network_policies() {
             "Ingress",
             json!({"spec": {"defaultBackend": backend(json!({"name": "A b"})), "tls": [{"secretName": "A b"}]}}),
             vec![
-                format!("spec.tls[0].secretName: Invalid value: \"A b\": {SUBDOMAIN}"),
+                format!("spec.tls[0].secretName: Invalid value: \"A b\": {SUBDOMAIN_MESSAGE}"),
                 "spec.defaultBackend.service.port.name: Invalid value: \"A b\": must contain only".to_owned(),
             ],
         ),
@@ -58,7 +58,7 @@ fn validates_ingresses_and_network_policies() {
             "Ingress",
             json!({"spec": {"defaultBackend": {"resource": {"apiGroup": "A b", "kind": "a/b", "name": "c"}}}}),
             vec![
-                format!("spec.defaultBackend.resource.apiGroup: Invalid value: \"A b\": {SUBDOMAIN}"),
+                format!("spec.defaultBackend.resource.apiGroup: Invalid value: \"A b\": {SUBDOMAIN_MESSAGE}"),
                 "spec.defaultBackend.resource.kind: Invalid value: \"a/b\": may not contain '/'".to_owned(),
             ],
         ),
@@ -79,7 +79,7 @@ fn validates_ingresses_and_network_policies() {
 #[test]
 fn validates_endpoints() {
     let zones = |names: &[&str]| names.iter().map(|name| json!({"name": name})).collect::<Value>();
-    let nine = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];
+    let too_many_zones = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];
     let slice = |endpoint: Value, port: Value| {
         let mut endpoint = endpoint;
         endpoint["addresses"] = json!(["10.0.0.1"]);
@@ -91,7 +91,7 @@ fn validates_endpoints() {
             slice(json!({"hostname": "A_b", "nodeName": "A b"}), json!({"appProtocol": "a b"})),
             vec![
                 "endpoints[0].hostname: Invalid value: \"A_b\": a lowercase RFC 1123 label".to_owned(),
-                format!("endpoints[0].nodeName: Invalid value: \"A b\": {SUBDOMAIN}"),
+                format!("endpoints[0].nodeName: Invalid value: \"A b\": {SUBDOMAIN_MESSAGE}"),
                 "ports[0].appProtocol: Invalid value: \"a b\": name part must consist of".to_owned(),
             ],
         ),
@@ -105,7 +105,7 @@ fn validates_endpoints() {
         ),
         (
             "EndpointSlice",
-            slice(json!({"hints": {"forZones": zones(&nine)}}), json!({})),
+            slice(json!({"hints": {"forZones": zones(&too_many_zones)}}), json!({})),
             vec!["endpoints[0].hints.forZones: Too many: 9: must have at most 8 items".to_owned()],
         ),
         (
@@ -165,7 +165,7 @@ fn validates_nodes() {
 fn validates_volume_sources() {
     let volume = |kind: &str, source: Value| json!({"spec": {"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], kind: source}});
     let iscsi = |name: &str, lun: u32| volume("iscsi", json!({"targetPortal": "a", "iqn": name, "lun": lun}));
-    let texts = |texts: &[&str]| texts.iter().map(|text| format!("spec.{text}")).collect::<Vec<_>>();
+    let spec_errors = |spec_errors: &[&str]| spec_errors.iter().map(|text| format!("spec.{text}")).collect::<Vec<_>>();
     assert_errors([
         ("PersistentVolume", iscsi("iqn.2001-04.com.example:disks", 0), vec![]),
         ("PersistentVolume", iscsi("eui.02004567A425678D", 255), vec![]),
@@ -177,7 +177,7 @@ fn validates_volume_sources() {
         (
             "PersistentVolume",
             iscsi("iqn.2001-04.com.example", 300),
-            texts(&[
+            spec_errors(&[
                 "iscsi.iqn: Invalid value: \"iqn.2001-04.com.example\": must be valid format",
                 "iscsi.lun: Invalid value: 300: must be between 0 and 255, inclusive",
             ]),
@@ -185,24 +185,28 @@ fn validates_volume_sources() {
         (
             "PersistentVolume",
             volume("fc", json!({})),
-            texts(&["fc.targetWWNs: Required value: must specify either targetWWNs or wwids, but not both"]),
+            spec_errors(&["fc.targetWWNs: Required value: must specify either targetWWNs or wwids, but not both"]),
         ),
         (
             "PersistentVolume",
             volume("fc", json!({"targetWWNs": ["a"]})),
-            texts(&["fc.lun: Required value: lun is required if targetWWNs is specified"]),
+            spec_errors(&["fc.lun: Required value: lun is required if targetWWNs is specified"]),
         ),
         ("PersistentVolume", volume("fc", json!({"wwids": ["a"]})), vec![]),
         (
             "PersistentVolume",
             volume("rbd", json!({"monitors": [], "image": ""})),
-            texts(&["rbd.monitors: Required value", "rbd.image: Required value"]),
+            spec_errors(&["rbd.monitors: Required value", "rbd.image: Required value"]),
         ),
-        ("PersistentVolume", volume("cephfs", json!({"monitors": []})), texts(&["cephfs.monitors: Required value"])),
+        (
+            "PersistentVolume",
+            volume("cephfs", json!({"monitors": []})),
+            spec_errors(&["cephfs.monitors: Required value"]),
+        ),
         (
             "PersistentVolume",
             volume("azureFile", json!({"secretName": "", "shareName": "", "secretNamespace": ""})),
-            texts(&[
+            spec_errors(&[
                 "azureFile.secretName: Required value",
                 "azureFile.shareName: Required value",
                 "azureFile.secretNamespace: Required value",
@@ -211,7 +215,7 @@ fn validates_volume_sources() {
         (
             "PersistentVolume",
             volume("csi", json!({"driver": "A b", "volumeHandle": "v", "nodePublishSecretRef": {"name": "s"}})),
-            texts(&[
+            spec_errors(&[
                 "csi.driver: Invalid value: \"A b\": a lowercase RFC 1123 subdomain",
                 "csi.nodePublishSecretRef.namespace: Required value",
             ]),
@@ -229,7 +233,7 @@ fn validates_bindings_and_limit_ranges() {
         (
             "RoleBinding",
             json!({"roleRef": role, "subjects": [user, account]}),
-            vec![format!("subjects[1].name: Invalid value: \"A b\": {SUBDOMAIN}")],
+            vec![format!("subjects[1].name: Invalid value: \"A b\": {SUBDOMAIN_MESSAGE}")],
         ),
         ("LimitRange", limit("example.com/gpu"), vec![]),
         (

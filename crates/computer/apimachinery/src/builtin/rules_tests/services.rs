@@ -22,18 +22,19 @@ fn services_get_defaults() {
 
 #[test]
 fn services_keep_their_addresses() {
-    let address = "10.96.0.7";
+    let cluster_ip = "10.96.0.7";
     let node_port = service(json!({
-        "type": "NodePort", "clusterIP": address, "ports": [{"port": 80, "nodePort": 30080}],
+        "type": "NodePort", "clusterIP": cluster_ip, "ports": [{"port": 80, "nodePort": 30080}],
     }));
     let stored = assert_valid("Service", node_port, None);
     assert_eq!(stored["spec"]["externalTrafficPolicy"], "Cluster");
     // An update that omits allocated values keeps them.
-    let short = assert_valid("Service", service(json!({"type": "NodePort", "ports": [{"port": 80}]})), Some(&stored));
-    assert_eq!(short["spec"], stored["spec"]);
-    let moved = service(json!({"type": "NodePort", "clusterIP": "10.96.0.8", "ports": [{"port": 80}]}));
+    let reapplied =
+        assert_valid("Service", service(json!({"type": "NodePort", "ports": [{"port": 80}]})), Some(&stored));
+    assert_eq!(reapplied["spec"], stored["spec"]);
+    let updated = service(json!({"type": "NodePort", "clusterIP": "10.96.0.8", "ports": [{"port": 80}]}));
     assert_eq!(
-        errors_for("Service", moved, Some(&stored)),
+        errors_for("Service", updated, Some(&stored)),
         ["spec.clusterIPs[0]: Invalid value: [\"10.96.0.8\"]: may not change once set"]
     );
     let headless = service(json!({"clusterIP": "None", "ports": [{"port": 80}], "selector": {"app": "a"}}));
@@ -45,13 +46,13 @@ fn services_keep_their_addresses() {
     let internal = assert_valid("Service", with_spec(stored.clone(), "type", json!("ClusterIP")), Some(&stored));
     assert!(internal["spec"].get("externalTrafficPolicy").is_none());
     assert!(internal["spec"]["ports"][0].get("nodePort").is_none());
-    assert_eq!(internal["spec"]["clusterIP"], address);
+    assert_eq!(internal["spec"]["clusterIP"], cluster_ip);
     let mut external = with_spec(internal.clone(), "type", json!("ExternalName"));
     external["spec"]["externalName"] = "example.com".into();
     let external = assert_valid("Service", external, Some(&internal));
     assert!(external["spec"].get("clusterIP").is_none() && external["spec"].get("clusterIPs").is_none());
-    let back = assert_valid("Service", with_spec(external.clone(), "type", json!("ClusterIP")), Some(&external));
-    assert_eq!(back["spec"]["externalName"], "example.com", "externalName is not cleared");
+    let reverted = assert_valid("Service", with_spec(external.clone(), "type", json!("ClusterIP")), Some(&external));
+    assert_eq!(reverted["spec"]["externalName"], "example.com", "externalName is not cleared");
 }
 
 /// Builds a Service, adding port 80 if the spec has no ports.
@@ -72,14 +73,14 @@ fn node_ports_are_preserved_by_port_name() {
         (json!([{"name": "a", "port": 80, "nodePort": 30081}, {"name": "b", "port": 81}]), json!([30081, null])),
     ] {
         let written = assert_valid("Service", service(json!({"type": "NodePort", "ports": ports})), Some(&stored));
-        let kept: Value =
+        let node_ports: Value =
             written["spec"]["ports"].as_array().unwrap().iter().map(|port| port["nodePort"].clone()).collect();
-        assert_eq!(kept, expected, "{ports}");
+        assert_eq!(node_ports, expected, "{ports}");
     }
     let unnamed =
         assert_valid("Service", service(json!({"type": "NodePort", "ports": [{"port": 1, "nodePort": 30001}]})), None);
-    let moved = assert_valid("Service", service(json!({"type": "NodePort", "ports": [{"port": 2}]})), Some(&unnamed));
-    assert_eq!(moved["spec"]["ports"][0]["nodePort"], 30001);
+    let updated = assert_valid("Service", service(json!({"type": "NodePort", "ports": [{"port": 2}]})), Some(&unnamed));
+    assert_eq!(updated["spec"]["ports"][0]["nodePort"], 30001);
 }
 
 #[test]
@@ -91,8 +92,8 @@ fn health_check_node_port_is_preserved() {
     let errors = errors_for("Service", with_spec(stored.clone(), "healthCheckNodePort", json!(30301)), Some(&stored));
     assert_eq!(errors, ["spec.healthCheckNodePort: Forbidden: field is immutable"]);
     for (key, value) in [("externalTrafficPolicy", "Cluster"), ("type", "ClusterIP")] {
-        let without = assert_valid("Service", with_spec(stored.clone(), key, json!(value)), Some(&stored));
-        assert!(without["spec"].get("healthCheckNodePort").is_none(), "{key}");
+        let cleared = assert_valid("Service", with_spec(stored.clone(), key, json!(value)), Some(&stored));
+        assert!(cleared["spec"].get("healthCheckNodePort").is_none(), "{key}");
     }
 }
 
@@ -111,19 +112,19 @@ fn defaults_ip_families() {
         assert_eq!(stored["spec"]["ipFamilyPolicy"], policy, "{spec}");
         assert_eq!(stored["spec"]["ipFamilies"], families, "{spec}");
         assert_eq!(assert_valid("Service", service_with_port(spec), Some(&stored))["spec"], stored["spec"]);
-        let single =
+        let single_stack =
             assert_valid("Service", with_spec(stored.clone(), "ipFamilyPolicy", json!("SingleStack")), Some(&stored));
-        assert_eq!(single["spec"]["ipFamilies"], json!([families[0]]));
+        assert_eq!(single_stack["spec"]["ipFamilies"], json!([families[0]]));
     }
 }
 
 #[test]
 fn service_errors_match_upstream() {
-    let qualified = "name part must consist of alphanumeric characters, '-', '_' or '.', and must start and end with \
+    let qualified_name_message = "name part must consist of alphanumeric characters, '-', '_' or '.', and must start and end with \
         an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is \
         '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
-    let protocol_error = format!("spec.ports[0].appProtocol: Invalid value: \"a b\": {qualified}");
-    let class = format!("spec.loadBalancerClass: Invalid value: \"a b\": {qualified}");
+    let protocol_error = format!("spec.ports[0].appProtocol: Invalid value: \"a b\": {qualified_name_message}");
+    let class_error = format!("spec.loadBalancerClass: Invalid value: \"a b\": {qualified_name_message}");
     for (spec, expected) in [
         (json!({"ports": []}), vec!["spec.ports: Required value"]),
         (
@@ -158,7 +159,7 @@ fn service_errors_match_upstream() {
                 "spec.externalIPs[2]: Invalid value: \"x\": must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)",
             ],
         ),
-        (json!({"type": "LoadBalancer", "loadBalancerClass": "a b"}), vec![&class]),
+        (json!({"type": "LoadBalancer", "loadBalancerClass": "a b"}), vec![&class_error]),
         (
             json!({"loadBalancerClass": "a b", "allocateLoadBalancerNodePorts": false}),
             vec![
@@ -267,10 +268,10 @@ fn ip_family_errors_take_precedence() {
 fn load_balancer_class_is_immutable() {
     let class = |class: &str| service_with_port(json!({"type": "LoadBalancer", "loadBalancerClass": class}));
     let stored = assert_valid("Service", class("a.b/x"), None);
-    for (changed, shown) in
+    for (changed, reported_value) in
         [(class("a.b/y"), "\"a.b/y\""), (service_with_port(json!({"type": "LoadBalancer"})), "null")]
     {
-        let expected = format!("spec.loadBalancerClass: Invalid value: {shown}: may not change once set");
+        let expected = format!("spec.loadBalancerClass: Invalid value: {reported_value}: may not change once set");
         assert_eq!(errors_for("Service", changed, Some(&stored)), [expected]);
     }
     let other = assert_valid("Service", with_spec(stored.clone(), "type", json!("NodePort")), Some(&stored));
@@ -281,35 +282,35 @@ fn load_balancer_class_is_immutable() {
 fn external_ips_enable_external_traffic_policy() {
     let stored = assert_valid("Service", service_with_port(json!({"externalIPs": ["1.2.3.4"]})), None);
     assert_eq!(stored["spec"]["externalTrafficPolicy"], "Cluster");
-    let without = assert_valid("Service", with_spec(stored.clone(), "externalIPs", json!([])), Some(&stored));
-    assert!(without["spec"].get("externalTrafficPolicy").is_none());
+    let cleared = assert_valid("Service", with_spec(stored.clone(), "externalIPs", json!([])), Some(&stored));
+    assert!(cleared["spec"].get("externalTrafficPolicy").is_none());
 }
 
 #[test]
 fn validates_load_balancer_status() {
-    let with_ingress = |object: &Value, points: Value| {
+    let with_ingress = |object: &Value, ingress_entries: Value| {
         let mut object = object.clone();
-        object["status"] = json!({"loadBalancer": {"ingress": points}});
+        object["status"] = json!({"loadBalancer": {"ingress": ingress_entries}});
         object
     };
     let load_balancer = assert_valid("Service", service_with_port(json!({"type": "LoadBalancer"})), None);
     let backend = json!({"service": {"name": "s", "port": {"number": 80}}});
     let ingress = json!({"metadata": {"name": "i"}, "spec": {"defaultBackend": backend}});
     let ingress = assert_valid("Ingress", ingress, None);
-    for (point, expected) in [
+    for (ingress_entry, expected) in [
         (json!({"ip": "x"}), "ip: Invalid value: \"x\": must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)"),
         (json!({"hostname": "1.2.3.4"}), "hostname: Invalid value: \"1.2.3.4\": must be a DNS name, not an IP address"),
     ] {
         for (kind, object) in [("Service", &load_balancer), ("Ingress", &ingress)] {
-            let errors = errors_for(kind, with_ingress(object, json!([point])), Some(object));
+            let errors = errors_for(kind, with_ingress(object, json!([ingress_entry])), Some(object));
             assert_eq!(errors, [format!("status.loadBalancer.ingress[0].{expected}")], "{kind}");
         }
     }
-    for (point, expected) in [
+    for (ingress_entry, expected) in [
         (json!({"ip": "1.2.3.4", "ipMode": "X"}), "Unsupported value: \"X\": supported values: \"Proxy\", \"VIP\""),
         (json!({"hostname": "a", "ipMode": "VIP"}), "Forbidden: may not be specified when `ip` is not set"),
     ] {
-        let errors = errors_for("Service", with_ingress(&load_balancer, json!([point])), Some(&load_balancer));
+        let errors = errors_for("Service", with_ingress(&load_balancer, json!([ingress_entry])), Some(&load_balancer));
         assert_eq!(errors, [format!("status.loadBalancer.ingress[0].ipMode: {expected}")]);
     }
     let provisioned =
@@ -329,10 +330,10 @@ fn existing_violations_do_not_block_updates() {
     let mut old = assert_valid("Service", service(json!({"ports": [{"port": 80}]})), None);
     old["spec"]["externalIPs"] = json!(["127.0.0.1"]);
     let validate = definition("Service").rules.validate.unwrap();
-    let violations = |new: &Value| crate::definition::new_violations(validate, new, Some(&old)).len();
+    let violation_count = |new: &Value| crate::definition::new_violations(validate, new, Some(&old)).len();
     let mut new = old.clone();
     new["spec"]["ports"][0]["port"] = 81.into();
-    assert_eq!(violations(&new), 0);
+    assert_eq!(violation_count(&new), 0);
     new["spec"]["externalIPs"] = json!(["127.0.0.1", "127.0.0.2"]);
-    assert_eq!(violations(&new), 1);
+    assert_eq!(violation_count(&new), 1);
 }

@@ -3,7 +3,7 @@
 use super::*;
 use proptest::prelude::*;
 
-/// Converts an object to the storage version.
+/// Converts an object to the storage version. `kept_as` holds the conversions in both directions.
 fn to_storage(kind: &str, object: &Value) -> Value {
     let mut object = object.clone();
     (definition(kind).kept_as.as_ref().unwrap().keep)(&mut object);
@@ -23,8 +23,8 @@ const HPA_V2: &str = "autoscaling/v2 HorizontalPodAutoscaler";
 #[test]
 fn storage_versions_are_served() {
     for definition in all() {
-        if let Some(kept_as) = &definition.kept_as {
-            let stored = all().iter().find(|other| other.gvk == kept_as.gvk).unwrap();
+        if let Some(conversion) = &definition.kept_as {
+            let stored = all().iter().find(|other| other.gvk == conversion.gvk).unwrap();
             assert!(stored.kept_as.is_none());
             assert_eq!(stored.names, definition.names);
         }
@@ -33,24 +33,24 @@ fn storage_versions_are_served() {
 
 #[test]
 fn hpa_v1_stores_extra_fields_in_annotations() {
-    let pods = json!({
+    let pods_metric = json!({
         "type": "Pods",
         "pods": {"metric": {"name": "requests"}, "target": {"type": "AverageValue", "averageValue": "100"}},
     });
-    let used = json!({"type": "Resource", "resource": {"name": "cpu", "current": {
+    let current_cpu = json!({"type": "Resource", "resource": {"name": "cpu", "current": {
         "averageUtilization": 42, "averageValue": "42m",
     }}});
     let stored = json!({
         "apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "h"},
         "spec": {
             "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"}, "minReplicas": 1, "maxReplicas": 3,
-            "metrics": [pods, {"type": "Resource", "resource": {"name": "cpu", "target": {
+            "metrics": [pods_metric, {"type": "Resource", "resource": {"name": "cpu", "target": {
                 "type": "Utilization", "averageUtilization": 50,
             }}}],
             "behavior": {"scaleDown": {"selectPolicy": "Min", "policies": [{"type": "Pods", "value": 1}]}},
         },
         "status": {
-            "currentReplicas": 2, "desiredReplicas": 3, "currentMetrics": [used],
+            "currentReplicas": 2, "desiredReplicas": 3, "currentMetrics": [current_cpu],
             "conditions": [{"type": "AbleToScale", "status": "True"}],
         },
     });
@@ -74,19 +74,19 @@ fn hpa_v1_stores_extra_fields_in_annotations() {
     });
     assert_eq!(from_storage(HPA_V1, &stored), expected);
     assert_eq!(to_storage(HPA_V1, &expected), stored);
-    let shown = ["Reference", "Targets", "MinPods", "MaxPods", "Replicas"];
+    let headings = ["Reference", "Targets", "MinPods", "MaxPods", "Replicas"];
     let expected_cells = ["Deployment/d", "<unknown>/100, cpu: <unknown>/50%", "1", "3", "2"];
-    assert_eq!(cells(&row("HorizontalPodAutoscaler", stored), &shown), expected_cells);
-    assert_eq!(cells(&row("HorizontalPodAutoscaler", expected), &shown), expected_cells);
+    assert_eq!(cells(&table_row("HorizontalPodAutoscaler", stored), &headings), expected_cells);
+    assert_eq!(cells(&table_row("HorizontalPodAutoscaler", expected), &headings), expected_cells);
 }
 
 #[test]
 fn hpa_defaults_and_validation() {
-    let bare = json!({
+    let minimal = json!({
         "metadata": {"name": "h"},
         "spec": {"scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"}, "maxReplicas": 3, "behavior": {"scaleUp": {}}},
     });
-    let stored = assert_valid(HPA_V2, bare.clone(), None);
+    let stored = assert_valid(HPA_V2, minimal.clone(), None);
     let target = json!({"type": "Utilization", "averageUtilization": 80});
     assert_eq!(stored["spec"]["metrics"], json!([{"type": "Resource", "resource": {"name": "cpu", "target": target}}]));
     assert_eq!(stored["spec"]["behavior"]["scaleUp"]["policies"][0]["value"], 4);
@@ -114,25 +114,25 @@ fn hpa_defaults_and_validation() {
             "spec.behavior.scaleUp.policies: Required value: must specify at least one Policy",
         ),
     ] {
-        let errors = errors_for(HPA_V2, with_spec(bare.clone(), field, value), None);
+        let errors = errors_for(HPA_V2, with_spec(minimal.clone(), field, value), None);
         assert!(errors.contains(&expected.to_owned()), "{errors:?}");
     }
 }
 
-fn metric(value_field: &'static str) -> impl Strategy<Value = Value> {
+fn arbitrary_metric(value_field: &'static str) -> impl Strategy<Value = Value> {
     let name = || "[a-z]{1,8}";
     let amount = || (1..1000_u32).prop_map(|amount| amount.to_string());
-    let named = |name: String| json!({"name": name, "selector": {"matchLabels": {"a": "b"}}});
+    let metric_identifier = |name: String| json!({"name": name, "selector": {"matchLabels": {"a": "b"}}});
     prop_oneof![
         (name(), amount()).prop_map(move |(name, amount)| {
-            json!({"type": "Pods", "pods": {"metric": named(name), value_field: {"type": "AverageValue", "averageValue": amount}}})
+            json!({"type": "Pods", "pods": {"metric": metric_identifier(name), value_field: {"type": "AverageValue", "averageValue": amount}}})
         }),
         (name(), amount(), any::<bool>()).prop_map(move |(name, amount, average)| {
             let target = match average {
                 true => json!({"type": "AverageValue", "averageValue": amount}),
                 false => json!({"type": "Value", "value": amount}),
             };
-            json!({"type": "External", "external": {"metric": named(name), value_field: target}})
+            json!({"type": "External", "external": {"metric": metric_identifier(name), value_field: target}})
         }),
         (name(), amount()).prop_map(move |(name, amount)| {
             let object = json!({"apiVersion": "v1", "kind": "Service", "name": "s"});
@@ -152,7 +152,7 @@ fn metric(value_field: &'static str) -> impl Strategy<Value = Value> {
     ]
 }
 
-fn sorted(mut autoscaler: Value) -> Value {
+fn with_sorted_metrics(mut autoscaler: Value) -> Value {
     // A round trip through v1 moves the CPU metric to the end.
     if let Some(metrics) = autoscaler["spec"]["metrics"].as_array_mut() {
         metrics.sort_by_key(ToString::to_string);
@@ -163,42 +163,42 @@ fn sorted(mut autoscaler: Value) -> Value {
 proptest! {
     #[test]
     fn hpa_round_trips_through_v1(
-        metrics in prop::collection::vec(metric("target"), 1..5), min in prop::option::of(1..5_u32),
+        metrics in prop::collection::vec(arbitrary_metric("target"), 1..5), min_replicas in prop::option::of(1..5_u32),
     ) {
         let mut stored = json!({
             "apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "h"},
             "spec": {"maxReplicas": 5, "metrics": metrics},
         });
-        if let Some(min) = min {
-            stored["spec"]["minReplicas"] = min.into();
+        if let Some(min_replicas) = min_replicas {
+            stored["spec"]["minReplicas"] = min_replicas.into();
         }
-        prop_assert_eq!(sorted(to_storage(HPA_V1, &from_storage(HPA_V1, &stored))), sorted(stored));
+        prop_assert_eq!(with_sorted_metrics(to_storage(HPA_V1, &from_storage(HPA_V1, &stored))), with_sorted_metrics(stored));
     }
 
     #[test]
     fn hpa_round_trips_through_v2(
-        min in prop::option::of(1..5_u32), utilization in prop::option::of(1..100_u32), used in prop::option::of(1..100_u32),
+        min_replicas in prop::option::of(1..5_u32), utilization in prop::option::of(1..100_u32), current_utilization in prop::option::of(1..100_u32),
         label in "[a-z]{1,5}",
     ) {
-        let mut given = json!({
+        let mut original = json!({
             "apiVersion": "autoscaling/v1", "kind": "HorizontalPodAutoscaler",
             "metadata": {"name": "h", "annotations": {"a": label}},
             "spec": {"scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"}, "maxReplicas": 5},
             "status": {"currentReplicas": 1, "desiredReplicas": 2},
         });
-        for (part, field, value) in [
-            ("spec", "minReplicas", min),
+        for (section, field, value) in [
+            ("spec", "minReplicas", min_replicas),
             ("spec", "targetCPUUtilizationPercentage", utilization),
-            ("status", "currentCPUUtilizationPercentage", used),
+            ("status", "currentCPUUtilizationPercentage", current_utilization),
         ] {
             if let Some(value) = value {
-                given[part][field] = value.into();
+                original[section][field] = value.into();
             }
         }
-        let mut shown = from_storage(HPA_V1, &to_storage(HPA_V1, &given));
+        let mut round_tripped = from_storage(HPA_V1, &to_storage(HPA_V1, &original));
         // Conversion also records the current utilization in an annotation.
-        shown["metadata"]["annotations"].as_object_mut().unwrap().retain(|name, _| name == "a");
-        prop_assert_eq!(shown, given);
+        round_tripped["metadata"]["annotations"].as_object_mut().unwrap().retain(|name, _| name == "a");
+        prop_assert_eq!(round_tripped, original);
     }
 }
 
@@ -223,17 +223,20 @@ fn events_are_one_kind_in_two_groups() {
     });
     assert_eq!(to_storage(EVENTS_V1, &event()), stored);
     assert_eq!(from_storage(EVENTS_V1, &stored), event());
-    let shown = ["Last Seen", "Object", "Source", "Message", "Count"];
+    let headings = ["Last Seen", "Object", "Source", "Message", "Count"];
     let expected_cells = ["60s", "pod/p", "kubelet, node", "Started container c", "1"];
-    assert_eq!(cells(&row("Event", stored), &shown), expected_cells);
-    assert_eq!(cells(&row("Event", event()), &shown), expected_cells);
+    assert_eq!(cells(&table_row("Event", stored), &headings), expected_cells);
+    assert_eq!(cells(&table_row("Event", event()), &headings), expected_cells);
     let old = json!({
         "apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"}, "count": 3, "source": {"component": "kubelet"},
         "firstTimestamp": "2026-01-01T00:00:00Z", "lastTimestamp": "2026-01-01T00:01:00Z",
     });
-    let shown = from_storage(EVENTS_V1, &old);
-    assert_eq!((&shown["deprecatedCount"], &shown["deprecatedSource"]["component"]), (&json!(3), &json!("kubelet")));
-    assert_eq!(to_storage(EVENTS_V1, &shown), old);
+    let converted = from_storage(EVENTS_V1, &old);
+    assert_eq!(
+        (&converted["deprecatedCount"], &converted["deprecatedSource"]["component"]),
+        (&json!(3), &json!("kubelet"))
+    );
+    assert_eq!(to_storage(EVENTS_V1, &converted), old);
 }
 
 #[test]

@@ -1,15 +1,15 @@
 //! Checks that workload defaults and validation errors match upstream.
 
-use super::{assert_valid, errors_for, template, with_spec, workload};
+use super::{assert_valid, errors_for, pod_template, with_spec, workload};
 use serde_json::{Value, json};
 
 fn job(extra: Value) -> Value {
-    let mut spec = json!({"template": template(Some("Never"))});
+    let mut spec = json!({"template": pod_template(Some("Never"))});
     spec.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
     json!({"metadata": {"name": "j"}, "spec": spec})
 }
 
-fn indexed(extra: Value) -> Value {
+fn indexed_job(extra: Value) -> Value {
     let mut job = job(extra);
     job["spec"]["completionMode"] = "Indexed".into();
     job["spec"]["completions"] = 3.into();
@@ -19,13 +19,13 @@ fn indexed(extra: Value) -> Value {
 #[test]
 fn validates_max_failed_indexes() {
     for (job, expected) in [
-        (indexed(json!({"maxFailedIndexes": 3, "backoffLimitPerIndex": 1})), vec![]),
+        (indexed_job(json!({"maxFailedIndexes": 3, "backoffLimitPerIndex": 1})), vec![]),
         (
-            indexed(json!({"maxFailedIndexes": 4, "backoffLimitPerIndex": 1})),
+            indexed_job(json!({"maxFailedIndexes": 4, "backoffLimitPerIndex": 1})),
             vec!["spec.maxFailedIndexes: Invalid value: 4: must be less than or equal to completions"],
         ),
         (
-            indexed(json!({"maxFailedIndexes": 2})),
+            indexed_job(json!({"maxFailedIndexes": 2})),
             vec!["spec.backoffLimitPerIndex: Required value: when maxFailedIndexes is specified"],
         ),
         (
@@ -43,7 +43,7 @@ fn validates_max_failed_indexes() {
 #[test]
 fn validates_success_policy() {
     let rules = |rules: Value| json!({"successPolicy": {"rules": rules}});
-    assert_valid("Job", indexed(rules(json!([{"succeededIndexes": "0,1-2", "succeededCount": 3}]))), None);
+    assert_valid("Job", indexed_job(rules(json!([{"succeededIndexes": "0,1-2", "succeededCount": 3}]))), None);
     let errors = errors_for("Job", job(rules(json!([{"succeededCount": 1}]))), None);
     let expected =
         "spec.successPolicy: Invalid value: {\"rules\":[{\"succeededCount\":1}]}: requires indexed completion mode";
@@ -59,7 +59,7 @@ fn validates_success_policy() {
             "the fragment \"0-1-2\" violates the requirement that an index interval can have at most two parts separated by '-'",
         ),
     ] {
-        let errors = errors_for("Job", indexed(rules(json!([{"succeededIndexes": indexes}]))), None);
+        let errors = errors_for("Job", indexed_job(rules(json!([{"succeededIndexes": indexes}]))), None);
         let path = "spec.successPolicy.rules[0].succeededIndexes";
         assert_eq!(errors, [format!("{path}: Invalid value: {indexes:?}: error parsing succeededIndexes: {message}")]);
     }
@@ -82,38 +82,38 @@ fn validates_success_policy() {
             ),
         ),
     ] {
-        assert_eq!(errors_for("Job", indexed(rules(json!([input]))), None), [expected]);
+        assert_eq!(errors_for("Job", indexed_job(rules(json!([input]))), None), [expected]);
     }
 }
 
 #[test]
 fn validates_pod_failure_policy() {
     let rule = |rule: Value| json!({"podFailurePolicy": {"rules": [rule]}});
-    let codes = |operator: &str, values: &[i64]| json!({"operator": operator, "values": values});
+    let exit_codes = |operator: &str, values: &[i64]| json!({"operator": operator, "values": values});
     let ignore = json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget"}]});
     assert_valid("Job", job(rule(ignore.clone())), None);
-    assert_valid("Job", job(rule(json!({"action": "FailJob", "onExitCodes": codes("NotIn", &[0, 3])}))), None);
+    assert_valid("Job", job(rule(json!({"action": "FailJob", "onExitCodes": exit_codes("NotIn", &[0, 3])}))), None);
     let path = "spec.podFailurePolicy.rules[0]";
     for (input, expected) in [
         (
-            json!({"action": "FailIndex", "onExitCodes": codes("In", &[1])}),
+            json!({"action": "FailIndex", "onExitCodes": exit_codes("In", &[1])}),
             ".action: Invalid value: \"FailIndex\": requires the backoffLimitPerIndex to be set",
         ),
         (
-            json!({"action": "FailJob", "onExitCodes": codes("In", &[0, 1])}),
+            json!({"action": "FailJob", "onExitCodes": exit_codes("In", &[0, 1])}),
             ".onExitCodes.values[0]: Invalid value: 0: must not be 0 for the In operator",
         ),
         (
-            json!({"action": "FailJob", "onExitCodes": codes("In", &[2, 1])}),
+            json!({"action": "FailJob", "onExitCodes": exit_codes("In", &[2, 1])}),
             ".onExitCodes.values: Invalid value: [2,1]: must be ordered",
         ),
         (
-            json!({"action": "FailJob", "onExitCodes": codes("In", &[])}),
+            json!({"action": "FailJob", "onExitCodes": exit_codes("In", &[])}),
             ".onExitCodes.values: Invalid value: []: at least one value is required",
         ),
         (json!({"action": "Ignore"}), ": Invalid value: specifying one of OnExitCodes and OnPodConditions is required"),
         (
-            json!({"action": "Ignore", "onExitCodes": codes("In", &[1]), "onPodConditions": [{"type": "a"}]}),
+            json!({"action": "Ignore", "onExitCodes": exit_codes("In", &[1]), "onPodConditions": [{"type": "a"}]}),
             ": Invalid value: specifying both OnExitCodes and OnPodConditions is not supported",
         ),
     ] {
@@ -138,10 +138,10 @@ fn managed_by_must_be_domain_prefixed() {
 
 #[test]
 fn cron_job_template_is_defaulted_and_validated() {
-    let cron = |extra: Value| json!({"metadata": {"name": "c"}, "spec": {"schedule": "@daily", "jobTemplate": {"spec": job(extra)["spec"]}}});
-    let mut bare = cron(json!({}));
-    bare["spec"]["jobTemplate"]["spec"]["template"].as_object_mut().unwrap().remove("metadata");
-    let stored = assert_valid("CronJob", bare, None);
+    let cron_job = |extra: Value| json!({"metadata": {"name": "c"}, "spec": {"schedule": "@daily", "jobTemplate": {"spec": job(extra)["spec"]}}});
+    let mut without_metadata = cron_job(json!({}));
+    without_metadata["spec"]["jobTemplate"]["spec"]["template"].as_object_mut().unwrap().remove("metadata");
+    let stored = assert_valid("CronJob", without_metadata, None);
     let job = &stored["spec"]["jobTemplate"];
     assert_eq!((&job["metadata"], &job["spec"]["template"]["metadata"]), (&json!({}), &json!({})));
     for (extra, expected) in [
@@ -155,7 +155,7 @@ fn cron_job_template_is_defaulted_and_validated() {
         ),
         (json!({"parallelism": -1}), "parallelism: Invalid value: -1: must be greater than or equal to 0"),
     ] {
-        assert_eq!(errors_for("CronJob", cron(extra), None), [format!("spec.jobTemplate.spec.{expected}")]);
+        assert_eq!(errors_for("CronJob", cron_job(extra), None), [format!("spec.jobTemplate.spec.{expected}")]);
     }
 }
 
@@ -163,9 +163,9 @@ fn cron_job_template_is_defaulted_and_validated() {
 fn validates_stateful_set_names_and_claims() {
     let stored = assert_valid("StatefulSet", workload(), None);
     assert_eq!(stored["spec"]["serviceName"], "");
-    let mut before = stored.clone();
-    before["spec"].as_object_mut().unwrap().remove("serviceName");
-    assert_valid("StatefulSet", stored.clone(), Some(&before));
+    let mut without_service_name = stored.clone();
+    without_service_name["spec"].as_object_mut().unwrap().remove("serviceName");
+    assert_valid("StatefulSet", stored.clone(), Some(&without_service_name));
     let claims = json!([{"metadata": {"name": "data"}, "spec": {}}]);
     let path = "spec.volumeClaimTemplates[0].spec";
     for (field, value, expected) in [
@@ -198,21 +198,21 @@ fn validates_stateful_set_names_and_claims() {
 
 #[test]
 fn scale_target_requires_api_group() {
-    let scaler = |target: Value, behavior: Value| json!({"metadata": {"name": "h"}, "spec": {"maxReplicas": 3, "scaleTargetRef": target, "behavior": behavior}});
+    let autoscaler = |target: Value, behavior: Value| json!({"metadata": {"name": "h"}, "spec": {"maxReplicas": 3, "scaleTargetRef": target, "behavior": behavior}});
     const KIND: &str = "autoscaling/v2 HorizontalPodAutoscaler";
     let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"});
-    assert_valid(KIND, scaler(deployment.clone(), json!({})), None);
-    assert_valid(KIND, scaler(json!({"kind": "ReplicationController", "name": "d"}), json!({})), None);
+    assert_valid(KIND, autoscaler(deployment.clone(), json!({})), None);
+    assert_valid(KIND, autoscaler(json!({"kind": "ReplicationController", "name": "d"}), json!({})), None);
     for version in ["", "v1"] {
         let errors = errors_for(
             KIND,
-            scaler(json!({"apiVersion": version, "kind": "Deployment", "name": "d"}), json!({})),
+            autoscaler(json!({"apiVersion": version, "kind": "Deployment", "name": "d"}), json!({})),
             None,
         );
         let field = "spec.scaleTargetRef.apiVersion";
         assert_eq!(errors, [format!("{field}: Invalid value: {version:?}: apiVersion must specify API group")]);
     }
-    let errors = errors_for(KIND, scaler(deployment, json!({"scaleDown": {"selectPolicy": "x"}})), None);
+    let errors = errors_for(KIND, autoscaler(deployment, json!({"scaleDown": {"selectPolicy": "x"}})), None);
     let expected = "spec.behavior.scaleDown.selectPolicy: Unsupported value: \"x\": supported values: \"Disabled\", \"Max\", \"Min\"";
     assert_eq!(errors, [expected]);
 }

@@ -3,7 +3,7 @@ use crate::parse;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-fn value(yaml: &str) -> Value {
+fn parse_yaml(yaml: &str) -> Value {
     serde_json::from_str(&to_json(yaml.as_bytes()).unwrap()).unwrap()
 }
 
@@ -41,8 +41,8 @@ fn scalars_follow_yaml_1_1() {
         ("1e", json!("1e")),
         ("a\u{7}b", json!("a\u{7}b")),
     ] {
-        let read = to_json(yaml.as_bytes()).map(|json| serde_json::from_str::<Value>(&json).unwrap());
-        assert_eq!(read.ok().as_ref(), Some(&expected), "{yaml:?}");
+        let parsed = to_json(yaml.as_bytes()).map(|json| serde_json::from_str::<Value>(&json).unwrap());
+        assert_eq!(parsed.ok().as_ref(), Some(&expected), "{yaml:?}");
     }
     assert!(to_json(b".inf").unwrap_err().contains("unsupported value"));
 }
@@ -55,9 +55,9 @@ fn expands_merge_keys_and_aliases() {
         "base": {"x": 1, "w": 2}, "over": {"x": 1, "w": 3}, "both": {"x": 1, "w": 2, "z": 4},
         "list": [{"x": 1, "w": 2}, 1], "1": "one",
     });
-    assert_eq!(value(yaml), expected);
-    assert_eq!(value("a: 1\n---\na: 2\n"), json!({"a": 1}), "the first document counts");
-    assert_eq!(value("# nothing\n"), json!(null));
+    assert_eq!(parse_yaml(yaml), expected);
+    assert_eq!(parse_yaml("a: 1\n---\na: 2\n"), json!({"a": 1}), "the first document counts");
+    assert_eq!(parse_yaml("# nothing\n"), json!(null));
 }
 
 #[test]
@@ -107,11 +107,11 @@ fn writes_block_style() {
 
 proptest! {
     #[test]
-    fn output_round_trips(texts in proptest::collection::vec(
+    fn output_round_trips(strings in proptest::collection::vec(
         prop_oneof![".{0,12}", "[a-z0-9 :#\n_.+-]{0,12}", Just("No".to_owned()), Just("2020-01-01".to_owned())], 0..8)
     ) {
-        let fields: serde_json::Map<_, _> = texts.iter().map(|text| (text.clone(), json!([text, {"a": text}]))).collect();
-        let value = json!({"list": texts, "fields": fields});
-        prop_assert_eq!(self::value(&from_json(&value)), value);
+        let fields: serde_json::Map<_, _> = strings.iter().map(|text| (text.clone(), json!([text, {"a": text}]))).collect();
+        let value = json!({"list": strings, "fields": fields});
+        prop_assert_eq!(parse_yaml(&from_json(&value)), value);
     }
 }

@@ -1,6 +1,6 @@
 //! Serializes JSON as YAML. Strings are quoted if YAML 1.1 or 1.2 would parse them as another type.
 
-use super::plain;
+use super::resolve_plain_scalar;
 use serde_json::Value;
 
 /// Serializes `value` in the block style that `kubectl` uses.
@@ -18,14 +18,14 @@ fn write_block(value: &Value, indent: usize, yaml: &mut String) {
         Value::Object(fields) if !fields.is_empty() => {
             for (index, (name, value)) in fields.iter().enumerate() {
                 if index > 0 {
-                    newline(indent, yaml);
+                    write_newline(indent, yaml);
                 }
                 yaml.push_str(&inline_scalar(name));
                 yaml.push(':');
                 match value {
-                    Value::Object(fields) if !fields.is_empty() => newline(indent + 2, yaml),
+                    Value::Object(fields) if !fields.is_empty() => write_newline(indent + 2, yaml),
                     Value::Array(items) if !items.is_empty() => {
-                        newline(indent, yaml);
+                        write_newline(indent, yaml);
                         write_block(value, indent, yaml);
                         continue;
                     }
@@ -37,17 +37,17 @@ fn write_block(value: &Value, indent: usize, yaml: &mut String) {
         Value::Array(items) if !items.is_empty() => {
             for (index, item) in items.iter().enumerate() {
                 if index > 0 {
-                    newline(indent, yaml);
+                    write_newline(indent, yaml);
                 }
                 yaml.push_str("- ");
                 write_block(item, indent + 2, yaml);
             }
         }
-        Value::String(text) if is_literal(text) => {
+        Value::String(text) if fits_literal_block(text) => {
             yaml.push_str(if text.ends_with('\n') { "|" } else { "|-" });
             for text in text.lines() {
                 // An empty line needs no indentation.
-                newline(if text.is_empty() { 0 } else { indent }, yaml);
+                write_newline(if text.is_empty() { 0 } else { indent }, yaml);
                 yaml.push_str(text);
             }
         }
@@ -56,13 +56,13 @@ fn write_block(value: &Value, indent: usize, yaml: &mut String) {
     }
 }
 
-fn newline(indent: usize, yaml: &mut String) {
+fn write_newline(indent: usize, yaml: &mut String) {
     yaml.push('\n');
     yaml.extend(std::iter::repeat_n(' ', indent));
 }
 
 /// Whether `text` is multi-line and round-trips through a literal block scalar.
-fn is_literal(text: &str) -> bool {
+fn fits_literal_block(text: &str) -> bool {
     text.contains('\n')
         && !text.starts_with([' ', '\n'])
         && !text.ends_with("\n\n")
@@ -74,7 +74,7 @@ fn inline_scalar(text: &str) -> String {
     let has_safe_start = text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '/');
     let is_safe =
         |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '/' | '@' | '+' | '=' | '(' | ')');
-    if has_safe_start && text.chars().all(is_safe) && matches!(plain(text), Ok(None)) {
+    if has_safe_start && text.chars().all(is_safe) && matches!(resolve_plain_scalar(text), Ok(None)) {
         return text.to_owned();
     }
     Value::from(text).to_string()

@@ -20,8 +20,8 @@ fn usage_of(resource: &str, object: &Value) -> Value {
 
 #[test]
 fn computes_usage_by_kind() {
-    let mut sandboxed = pod(json!({"cpu": "1", "memory": "1Gi", "example.com/gpu": "2"}), json!({"cpu": "2"}));
-    sandboxed["spec"]["overhead"] = json!({"cpu": "100m", "memory": "1Gi"});
+    let mut with_overhead = pod(json!({"cpu": "1", "memory": "1Gi", "example.com/gpu": "2"}), json!({"cpu": "2"}));
+    with_overhead["spec"]["overhead"] = json!({"cpu": "100m", "memory": "1Gi"});
     let ports = json!([{"port": 1}, {"port": 2, "nodePort": 30000}]);
     let claim = json!({"spec": {"storageClassName": "fast", "resources": {"requests": {"storage": "1Gi"}}}});
     let mut shrinking = claim.clone();
@@ -40,7 +40,7 @@ fn computes_usage_by_kind() {
         ("pods", json!({"status": {"phase": "Succeeded"}}), json!({"count/pods": "1"})),
         (
             "pods",
-            sandboxed,
+            with_overhead,
             json!({
                 "count/pods": "1", "pods": "1", "cpu": "1100m", "requests.cpu": "1100m", "limits.cpu": "2100m",
                 "memory": "2Gi", "requests.memory": "2Gi", "requests.example.com/gpu": "2",
@@ -82,50 +82,50 @@ fn computes_usage_by_kind() {
     for (resource, object, expected) in table {
         assert_eq!(usage_of(resource, &object), expected, "{resource} {object}");
     }
-    assert!(!counts(&kind("events")) && !counts(&kind("events.events.k8s.io")) && counts(&kind("pods")));
+    assert!(!is_tracked(&kind("events")) && !is_tracked(&kind("events.events.k8s.io")) && is_tracked(&kind("pods")));
 }
 
 #[test]
 fn exceeded_quota_error_matches_upstream() {
     let pods = kind("pods");
-    let bounded =
+    let with_limits =
         quota(json!({"pods": "2", "requests.cpu": "1", "secrets": "9"}), json!({"pods": "1", "requests.cpu": "500m"}));
-    let small = pod(json!({"cpu": "500m"}), json!({}));
-    let used = charge(&bounded, &pods, None, Some(&small)).unwrap();
+    let fitting_pod = pod(json!({"cpu": "500m"}), json!({}));
+    let used = charge(&with_limits, &pods, None, Some(&fitting_pod)).unwrap();
     assert_eq!(used, Some(json!({"pods": "2", "requests.cpu": "1"})));
-    let large = pod(json!({"cpu": "501m"}), json!({}));
+    let oversized_pod = pod(json!({"cpu": "501m"}), json!({}));
     assert_eq!(
-        charge(&bounded, &pods, None, Some(&large)).unwrap_err(),
+        charge(&with_limits, &pods, None, Some(&oversized_pod)).unwrap_err(),
         "exceeded quota: q, requested: requests.cpu=501m, used: requests.cpu=500m, limited: requests.cpu=1"
     );
-    let full = quota(json!({"pods": "2", "requests.cpu": "1"}), json!({"pods": "2", "requests.cpu": "1"}));
+    let exhausted = quota(json!({"pods": "2", "requests.cpu": "1"}), json!({"pods": "2", "requests.cpu": "1"}));
     assert_eq!(
-        charge(&full, &pods, None, Some(&small)).unwrap_err(),
+        charge(&exhausted, &pods, None, Some(&fitting_pod)).unwrap_err(),
         "exceeded quota: q, requested: pods=1,requests.cpu=500m, used: pods=2,requests.cpu=1, \
          limited: pods=2,requests.cpu=1"
     );
-    assert_eq!(charge(&bounded, &kind("configmaps"), None, Some(&json!({}))), Ok(None));
+    assert_eq!(charge(&with_limits, &kind("configmaps"), None, Some(&json!({}))), Ok(None));
 }
 
 #[test]
 fn deletion_and_shrinking_release_usage() {
     let pods = kind("pods");
     // Usage exceeds the quota because the quota was lowered.
-    let full = quota(json!({"pods": "1", "requests.cpu": "1"}), json!({"pods": "3", "requests.cpu": "3"}));
+    let exhausted = quota(json!({"pods": "1", "requests.cpu": "1"}), json!({"pods": "3", "requests.cpu": "3"}));
     let running = pod(json!({"cpu": "1"}), json!({}));
-    let mut ended = running.clone();
-    ended["status"] = json!({"phase": "Failed"});
-    let less = Some(json!({"pods": "2", "requests.cpu": "2"}));
-    assert_eq!(charge(&full, &pods, Some(&running), None), Ok(less.clone()));
-    assert_eq!(charge(&full, &pods, Some(&running), Some(&ended)), Ok(less));
-    assert_eq!(charge(&full, &pods, Some(&ended), None), Ok(None));
-    assert!(may_differ(&pods, &running, &ended) && !may_differ(&pods, &running, &running));
-    assert!(!may_differ(&kind("configmaps"), &json!({"data": {"a": "b"}}), &json!({})));
+    let mut terminated = running.clone();
+    terminated["status"] = json!({"phase": "Failed"});
+    let reduced_usage = Some(json!({"pods": "2", "requests.cpu": "2"}));
+    assert_eq!(charge(&exhausted, &pods, Some(&running), None), Ok(reduced_usage.clone()));
+    assert_eq!(charge(&exhausted, &pods, Some(&running), Some(&terminated)), Ok(reduced_usage));
+    assert_eq!(charge(&exhausted, &pods, Some(&terminated), None), Ok(None));
+    assert!(update_affects_usage(&pods, &running, &terminated) && !update_affects_usage(&pods, &running, &running));
+    assert!(!update_affects_usage(&kind("configmaps"), &json!({"data": {"a": "b"}}), &json!({})));
     let shrunk = pod(json!({"cpu": "500m"}), json!({}));
     let expected = Ok(Some(json!({"pods": "3", "requests.cpu": "2500m"})));
-    assert_eq!(charge(&full, &pods, Some(&running), Some(&shrunk)), expected);
+    assert_eq!(charge(&exhausted, &pods, Some(&running), Some(&shrunk)), expected);
     assert!(
-        charge(&full, &pods, Some(&shrunk), Some(&running))
+        charge(&exhausted, &pods, Some(&shrunk), Some(&running))
             .unwrap_err()
             .starts_with("exceeded quota: q, requested: requests.cpu=500m")
     );
@@ -133,18 +133,18 @@ fn deletion_and_shrinking_release_usage() {
 
 #[test]
 fn containers_must_specify_limited_resources() {
-    let bounded = quota(json!({"requests.cpu": "1", "limits.memory": "1Gi"}), json!({}));
+    let with_limits = quota(json!({"requests.cpu": "1", "limits.memory": "1Gi"}), json!({}));
     let unspecified = json!({"spec": {
         "containers": [{"name": "b"}, {"name": "a", "resources": {"requests": {"cpu": "1"}}}],
         "initContainers": [{"name": "i", "resources": {"limits": {"memory": "1Gi"}}}],
     }});
     assert_eq!(
-        charge(&bounded, &kind("pods"), None, Some(&unspecified)).unwrap_err(),
+        charge(&with_limits, &kind("pods"), None, Some(&unspecified)).unwrap_err(),
         "failed quota: q: must specify limits.memory for: a,b; requests.cpu for: b,i"
     );
     let mut pod_level = unspecified;
     pod_level["spec"]["resources"] = json!({"requests": {"cpu": "1"}, "limits": {"memory": "1Gi"}});
-    assert!(charge(&bounded, &kind("pods"), None, Some(&pod_level)).is_ok());
+    assert!(charge(&with_limits, &kind("pods"), None, Some(&pod_level)).is_ok());
     let storage = quota(json!({"requests.ephemeral-storage": "1Gi"}), json!({}));
     let pod = json!({"spec": {"containers": [{"name": "a"}]}});
     assert!(charge(&storage, &kind("pods"), None, Some(&pod)).is_ok());
@@ -153,12 +153,12 @@ fn containers_must_specify_limited_resources() {
 #[test]
 fn matches_scopes() {
     let requests = json!({"cpu": "1"});
-    let deadline = json!({"activeDeadlineSeconds": 1, "containers": []});
+    let with_deadline = json!({"activeDeadlineSeconds": 1, "containers": []});
     let burstable = pod(requests, json!({}))["spec"].clone();
     let cross_namespace = json!({"affinity": {"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [
         {"weight": 1, "podAffinityTerm": {"namespaceSelector": {}}},
     ]}}});
-    let high = json!({"priorityClassName": "high"});
+    let high_priority = json!({"priorityClassName": "high"});
     let plain = json!({});
     let scope = |name: &str| json!({"scopes": [name]});
     let select = |name: &str, operator: &str, values: &[&str]| {
@@ -167,39 +167,39 @@ fn matches_scopes() {
     };
     // (quota, matching Pod, non-matching Pod)
     let table = [
-        (scope("Terminating"), &deadline, &plain),
-        (scope("NotTerminating"), &plain, &deadline),
+        (scope("Terminating"), &with_deadline, &plain),
+        (scope("NotTerminating"), &plain, &with_deadline),
         (scope("BestEffort"), &plain, &burstable),
         (scope("NotBestEffort"), &burstable, &plain),
         (scope("CrossNamespacePodAffinity"), &cross_namespace, &plain),
-        (scope("PriorityClass"), &high, &plain),
-        (select("PriorityClass", "In", &["high", "low"]), &high, &plain),
-        (select("PriorityClass", "NotIn", &["high"]), &plain, &high),
-        (select("PriorityClass", "DoesNotExist", &[]), &plain, &high),
+        (scope("PriorityClass"), &high_priority, &plain),
+        (select("PriorityClass", "In", &["high", "low"]), &high_priority, &plain),
+        (select("PriorityClass", "NotIn", &["high"]), &plain, &high_priority),
+        (select("PriorityClass", "DoesNotExist", &[]), &plain, &high_priority),
     ];
     for (spec, covered, other) in table {
-        let covers = |pod: &Value| scopes::covers(&spec, &kind("pods"), &json!({ "spec": pod }));
+        let covers = |pod: &Value| scopes::is_in_scope(&spec, &kind("pods"), &json!({ "spec": pod }));
         assert!(covers(covered) && !covers(other), "{spec}");
-        assert!(!scopes::covers(&spec, &kind("secrets"), &json!({})), "only Pods are in {spec}");
+        assert!(!scopes::is_in_scope(&spec, &kind("secrets"), &json!({})), "only Pods are in {spec}");
     }
     let fast = json!({"spec": {"volumeAttributesClassName": "fast"}});
     let modifying = json!({"status": {"modifyVolumeStatus": {"targetVolumeAttributesClassName": "fast"}}});
     let attributes = select("VolumeAttributesClass", "In", &["fast"]);
     for (claim, covered) in [(fast, true), (modifying, true), (json!({}), false)] {
-        assert_eq!(scopes::covers(&attributes, &kind("persistentvolumeclaims"), &claim), covered, "{claim}");
+        assert_eq!(scopes::is_in_scope(&attributes, &kind("persistentvolumeclaims"), &claim), covered, "{claim}");
     }
     let both = json!({"scopes": ["Terminating", "BestEffort"]});
-    assert!(scopes::covers(&both, &kind("pods"), &json!({ "spec": deadline })));
-    assert!(!scopes::covers(&both, &kind("pods"), &json!({"spec": {}})));
+    assert!(scopes::is_in_scope(&both, &kind("pods"), &json!({ "spec": with_deadline })));
+    assert!(!scopes::is_in_scope(&both, &kind("pods"), &json!({"spec": {}})));
     // A Pod is charged when it enters a scope and released when it leaves.
     let mut scoped = quota(json!({"pods": "1"}), json!({"pods": "0"}));
     scoped["spec"]["scopes"] = json!(["Terminating"]);
-    let (plain, deadline) = (json!({"spec": {}}), json!({ "spec": deadline }));
-    assert!(may_differ(&kind("pods"), &plain, &deadline));
+    let (plain, with_deadline) = (json!({"spec": {}}), json!({ "spec": with_deadline }));
+    assert!(update_affects_usage(&kind("pods"), &plain, &with_deadline));
     let used = |count: &str| Ok(Some(json!({"pods": count})));
-    assert_eq!(charge(&scoped, &kind("pods"), Some(&plain), Some(&deadline)), used("1"));
+    assert_eq!(charge(&scoped, &kind("pods"), Some(&plain), Some(&with_deadline)), used("1"));
     scoped["status"]["used"]["pods"] = "1".into();
-    assert_eq!(charge(&scoped, &kind("pods"), Some(&deadline), Some(&plain)), used("0"));
+    assert_eq!(charge(&scoped, &kind("pods"), Some(&with_deadline), Some(&plain)), used("0"));
 }
 
 #[test]
@@ -209,8 +209,8 @@ fn recount_replaces_stale_usage() {
         "fast.storageclass.storage.k8s.io/requests.storage": "1", "gpu.deviceclass.resource.k8s.io/devices": "1",
         "count/deployments.apps": "5", "secrets": "3",
     });
-    let bounded = quota(hard.clone(), json!({"pods": "77"}));
-    let kinds: Vec<String> = counted(&bounded).iter().map(ToString::to_string).collect();
+    let with_limits = quota(hard.clone(), json!({"pods": "77"}));
+    let kinds: Vec<String> = tracked_kinds(&with_limits).iter().map(ToString::to_string).collect();
     let expected = [
         "persistentvolumeclaims",
         "pods",
@@ -221,7 +221,7 @@ fn recount_replaces_stale_usage() {
         "resourceclaims.resource.k8s.io",
     ];
     assert_eq!(kinds, expected);
-    let mut count = Count::new(&bounded);
+    let mut count = UsageCounter::new(&with_limits);
     count.add(&kind("pods"), &json!({}));
     count.add(&kind("pods"), &json!({"status": {"phase": "Failed"}}));
     count.add(&kind("secrets"), &json!({}));

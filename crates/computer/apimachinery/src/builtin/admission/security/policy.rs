@@ -42,8 +42,8 @@ impl Version {
             return Some(Self::Latest);
         }
         let minor = text.strip_prefix("v1.")?;
-        let plain = minor.bytes().all(|byte| byte.is_ascii_digit()) && (minor == "0" || !minor.starts_with('0'));
-        minor.parse().ok().filter(|_| plain).map(Self::Minor)
+        let is_canonical = minor.bytes().all(|byte| byte.is_ascii_digit()) && (minor == "0" || !minor.starts_with('0'));
+        minor.parse().ok().filter(|_| is_canonical).map(Self::Minor)
     }
 }
 
@@ -101,8 +101,8 @@ impl Policy {
         let mut warn = parse_mode(labels, "warn", Level::Privileged, &mut errors);
         // `warn` defaults to the `enforce` level.
         let has_label = |label: &str| is_set(labels, &format!("{LABEL_PREFIX}{label}"));
-        let valid = !errors.iter().any(|error| error.field.ends_with("/enforce]"));
-        if has_label("enforce") && valid && !has_label("warn") {
+        let enforce_is_valid = !errors.iter().any(|error| error.field.ends_with("/enforce]"));
+        if has_label("enforce") && enforce_is_valid && !has_label("warn") {
             warn.level = enforce.level;
             if !has_label("warn-version") {
                 warn.version = enforce.version;
@@ -142,16 +142,4 @@ fn parse_mode(labels: &Value, mode: &str, fallback: Level, errors: &mut Vec<Fiel
         }
     }
     standard
-}
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `LevelVersion`")]
-pub type Demand = LevelVersion;
-
-impl LevelVersion {
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `is_privileged`")]
-    pub fn is_open(self) -> bool {
-        self.is_privileged()
-    }
 }

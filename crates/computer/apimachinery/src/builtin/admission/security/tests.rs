@@ -92,8 +92,8 @@ fn baseline_messages_match_upstream() {
     }
     let annotated = json!({"annotations": {"container.apparmor.security.beta.kubernetes.io/a": "unconfined"}});
     let latest = standard(Level::Baseline, Version::Latest);
-    let found = violation_message(latest, &annotated, &json!({})).unwrap();
-    assert!(found.starts_with("forbidden AppArmor profile (annotation must not set"), "{found}");
+    let message = violation_message(latest, &annotated, &json!({})).unwrap();
+    assert!(message.starts_with("forbidden AppArmor profile (annotation must not set"), "{message}");
 }
 
 #[test]
@@ -116,11 +116,11 @@ fn restricted_messages_match_upstream() {
     for (changes, expected) in table {
         assert_eq!(message_for(Level::Restricted, Version::Latest, &compliant_spec(&changes)), expected, "{changes}");
     }
-    let mut adding = compliant_spec(&json!({}));
-    adding["containers"][0]["securityContext"]["capabilities"] =
+    let mut with_added_capabilities = compliant_spec(&json!({}));
+    with_added_capabilities["containers"][0]["securityContext"]["capabilities"] =
         json!({"drop": ["ALL"], "add": ["CHOWN", "NET_BIND_SERVICE"]});
     assert_eq!(
-        message_for(Level::Restricted, Version::Latest, &adding),
+        message_for(Level::Restricted, Version::Latest, &with_added_capabilities),
         "unrestricted capabilities (container \"a\" must not include \"CHOWN\" in securityContext.capabilities.add)"
     );
 }
@@ -128,7 +128,7 @@ fn restricted_messages_match_upstream() {
 #[test]
 fn checks_depend_on_policy_version() {
     let sysctl = |name: &str| json!({"securityContext": {"sysctls": [{"name": name}]}});
-    let own_users = json!({"hostUsers": false, "containers": [
+    let user_namespace_pod = json!({"hostUsers": false, "containers": [
         {"name": "a", "securityContext": {"procMount": "Unmasked"}},
     ]});
     let probe = json!({"containers": [{"name": "a", "livenessProbe": {"tcpSocket": {"host": "x"}}}]});
@@ -138,11 +138,15 @@ fn checks_depend_on_policy_version() {
         (sysctl("net.ipv4.tcp_fin_timeout"), 28, false),
         (json!({"securityContext": {"seLinuxOptions": {"type": "container_engine_t"}}}), 30, false),
         (probe, 33, true),
-        (own_users, 34, false),
+        (user_namespace_pod, 34, false),
     ];
-    for (spec, last, allowed) in table {
-        let at = |minor| message_for(Level::Baseline, Version::Minor(minor), &spec).is_empty();
-        assert_eq!((at(last), at(last + 1), at(500)), (allowed, !allowed, !allowed), "{spec}");
+    for (spec, last_minor, allowed) in table {
+        let is_allowed_at = |minor| message_for(Level::Baseline, Version::Minor(minor), &spec).is_empty();
+        assert_eq!(
+            (is_allowed_at(last_minor), is_allowed_at(last_minor + 1), is_allowed_at(500)),
+            (allowed, !allowed, !allowed),
+            "{spec}"
+        );
     }
     let windows =
         json!({"os": {"name": "windows"}, "securityContext": {"runAsNonRoot": true}, "containers": [{"name": "a"}]});
@@ -168,15 +172,15 @@ fn parses_namespace_labels() {
         let errors: Vec<_> = errors.iter().map(ToString::to_string).collect();
         (format!("{} {} {}", policy.enforce, policy.audit, policy.warn), errors.join("; "))
     };
-    let open = "privileged:latest";
-    assert_eq!(parse(&[]), (format!("{open} {open} {open}"), String::new()));
+    let privileged = "privileged:latest";
+    assert_eq!(parse(&[]), (format!("{privileged} {privileged} {privileged}"), String::new()));
     let enforced = parse(&[("enforce", "baseline"), ("enforce-version", "v1.30")]);
-    assert_eq!(enforced.0, format!("baseline:v1.30 {open} baseline:v1.30"), "warn defaults to enforce");
+    assert_eq!(enforced.0, format!("baseline:v1.30 {privileged} baseline:v1.30"), "warn defaults to enforce");
     let explicit =
         parse(&[("enforce", "baseline"), ("warn", "restricted"), ("audit", "restricted"), ("audit-version", "v1.0")]);
     assert_eq!(explicit.0, "baseline:latest restricted:v1.0 restricted:latest");
     let invalid = parse(&[("enforce", "none"), ("warn-version", "1.30")]);
-    assert_eq!(invalid.0, format!("restricted:latest {open} {open}"));
+    assert_eq!(invalid.0, format!("restricted:latest {privileged} {privileged}"));
     assert_eq!(
         invalid.1,
         "metadata.labels[pod-security.kubernetes.io/enforce]: Invalid value: \"none\": must be one of privileged, \
@@ -217,10 +221,10 @@ fn rejects_pods_and_warns_for_workloads() {
 
 #[test]
 fn tightening_a_namespace_warns_about_existing_pods() {
-    let (open, baseline) = (namespace(&[]), namespace(&[("enforce", "baseline")]));
+    let (privileged, baseline) = (namespace(&[]), namespace(&[("enforce", "baseline")]));
     let restricted = namespace(&[("enforce", "restricted")]);
-    assert!(tightens(&baseline, &open) && tightens(&restricted, &baseline));
-    assert!(!tightens(&open, &baseline) && !tightens(&baseline, &restricted) && !tightens(&baseline, &baseline));
+    assert!(tightens(&baseline, &privileged) && tightens(&restricted, &baseline));
+    assert!(!tightens(&privileged, &baseline) && !tightens(&baseline, &restricted) && !tightens(&baseline, &baseline));
     let pod = |name: &str, spec: Value| json!({"metadata": {"name": name}, "spec": spec});
     let pods = [
         pod("c", json!({"hostPID": true})),

@@ -1,11 +1,15 @@
 //! Defaults and validation for CEL admission policies and their bindings. The API server compiles the expressions
 //! separately.
 
-use crate::builtin::common::columns::{age, name, number, selector, string};
+use crate::builtin::common::columns::{age_column, format_selector, integer_column, name_column, string_column};
 use crate::builtin::common::errors::Errors;
-use crate::builtin::common::value::{default_text, existing, is_empty, is_set, list, set, text};
-use crate::builtin::groups::admissionregistration::webhooks::{conditions, default_match, rule};
-use crate::builtin::groups::core::template::label_selector;
+use crate::builtin::common::value::{
+    is_empty, is_set, list_field, object_field_mut, set_default_str, set_field, str_field,
+};
+use crate::builtin::groups::admissionregistration::webhooks::{
+    default_match_criteria, validate_match_conditions, validate_rule,
+};
+use crate::builtin::groups::core::template::validate_label_selector;
 use crate::definition::{PrinterColumn, Rules};
 use crate::status::FieldError;
 use crate::validation::{dns1035_label, dns1123_subdomain, path_segment, qualified_name};
@@ -13,18 +17,18 @@ use serde_json::{Value, json};
 use std::collections::HashSet;
 
 pub(crate) const VALIDATING: Rules =
-    Rules { default: Some(default_policy), prepare: Some(prepare), validate: Some(validate_validating) };
+    Rules { default: Some(default_policy), prepare: Some(prepare), validate: Some(validate_validating_policy) };
 pub(crate) const MUTATING: Rules =
-    Rules { default: Some(default_policy), prepare: None, validate: Some(validate_mutating) };
+    Rules { default: Some(default_policy), prepare: None, validate: Some(validate_mutating_policy) };
 pub(crate) const VALIDATING_BINDING: Rules =
     Rules { default: Some(default_binding), prepare: None, validate: Some(validate_validating_binding) };
 pub(crate) const MUTATING_BINDING: Rules =
     Rules { default: Some(default_binding), prepare: None, validate: Some(validate_mutating_binding) };
 
 /// Maximum audit annotations per policy.
-const MAX_ANNOTATIONS: usize = 20;
+const MAX_AUDIT_ANNOTATIONS: usize = 20;
 /// CEL reserved words.
-const RESERVED: [&str; 21] = [
+const RESERVED_WORDS: [&str; 21] = [
     "as",
     "break",
     "const",
@@ -49,91 +53,96 @@ const RESERVED: [&str; 21] = [
 ];
 
 pub(crate) fn validating_columns() -> Vec<PrinterColumn> {
-    let rules =
-        number("Validations", "How many validations there are.", |o, _| list(&o["spec"], "validations").len().into());
-    vec![name(), rules, param_kind(), age()]
+    let count_column = integer_column("Validations", "How many validations there are.", |object, _| {
+        list_field(&object["spec"], "validations").len().into()
+    });
+    vec![name_column(), count_column, param_kind_column(), age_column()]
 }
 
 pub(crate) fn mutating_columns() -> Vec<PrinterColumn> {
-    let rules = number("Mutations", "How many mutations there are.", |o, _| list(&o["spec"], "mutations").len().into());
-    vec![name(), rules, param_kind(), age()]
+    let count_column = integer_column("Mutations", "How many mutations there are.", |object, _| {
+        list_field(&object["spec"], "mutations").len().into()
+    });
+    vec![name_column(), count_column, param_kind_column(), age_column()]
 }
 
-fn param_kind() -> PrinterColumn {
-    string("ParamKind", "The kind of the policy's parameters.", |o, _| match &o["spec"]["paramKind"] {
+fn param_kind_column() -> PrinterColumn {
+    string_column("ParamKind", "The kind of the policy's parameters.", |object, _| match &object["spec"]["paramKind"] {
         Value::Null => "<unset>".into(),
-        kind => format!("{}/{}", text(kind, "apiVersion"), text(kind, "kind")).into(),
+        kind => format!("{}/{}", str_field(kind, "apiVersion"), str_field(kind, "kind")).into(),
     })
 }
 
 pub(crate) fn binding_columns() -> Vec<PrinterColumn> {
     vec![
-        name(),
-        string("PolicyName", "The policy that is bound.", |o, _| text(&o["spec"], "policyName").into()),
-        string("ParamRef", "The parameters of the policy.", |o, _| {
-            let reference = &o["spec"]["paramRef"];
-            match (text(reference, "namespace"), text(reference, "name")) {
-                ("", "") if is_set(reference, "selector") => selector(&reference["selector"]).into(),
+        name_column(),
+        string_column("PolicyName", "The policy that is bound.", |object, _| {
+            str_field(&object["spec"], "policyName").into()
+        }),
+        string_column("ParamRef", "The parameters of the policy.", |object, _| {
+            let param_ref = &object["spec"]["paramRef"];
+            match (str_field(param_ref, "namespace"), str_field(param_ref, "name")) {
+                ("", "") if is_set(param_ref, "selector") => format_selector(&param_ref["selector"]).into(),
                 (_, "") => "<unset>".into(),
                 ("", name) => format!("*/{name}").into(),
                 (namespace, name) => format!("{namespace}/{name}").into(),
             }
         }),
-        age(),
+        age_column(),
     ]
 }
 
 fn default_policy(policy: &mut Value) {
-    let Some(spec) = existing(policy, "spec") else {
+    let Some(spec) = object_field_mut(policy, "spec") else {
         return;
     };
-    default_text(spec, "failurePolicy", "Fail");
-    default_resources(spec, "matchConstraints");
+    set_default_str(spec, "failurePolicy", "Fail");
+    default_match_resources(spec, "matchConstraints");
 }
 
 fn default_binding(binding: &mut Value) {
-    if let Some(spec) = existing(binding, "spec") {
-        default_resources(spec, "matchResources");
+    if let Some(spec) = object_field_mut(binding, "spec") {
+        default_match_resources(spec, "matchResources");
     }
 }
 
-fn default_resources(spec: &mut Value, field: &str) {
-    if let Some(resources) = existing(spec, field) {
-        default_match(resources, "resourceRules");
-        default_match(resources, "excludeResourceRules");
+fn default_match_resources(spec: &mut Value, field: &str) {
+    if let Some(resources) = object_field_mut(spec, field) {
+        default_match_criteria(resources, "resourceRules");
+        default_match_criteria(resources, "excludeResourceRules");
     }
 }
 
 fn prepare(new: &mut Value, old: Option<&Value>) {
     if old.is_none() {
-        set(new, "status", json!({}));
+        set_field(new, "status", json!({}));
     }
 }
 
-fn validate_validating(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
+fn validate_validating_policy(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let spec = &new["spec"];
-    policy(&mut errors, spec);
-    let (validations, annotations) = (list(spec, "validations"), list(spec, "auditAnnotations"));
+    validate_policy_spec(&mut errors, spec);
+    let (validations, annotations) = (list_field(spec, "validations"), list_field(spec, "auditAnnotations"));
     if validations.is_empty() && annotations.is_empty() {
         let detail = "validations or auditAnnotations must contain at least one item";
         errors.required("spec.validations", detail);
         errors.required("spec.auditAnnotations", detail);
     }
     for (i, validation) in validations.iter().enumerate() {
-        self::validation(&mut errors, validation, &format!("spec.validations[{i}]"));
+        validate_cel_validation(&mut errors, validation, &format!("spec.validations[{i}]"));
     }
-    if annotations.len() > MAX_ANNOTATIONS {
-        let detail = format!("must not have more than {MAX_ANNOTATIONS} auditAnnotations");
+    if annotations.len() > MAX_AUDIT_ANNOTATIONS {
+        let detail = format!("must not have more than {MAX_AUDIT_ANNOTATIONS} auditAnnotations");
         errors.invalid("spec.auditAnnotations", annotations.to_vec(), detail);
     }
     let mut keys = HashSet::new();
     for (i, annotation) in annotations.iter().enumerate() {
         let path = format!("spec.auditAnnotations[{i}]");
-        let key = text(annotation, "key");
-        let qualified_key = format!("{}/{key}", text(&new["metadata"], "name"));
-        errors.each_invalid(&format!("{path}.key"), &qualified_key, qualified_name(&qualified_key));
-        if text(annotation, "valueExpression").trim().is_empty() {
+        let key = str_field(annotation, "key");
+        let qualified_key = format!("{}/{key}", str_field(&new["metadata"], "name"));
+        errors.add_messages(&format!("{path}.key"), &qualified_key, qualified_name(&qualified_key));
+        if str_field(annotation, "valueExpression").trim().is_empty() {
             errors.required(&format!("{path}.valueExpression"), "valueExpression is not specified");
         }
         if !keys.insert(key) {
@@ -144,49 +153,49 @@ fn validate_validating(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
 }
 
 /// Validates the fields shared by validating and mutating policies.
-fn policy(errors: &mut Errors, spec: &Value) {
-    let failure = text(spec, "failurePolicy");
-    if !matches!(failure, "Fail" | "Ignore") {
-        errors.unsupported("spec.failurePolicy", failure, &["Fail", "Ignore"]);
+fn validate_policy_spec(errors: &mut Errors, spec: &Value) {
+    let failure_policy = str_field(spec, "failurePolicy");
+    if !matches!(failure_policy, "Fail" | "Ignore") {
+        errors.unsupported("spec.failurePolicy", failure_policy, &["Fail", "Ignore"]);
     }
-    let kind = &spec["paramKind"];
-    if kind.is_object() {
-        let (version, name) = (text(kind, "apiVersion"), text(kind, "kind"));
-        let (group, number) = version.split_once('/').unwrap_or(("", version));
-        let messages = match (version, group) {
+    let param_kind = &spec["paramKind"];
+    if param_kind.is_object() {
+        let (api_version, name) = (str_field(param_kind, "apiVersion"), str_field(param_kind, "kind"));
+        let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+        let messages = match (api_version, group) {
             ("", _) => {
                 errors.required("spec.paramKind.apiVersion", "");
                 Vec::new()
             }
-            (_, "") => dns1035_label(number),
-            _ => [dns1123_subdomain(group), dns1035_label(number)].concat(),
+            (_, "") => dns1035_label(version),
+            _ => [dns1123_subdomain(group), dns1035_label(version)].concat(),
         };
-        errors.each_invalid("spec.paramKind.apiVersion", version, messages);
+        errors.add_messages("spec.paramKind.apiVersion", api_version, messages);
         if name.is_empty() {
             errors.required("spec.paramKind.kind", "");
         } else {
             let messages = dns1035_label(&name.to_lowercase()).into_iter();
             let messages = messages.map(|cause| format!("may have mixed case, but should otherwise match: {cause}"));
-            errors.each_invalid("spec.paramKind.kind", name, messages.collect());
+            errors.add_messages("spec.paramKind.kind", name, messages.collect());
         }
     }
     if is_set(spec, "matchConstraints") {
-        match_resources(errors, &spec["matchConstraints"], "spec.matchConstraints");
+        validate_match_resources(errors, &spec["matchConstraints"], "spec.matchConstraints");
         if is_empty(&spec["matchConstraints"], "resourceRules") {
             errors.required("spec.matchConstraints.resourceRules", "");
         }
     } else {
         errors.required("spec.matchConstraints", "");
     }
-    conditions(errors, spec, "spec");
-    for (i, variable) in list(spec, "variables").iter().enumerate() {
-        let (path, name) = (format!("spec.variables[{i}]"), text(variable, "name"));
+    validate_match_conditions(errors, spec, "spec");
+    for (i, variable) in list_field(spec, "variables").iter().enumerate() {
+        let (path, name) = (format!("spec.variables[{i}]"), str_field(variable, "name"));
         if name.trim().is_empty() {
             errors.required(&format!("{path}.name"), "name is not specified");
         } else if !is_identifier(name) {
             errors.invalid(&format!("{path}.name"), name, "name is not a valid CEL identifier");
         }
-        if text(variable, "expression").trim().is_empty() {
+        if str_field(variable, "expression").trim().is_empty() {
             errors.required(&format!("{path}.expression"), "expression is not specified");
         }
     }
@@ -195,34 +204,34 @@ fn policy(errors: &mut Errors, spec: &Value) {
 fn is_identifier(name: &str) -> bool {
     name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
         && name.bytes().next().is_some_and(|first| !first.is_ascii_digit())
-        && !RESERVED.contains(&name)
+        && !RESERVED_WORDS.contains(&name)
 }
 
-fn match_resources(errors: &mut Errors, resources: &Value, path: &str) {
+fn validate_match_resources(errors: &mut Errors, resources: &Value, path: &str) {
     for selector in ["namespaceSelector", "objectSelector"] {
-        label_selector(errors, &resources[selector], &format!("{path}.{selector}"));
+        validate_label_selector(errors, &resources[selector], &format!("{path}.{selector}"));
     }
-    for rules in ["resourceRules", "excludeResourceRules"] {
-        for (i, entry) in list(resources, rules).iter().enumerate() {
-            let path = format!("{path}.{rules}[{i}]");
+    for rules_field in ["resourceRules", "excludeResourceRules"] {
+        for (i, rule) in list_field(resources, rules_field).iter().enumerate() {
+            let path = format!("{path}.{rules_field}[{i}]");
             let mut names = HashSet::new();
-            for (j, name) in list(entry, "resourceNames").iter().filter_map(Value::as_str).enumerate() {
+            for (j, name) in list_field(rule, "resourceNames").iter().filter_map(Value::as_str).enumerate() {
                 let path = format!("{path}.resourceNames[{j}]");
-                errors.each_invalid(&path, name, path_segment(name));
+                errors.add_messages(&path, name, path_segment(name));
                 if !names.insert(name) {
                     errors.duplicate(&path, name);
                 }
             }
-            rule(errors, entry, &path);
+            validate_rule(errors, rule, &path);
         }
     }
 }
 
-fn validation(errors: &mut Errors, validation: &Value, path: &str) {
-    if text(validation, "expression").trim().is_empty() {
+fn validate_cel_validation(errors: &mut Errors, validation: &Value, path: &str) {
+    if str_field(validation, "expression").trim().is_empty() {
         errors.required(&format!("{path}.expression"), "expression is not specified");
     }
-    let (message, expression) = (text(validation, "message"), text(validation, "messageExpression"));
+    let (message, expression) = (str_field(validation, "message"), str_field(validation, "messageExpression"));
     if !expression.is_empty() && expression.trim().is_empty() {
         errors.invalid(&format!("{path}.messageExpression"), expression, "must be non-empty if specified");
     }
@@ -231,48 +240,48 @@ fn validation(errors: &mut Errors, validation: &Value, path: &str) {
     } else if message.trim().contains(['\n', '\r']) {
         errors.invalid(&format!("{path}.message"), message, "message must not contain line breaks");
     }
-    let reason = text(validation, "reason");
+    let reason = str_field(validation, "reason");
     if is_set(validation, "reason") && !matches!(reason, "Forbidden" | "Invalid" | "RequestEntityTooLarge") {
         let supported = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
         errors.unsupported(&format!("{path}.reason"), reason, &supported);
     }
 }
 
-fn validate_mutating(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
+fn validate_mutating_policy(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let spec = &new["spec"];
-    policy(&mut errors, spec);
+    validate_policy_spec(&mut errors, spec);
     forbid_delete(&mut errors, spec, "matchConstraints");
-    if list(spec, "mutations").is_empty() {
+    if list_field(spec, "mutations").is_empty() {
         errors.required("spec.mutations", "mutations must contain at least one item");
     }
-    for (i, mutation) in list(spec, "mutations").iter().enumerate() {
+    for (i, mutation) in list_field(spec, "mutations").iter().enumerate() {
         let path = format!("spec.mutations[{i}]");
-        let (type_, forms) = (text(mutation, "patchType"), ["applyConfiguration", "jsonPatch"]);
-        let (expected, other) = match type_ {
-            "ApplyConfiguration" => (forms[0], forms[1]),
-            "JSONPatch" => (forms[1], forms[0]),
+        let patch_type = str_field(mutation, "patchType");
+        let (required_field, forbidden_field) = match patch_type {
+            "ApplyConfiguration" => ("applyConfiguration", "jsonPatch"),
+            "JSONPatch" => ("jsonPatch", "applyConfiguration"),
             "" => {
                 errors.required(&format!("{path}.patchType"), "");
                 continue;
             }
             _ => {
-                errors.unsupported(&format!("{path}.patchType"), type_, &["ApplyConfiguration", "JSONPatch"]);
+                errors.unsupported(&format!("{path}.patchType"), patch_type, &["ApplyConfiguration", "JSONPatch"]);
                 continue;
             }
         };
-        if !is_set(mutation, expected) {
-            let detail = format!("must be specified when patchType is {type_}");
-            errors.required(&format!("{path}.{expected}"), &detail);
-        } else if text(&mutation[expected], "expression").trim().is_empty() {
-            errors.required(&format!("{path}.{expected}.expression"), "");
+        if !is_set(mutation, required_field) {
+            let detail = format!("must be specified when patchType is {patch_type}");
+            errors.required(&format!("{path}.{required_field}"), &detail);
+        } else if str_field(&mutation[required_field], "expression").trim().is_empty() {
+            errors.required(&format!("{path}.{required_field}.expression"), "");
         }
-        if is_set(mutation, other) {
-            let detail = format!("must not be specified when patchType is {type_}");
-            errors.invalid(&format!("{path}.{other}"), format!("{{{other}}}"), detail);
+        if is_set(mutation, forbidden_field) {
+            let detail = format!("must not be specified when patchType is {patch_type}");
+            errors.invalid(&format!("{path}.{forbidden_field}"), format!("{{{forbidden_field}}}"), detail);
         }
     }
-    let reinvocation = text(spec, "reinvocationPolicy");
+    let reinvocation = str_field(spec, "reinvocationPolicy");
     match reinvocation {
         "Never" | "IfNeeded" => {}
         "" => errors.required("spec.reinvocationPolicy", ""),
@@ -283,8 +292,8 @@ fn validate_mutating(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
 
 /// Mutating policies cannot match `DELETE`.
 fn forbid_delete(errors: &mut Errors, spec: &Value, field: &str) {
-    let rules = list(&spec[field], "resourceRules").iter();
-    if rules.flat_map(|rule| list(rule, "operations")).any(|operation| operation == "DELETE") {
+    let rules = list_field(&spec[field], "resourceRules").iter();
+    if rules.flat_map(|rule| list_field(rule, "operations")).any(|operation| operation == "DELETE") {
         let path = format!("spec.{field}.resourceRules.operations");
         errors.unsupported(&path, "DELETE", &["*", "CONNECT", "CREATE", "UPDATE"]);
     }
@@ -293,8 +302,8 @@ fn forbid_delete(errors: &mut Errors, spec: &Value, field: &str) {
 fn validate_validating_binding(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let spec = &new["spec"];
-    binding(&mut errors, spec);
-    let actions: Vec<&str> = list(spec, "validationActions").iter().filter_map(Value::as_str).collect();
+    validate_binding_spec(&mut errors, spec);
+    let actions: Vec<&str> = list_field(spec, "validationActions").iter().filter_map(Value::as_str).collect();
     let mut seen = HashSet::new();
     for (i, action) in actions.iter().enumerate() {
         let path = format!("spec.validationActions[{i}]");
@@ -318,39 +327,39 @@ fn validate_validating_binding(new: &Value, _: Option<&Value>) -> Vec<FieldError
 
 fn validate_mutating_binding(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    binding(&mut errors, &new["spec"]);
+    validate_binding_spec(&mut errors, &new["spec"]);
     forbid_delete(&mut errors, &new["spec"], "matchResources");
     errors.finish()
 }
 
-fn binding(errors: &mut Errors, spec: &Value) {
-    let policy = text(spec, "policyName");
-    if policy.is_empty() {
+fn validate_binding_spec(errors: &mut Errors, spec: &Value) {
+    let policy_name = str_field(spec, "policyName");
+    if policy_name.is_empty() {
         errors.required("spec.policyName", "");
     } else {
-        errors.each_invalid("spec.policyName", policy, dns1123_subdomain(policy));
+        errors.add_messages("spec.policyName", policy_name, dns1123_subdomain(policy_name));
     }
     if is_set(spec, "matchResources") {
-        match_resources(errors, &spec["matchResources"], "spec.matchResources");
+        validate_match_resources(errors, &spec["matchResources"], "spec.matchResources");
     }
-    let reference = &spec["paramRef"];
-    if !reference.is_object() {
+    let param_ref = &spec["paramRef"];
+    if !param_ref.is_object() {
         return;
     }
-    let name = text(reference, "name");
-    match (name.is_empty(), is_set(reference, "selector")) {
+    let name = str_field(param_ref, "name");
+    match (name.is_empty(), is_set(param_ref, "selector")) {
         (true, false) => errors.required("spec.paramRef", "one of name or selector must be specified"),
         (false, true) => {
             for field in ["name", "selector"] {
                 errors.forbidden(&format!("spec.paramRef.{field}"), "name and selector are mutually exclusive");
             }
         }
-        (false, false) => errors.each_invalid("spec.paramRef.name", name, path_segment(name)),
+        (false, false) => errors.add_messages("spec.paramRef.name", name, path_segment(name)),
         (true, true) => {
-            label_selector(errors, &reference["selector"], "spec.paramRef.selector");
+            validate_label_selector(errors, &param_ref["selector"], "spec.paramRef.selector");
         }
     }
-    match text(reference, "parameterNotFoundAction") {
+    match str_field(param_ref, "parameterNotFoundAction") {
         "Allow" | "Deny" => {}
         "" => errors.required("spec.paramRef.parameterNotFoundAction", ""),
         other => errors.unsupported("spec.paramRef.parameterNotFoundAction", other, &["Allow", "Deny"]),

@@ -1,6 +1,6 @@
 //! Warns about unknown string formats in a CRD, which validation ignores.
 
-use crate::builtin::common::value::{entries, list, text};
+use crate::builtin::common::value::{list_field, map_entries, str_field};
 use crate::schema::is_known_format;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -13,19 +13,22 @@ pub(crate) fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
 }
 
 fn unknown_formats(crd: &Value) -> BTreeSet<&str> {
-    let mut found = BTreeSet::new();
-    for version in list(&crd["spec"], "versions") {
-        collect(&version["schema"]["openAPIV3Schema"], &mut found);
+    let mut formats = BTreeSet::new();
+    for version in list_field(&crd["spec"], "versions") {
+        collect_unknown_formats(&version["schema"]["openAPIV3Schema"], &mut formats);
     }
-    found
+    formats
 }
 
-fn collect<'a>(schema: &'a Value, found: &mut BTreeSet<&'a str>) {
-    let format = text(schema, "format");
-    let is_new = text(schema, "type") == "string" && !format.is_empty() && !found.contains(format);
+fn collect_unknown_formats<'a>(schema: &'a Value, formats: &mut BTreeSet<&'a str>) {
+    let format = str_field(schema, "format");
+    let is_new = str_field(schema, "type") == "string" && !format.is_empty() && !formats.contains(format);
     if is_new && !is_known_format(format) {
-        found.insert(format);
+        formats.insert(format);
     }
     let nested = ["additionalProperties", "items"].into_iter().filter_map(|key| schema.get(key));
-    entries(schema, "properties").map(|(_, field)| field).chain(nested).for_each(|nested| collect(nested, found));
+    map_entries(schema, "properties")
+        .map(|(_, field)| field)
+        .chain(nested)
+        .for_each(|nested| collect_unknown_formats(nested, formats));
 }

@@ -1,7 +1,7 @@
 //! Detects naming conflicts between the CRDs of an API group.
 
 use super::is_established;
-use crate::builtin::common::value::text;
+use crate::builtin::common::value::str_field;
 use crate::builtin::conditions::set_condition;
 use serde_json::{Value, json};
 use std::collections::HashSet;
@@ -9,11 +9,11 @@ use std::collections::HashSet;
 /// Accepts the CRD's names unless they conflict with `others`, the cluster's CRDs. Updates `status.acceptedNames` and
 /// the conditions. `now` is in RFC 3339 format.
 pub fn accept_names(crd: &mut Value, others: &[Value], now: &str) {
-    let group = text(&crd["spec"], "group").to_owned();
-    let crd_name = text(&crd["metadata"], "name").to_owned();
+    let group = str_field(&crd["spec"], "group").to_owned();
+    let crd_name = str_field(&crd["metadata"], "name").to_owned();
     let mut in_use = NamesInUse::default();
     for other in others {
-        if text(&other["spec"], "group") == group && text(&other["metadata"], "name") != crd_name {
+        if str_field(&other["spec"], "group") == group && str_field(&other["metadata"], "name") != crd_name {
             in_use.add(&other["status"]["acceptedNames"]);
         }
     }
@@ -30,17 +30,17 @@ pub fn accept_names(crd: &mut Value, others: &[Value], now: &str) {
         ("kind", "KindConflict", &in_use.kinds),
         ("listKind", "ListKindConflict", &in_use.kinds),
     ] {
-        let used: Vec<String> = texts(&requested[field])
+        let conflict_messages: Vec<String> = non_empty_names(&requested[field])
             .filter(|name| names.contains(*name))
             .map(|name| format!("{name:?} is already in use"))
             .collect();
-        if used.is_empty() {
+        if conflict_messages.is_empty() {
             match requested.get(field) {
                 Some(names) => accepted[field] = names.clone(),
                 None => drop(accepted.as_object_mut().and_then(|fields| fields.remove(field))),
             }
         } else {
-            conflict = Some((reason, used.join(", ")));
+            conflict = Some((reason, conflict_messages.join(", ")));
         }
     }
     match requested.get("categories") {
@@ -75,16 +75,16 @@ struct NamesInUse {
 impl NamesInUse {
     fn add(&mut self, names: &Value) {
         for field in ["plural", "singular", "shortNames"] {
-            self.resources.extend(texts(&names[field]).map(str::to_owned));
+            self.resources.extend(non_empty_names(&names[field]).map(str::to_owned));
         }
         for field in ["kind", "listKind"] {
-            self.kinds.extend(texts(&names[field]).map(str::to_owned));
+            self.kinds.extend(non_empty_names(&names[field]).map(str::to_owned));
         }
     }
 }
 
 /// Iterates over the non-empty names in a string or list.
-fn texts(value: &Value) -> impl Iterator<Item = &str> {
+fn non_empty_names(value: &Value) -> impl Iterator<Item = &str> {
     let list = value.as_array().into_iter().flatten().filter_map(Value::as_str);
     value.as_str().into_iter().chain(list).filter(|name| !name.is_empty())
 }

@@ -1,7 +1,7 @@
 //! Builds resource definitions from a CRD.
 
 use super::versions::version_priority;
-use crate::builtin::common::value::{list, text};
+use crate::builtin::common::value::{list_field, str_field};
 use crate::definition::{
     Audience, Cell, GroupVersionKind, Names, PrinterColumn, ResourceDefinition, Rules, Scale, Scope, Subresources,
 };
@@ -50,43 +50,50 @@ pub fn crd_versions(crd: &Value) -> CrdVersions {
     let mut versions: Vec<Version> =
         spec["versions"].as_array().into_iter().flatten().map(|version| build_version(crd, version)).collect();
     versions.sort_by_key(|version| version_priority(&version.definition.gvk.version));
-    let webhook = spec["conversion"]["strategy"] == "Webhook";
+    let uses_webhook = spec["conversion"]["strategy"] == "Webhook";
     let conversion =
-        if webhook { Conversion::Webhook(spec["conversion"]["webhook"].clone()) } else { Conversion::None };
+        if uses_webhook { Conversion::Webhook(spec["conversion"]["webhook"].clone()) } else { Conversion::None };
     CrdVersions { versions, conversion }
 }
 
 fn build_version(crd: &Value, version: &Value) -> Version {
     let (spec, names) = (&crd["spec"], &crd["status"]["acceptedNames"]);
-    let texts = |value: &Value| -> Vec<String> {
+    let string_list = |value: &Value| -> Vec<String> {
         value.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
     };
-    let terminating = !crd["metadata"]["deletionTimestamp"].is_null();
-    let verbs: &[&str] = if terminating { &TERMINATING_VERBS } else { &VERBS };
+    let is_terminating = !crd["metadata"]["deletionTimestamp"].is_null();
+    let verbs: &[&str] = if is_terminating { &TERMINATING_VERBS } else { &VERBS };
     let mut schema = Schema::from_props(&version["schema"]["openAPIV3Schema"]);
     schema.preserve_unknown_fields |= spec["preserveUnknownFields"] == true;
-    let path = |value: &Value, key: &str| text(value, key).to_owned();
+    let owned_string = |value: &Value, key: &str| str_field(value, key).to_owned();
     let subresources = &version["subresources"];
     let scale = subresources.get("scale").filter(|scale| scale.is_object());
     let definition = ResourceDefinition {
-        gvk: GroupVersionKind { group: path(spec, "group"), version: path(version, "name"), kind: path(names, "kind") },
+        gvk: GroupVersionKind {
+            group: owned_string(spec, "group"),
+            version: owned_string(version, "name"),
+            kind: owned_string(names, "kind"),
+        },
         names: Names {
-            plural: path(names, "plural"),
-            singular: path(names, "singular"),
-            kind: path(names, "kind"),
-            short_names: texts(&names["shortNames"]),
-            categories: texts(&names["categories"]),
+            plural: owned_string(names, "plural"),
+            singular: owned_string(names, "singular"),
+            kind: owned_string(names, "kind"),
+            short_names: string_list(&names["shortNames"]),
+            categories: string_list(&names["categories"]),
         },
         scope: if spec["scope"] == "Cluster" { Scope::Cluster } else { Scope::Namespaced },
         verbs: verbs.iter().map(|verb| (*verb).to_owned()).collect(),
         schema: Arc::new(schema),
-        columns: version["additionalPrinterColumns"].as_array().into_iter().flatten().map(column).collect(),
+        columns: version["additionalPrinterColumns"].as_array().into_iter().flatten().map(printer_column).collect(),
         subresources: Subresources {
             status: subresources["status"].is_object(),
             scale: scale.map(|scale| Scale {
-                spec_replicas: path(scale, "specReplicasPath"),
-                status_replicas: path(scale, "statusReplicasPath"),
-                selector: scale["labelSelectorPath"].as_str().filter(|path| !path.is_empty()).map(str::to_owned),
+                spec_replicas: owned_string(scale, "specReplicasPath"),
+                status_replicas: owned_string(scale, "statusReplicasPath"),
+                selector: scale["labelSelectorPath"]
+                    .as_str()
+                    .filter(|selector| !selector.is_empty())
+                    .map(str::to_owned),
             }),
             ..Subresources::default()
         },
@@ -95,50 +102,42 @@ fn build_version(crd: &Value, version: &Value) -> Version {
             .as_array()
             .into_iter()
             .flatten()
-            .map(|field| text(field, "jsonPath").trim_start_matches('.').to_owned())
+            .map(|field| str_field(field, "jsonPath").trim_start_matches('.').to_owned())
             .collect(),
         rules: Rules::default(),
         kept_as: None,
-        deprecation: deprecation(spec, version),
+        deprecation: deprecation_warning(spec, version),
     };
-    Version { definition, served: version["served"] == true, kept: version["storage"] == true }
+    let is_storage_version = version["storage"] == true;
+    Version { definition, served: version["served"] == true, kept: is_storage_version }
 }
 
 /// Returns a deprecated version's custom warning, or a default that names its replacement.
-fn deprecation(spec: &Value, version: &Value) -> Option<String> {
+fn deprecation_warning(spec: &Value, version: &Value) -> Option<String> {
     if version["deprecated"] != true {
         return None;
     }
     if let Some(warning) = version["deprecationWarning"].as_str() {
         return Some(warning.to_owned());
     }
-    let display_name =
-        |version: &Value| format!("{}/{} {}", text(spec, "group"), text(version, "name"), text(&spec["names"], "kind"));
-    let priority = |version: &Value| version_priority(text(version, "name"));
-    let replacement =
+    let display_name = |version: &Value| {
+        format!("{}/{} {}", str_field(spec, "group"), str_field(version, "name"), str_field(&spec["names"], "kind"))
+    };
+    let priority = |version: &Value| version_priority(str_field(version, "name"));
+    let can_replace =
         |other: &&Value| other["served"] == true && other["deprecated"] != true && priority(other) < priority(version);
-    let replacement = list(spec, "versions").iter().filter(replacement).min_by_key(|other| priority(other));
+    let replacement = list_field(spec, "versions").iter().filter(can_replace).min_by_key(|other| priority(other));
     let suggestion = replacement.map(|replacement| format!("; use {}", display_name(replacement))).unwrap_or_default();
     Some(format!("{} is deprecated{suggestion}", display_name(version)))
 }
 
-fn column(column: &Value) -> PrinterColumn {
+fn printer_column(column: &Value) -> PrinterColumn {
     PrinterColumn {
-        name: text(column, "name").to_owned(),
-        type_: text(column, "type").to_owned(),
-        format: text(column, "format").to_owned(),
-        description: text(column, "description").to_owned(),
+        name: str_field(column, "name").to_owned(),
+        type_: str_field(column, "type").to_owned(),
+        format: str_field(column, "format").to_owned(),
+        description: str_field(column, "description").to_owned(),
         priority: column["priority"].as_i64().and_then(|priority| i32::try_from(priority).ok()).unwrap_or_default(),
-        cell: Cell::Path(text(column, "jsonPath").to_owned()),
+        cell: Cell::Path(str_field(column, "jsonPath").to_owned()),
     }
-}
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `CrdVersions`")]
-pub type Brought = CrdVersions;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `crd_versions`")]
-pub fn brought(crd: &Value) -> CrdVersions {
-    crd_versions(crd)
 }

@@ -2,7 +2,7 @@ use super::*;
 use crate::builtin::conditions::has_condition;
 use crate::schema::Schema;
 
-fn definition() -> Value {
+fn sample_crd() -> Value {
     let schema = json!({
         "type": "object",
         "properties": {
@@ -28,18 +28,18 @@ fn definition() -> Value {
             ],
         },
     });
-    default(&mut crd);
+    default_crd(&mut crd);
     prepare(&mut crd, None);
     crd
 }
 
-fn validation_errors(definition: &Value, old: Option<&Value>) -> Vec<String> {
-    check::check(definition, old).iter().map(ToString::to_string).collect()
+fn validation_errors(crd: &Value, old: Option<&Value>) -> Vec<String> {
+    check::validate_crd(crd, old).iter().map(ToString::to_string).collect()
 }
 
 #[test]
 fn new_crd_is_defaulted_and_established() {
-    let mut crd = definition();
+    let mut crd = sample_crd();
     assert_eq!(validation_errors(&crd, None), [""; 0]);
     assert_eq!(crd["spec"]["names"]["singular"], "shirt");
     assert_eq!(crd["spec"]["names"]["listKind"], "ShirtList");
@@ -52,6 +52,7 @@ fn new_crd_is_defaulted_and_established() {
     let crd_versions = crd_versions(&crd);
     let versions: Vec<&str> = crd_versions.versions.iter().map(|v| v.definition.gvk.version.as_str()).collect();
     assert_eq!(versions, ["v1", "v1beta1"], "the preferred version comes first");
+    // `kept` marks the storage version.
     assert!(crd_versions.versions[0].kept && !crd_versions.versions[1].kept);
     assert_eq!(crd_versions.versions[0].definition.names.short_names, ["sh"]);
 }
@@ -59,9 +60,9 @@ fn new_crd_is_defaulted_and_established() {
 #[test]
 fn detects_name_conflicts() {
     let now = "2026-01-01T00:00:00Z";
-    let mut first = definition();
+    let mut first = sample_crd();
     accept_names(&mut first, &[], now);
-    let mut second = definition();
+    let mut second = sample_crd();
     second["metadata"]["name"] = "tees.example.com".into();
     second["spec"]["names"] = json!({"plural": "tees", "singular": "tee", "kind": "Shirt", "listKind": "Tees"});
     accept_names(&mut second, &[first.clone()], now);
@@ -73,17 +74,17 @@ fn detects_name_conflicts() {
     accept_names(&mut second, &[first.clone()], now);
     assert!(is_established(&second));
     // Another group may use the same names.
-    let mut elsewhere = definition();
-    elsewhere["spec"]["group"] = "example.org".into();
-    accept_names(&mut elsewhere, &[first], now);
-    assert!(is_established(&elsewhere));
+    let mut other_group = sample_crd();
+    other_group["spec"]["group"] = "example.org".into();
+    accept_names(&mut other_group, &[first], now);
+    assert!(is_established(&other_group));
 }
 
 #[test]
 fn rejects_invalid_crds() {
-    let schema = "/spec/versions/0/schema/openAPIV3Schema";
-    let at = "spec.versions[0].schema.openAPIV3Schema";
-    for (path, value, expected) in [
+    let schema_pointer = "/spec/versions/0/schema/openAPIV3Schema";
+    let schema_path = "spec.versions[0].schema.openAPIV3Schema";
+    for (pointer, value, expected) in [
         (
             "/metadata/name",
             json!("x"),
@@ -94,55 +95,55 @@ fn rejects_invalid_crds() {
         ("/spec/versions/0/storage", json!(true), "must have exactly one version marked as storage version"),
         ("/spec/versions/0/name", json!("v1"), "must contain unique version names"),
         ("/spec/conversion/strategy", json!("Webhook"), "required when strategy is set to Webhook"),
-        (schema, json!({}), "type: Required value: must not be empty at the root"),
-        (schema, json!({"type": "array"}), "type: Invalid value: \"array\": must be object at the root"),
+        (schema_pointer, json!({}), "type: Required value: must not be empty at the root"),
+        (schema_pointer, json!({"type": "array"}), "type: Invalid value: \"array\": must be object at the root"),
         (
-            schema,
+            schema_pointer,
             json!({"type": "object", "properties": {"a": {}}}),
             "openAPIV3Schema.properties[a].type: Required value: must not be empty for specified object fields",
         ),
         (
-            schema,
+            schema_pointer,
             json!({"type": "object", "properties": {"a": {"type": "array", "items": {}}}}),
             "items.type: Required value: must not be empty for specified array items",
         ),
         (
-            schema,
+            schema_pointer,
             json!({"type": "object", "properties": {"a": {
                 "type": "object", "additionalProperties": false, "properties": {"b": {"type": "string"}},
             }}}),
             "additionalProperties: Forbidden: additionalProperties and properties are mutual exclusive",
         ),
         (
-            schema,
+            schema_pointer,
             json!({"type": "object", "nullable": true}),
             "nullable: Forbidden: nullable cannot be true at the root",
         ),
         (
-            schema,
+            schema_pointer,
             json!({"type": "object", "additionalProperties": true}),
             "additionalProperties: Forbidden: must not be used at the root",
         ),
         (
-            schema,
+            schema_pointer,
             json!({"type": "object", "properties": {"a": {"type": "array"}}}),
             "items: Required value: must be specified",
         ),
         (
-            schema,
+            schema_pointer,
             json!({"type": "object", "properties": {"a": {"type": "object", "x-kubernetes-embedded-resource": true}}}),
             "[a].properties: Required value: must not be empty if x-kubernetes-embedded-resource is true without \
              x-kubernetes-preserve-unknown-fields",
         ),
         (
-            schema,
+            schema_pointer,
             json!({"type": "object", "properties": {"a": {
                 "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true,
             }}}),
             "[a].type: Required value: must be object if x-kubernetes-embedded-resource is true",
         ),
         (
-            schema,
+            schema_pointer,
             json!({"type": "object", "properties": {"a": {
                 "type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"],
                 "items": {"type": "object", "nullable": true, "required": ["k"], "properties": {"k": {"type": "string"}}},
@@ -150,7 +151,7 @@ fn rejects_invalid_crds() {
             "items.nullable: Forbidden: cannot be nullable when x-kubernetes-list-type is map",
         ),
         (
-            schema,
+            schema_pointer,
             json!({"type": "object", "properties": {"a": {
                 "type": "array", "x-kubernetes-list-type": "set", "items": {"type": "object"},
             }}}),
@@ -158,22 +159,22 @@ fn rejects_invalid_crds() {
              x-kubernetes-list-type=set",
         ),
         (
-            schema,
+            schema_pointer,
             json!({"type": "object", "allOf": [{"x-kubernetes-validations": [{"rule": "true"}]}]}),
             "allOf[0].x-kubernetes-validations: Forbidden: must be empty to be structural",
         ),
         (
-            schema,
+            schema_pointer,
             json!({"type": "object", "properties": {"a": {"type": "integer", "default": "x"}}}),
             "properties[a].default: Invalid value: \"x\"",
         ),
         (
-            schema,
+            schema_pointer,
             json!({"type": "object", "anyOf": [{"description": "x"}]}),
             "anyOf[0].description: Forbidden: must be empty to be structural",
         ),
         (
-            schema,
+            schema_pointer,
             json!({"type": "object", "properties": {"a": {
                 "type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"],
                 "items": {"type": "object", "properties": {"k": {"type": "string"}}},
@@ -181,43 +182,43 @@ fn rejects_invalid_crds() {
             "so it must have a default or be a required property",
         ),
         (
-            schema,
+            schema_pointer,
             json!({"type": "object", "properties": {"a": {"type": "string", "pattern": "("}}}),
             "must be a valid regular expression",
         ),
     ] {
-        let mut invalid = definition();
-        *invalid.pointer_mut(path).unwrap() = value;
-        let all = validation_errors(&invalid, None);
-        assert!(all.iter().any(|error| error.contains(expected)), "{path}: {all:?}");
-        assert!(path != schema || all.iter().any(|error| error.starts_with(at)), "{all:?}");
+        let mut invalid = sample_crd();
+        *invalid.pointer_mut(pointer).unwrap() = value;
+        let errors = validation_errors(&invalid, None);
+        assert!(errors.iter().any(|error| error.contains(expected)), "{pointer}: {errors:?}");
+        assert!(pointer != schema_pointer || errors.iter().any(|error| error.starts_with(schema_path)), "{errors:?}");
     }
     let mut deep = json!({"type": "string"});
     for _ in 0..200 {
         deep = json!({"type": "object", "properties": {"a": deep}});
     }
-    let mut invalid = definition();
-    *invalid.pointer_mut(schema).unwrap() = deep;
+    let mut invalid = sample_crd();
+    *invalid.pointer_mut(schema_pointer).unwrap() = deep;
     assert!(validation_errors(&invalid, None).iter().any(|error| error.contains("nests too deeply")));
 }
 
 #[test]
 fn stored_versions_cannot_be_removed() {
-    let old = definition();
+    let old = sample_crd();
     let mut new = old.clone();
     new["spec"]["versions"][1]["name"] = "v2".into();
     prepare(&mut new, Some(&old));
     assert_eq!(new["status"]["storedVersions"], json!(["v1", "v2"]));
-    let all = validation_errors(&new, Some(&old));
+    let errors = validation_errors(&new, Some(&old));
     assert!(
-        all.len() == 1 && all[0].starts_with("status.storedVersions[0]: Invalid value: \"v1\": missing"),
-        "{all:?}"
+        errors.len() == 1 && errors[0].starts_with("status.storedVersions[0]: Invalid value: \"v1\": missing"),
+        "{errors:?}"
     );
 }
 
 #[test]
 fn parsed_schema_prunes_defaults_and_validates() {
-    let schema = definition()["spec"]["versions"][0]["schema"]["openAPIV3Schema"].clone();
+    let schema = sample_crd()["spec"]["versions"][0]["schema"]["openAPIV3Schema"].clone();
     let schema = Schema::from_props(&schema);
     let mut valid =
         json!({"metadata": {"name": "x", "labels": {"a": "b"}}, "spec": {"size": 3, "port": "http", "q": 1}});
@@ -237,8 +238,8 @@ fn parsed_schema_prunes_defaults_and_validates() {
         (json!({"size": 1, "color": "x"}), "spec.color: Unsupported value: \"x\": supported values: \"red\", \"blue\""),
         (json!({"size": 1, "port": true}), "spec.port in body must be of type integer,string: \"boolean\""),
     ] {
-        let all: Vec<String> = schema.validate(&json!({"spec": spec})).iter().map(ToString::to_string).collect();
-        assert!(all.len() == 1 && all[0].contains(expected), "{all:?}");
+        let errors: Vec<String> = schema.validate(&json!({"spec": spec})).iter().map(ToString::to_string).collect();
+        assert!(errors.len() == 1 && errors[0].contains(expected), "{errors:?}");
     }
 }
 
@@ -254,7 +255,7 @@ fn accepts_structural_schemas() {
             "metadata": {"type": "object", "properties": {"labels": {"type": "object"}}},
         }}),
     ] {
-        let mut crd = definition();
+        let mut crd = sample_crd();
         crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"] = json!({"type": "object", "properties": {"a": field}});
         assert_eq!(validation_errors(&crd, None), [""; 0], "{field}");
     }
@@ -264,7 +265,7 @@ fn accepts_structural_schemas() {
 fn validates_version_settings() {
     let webhook = |url: &str, version: &str| json!({"strategy": "Webhook", "webhook": {"clientConfig": {"url": url}, "conversionReviewVersions": [version]}});
     let version = "/spec/versions/0";
-    for (path, field, value, expected) in [
+    for (pointer, field, value, expected) in [
         ("/spec", "conversion", webhook("https://example.com/x", "v1"), None),
         (
             "/spec",
@@ -306,18 +307,18 @@ fn validates_version_settings() {
             Some("selectableFields[1].jsonPath: Duplicate value: \".spec.color\""),
         ),
     ] {
-        let mut crd = definition();
-        crd.pointer_mut(path).unwrap()[field] = value;
-        let all = validation_errors(&crd, None);
-        assert_eq!(all.len(), expected.into_iter().count(), "{all:?}");
-        assert!(expected.is_none_or(|expected| all[0].contains(expected)), "{all:?}");
+        let mut crd = sample_crd();
+        crd.pointer_mut(pointer).unwrap()[field] = value;
+        let errors = validation_errors(&crd, None);
+        assert_eq!(errors.len(), expected.into_iter().count(), "{errors:?}");
+        assert!(expected.is_none_or(|expected| errors[0].contains(expected)), "{errors:?}");
         assert_eq!(validation_errors(&crd, Some(&crd)), [""; 0], "existing errors are ratcheted");
     }
 }
 
 #[test]
 fn deprecated_versions_have_warnings() {
-    let mut crd = definition();
+    let mut crd = sample_crd();
     accept_names(&mut crd, &[], "2026-01-01T00:00:00Z");
     crd["spec"]["versions"][0]["deprecated"] = true.into();
     let warning = |crd: &Value| crd_versions(crd).versions[1].definition.deprecation.clone();
@@ -331,30 +332,30 @@ fn deprecated_versions_have_warnings() {
 
 #[test]
 fn warns_about_unknown_formats() {
-    let with = |formats: &[&str]| {
-        let mut crd = definition();
+    let crd_with = |formats: &[&str]| {
+        let mut crd = sample_crd();
         let fields = formats.iter().map(|format| ((*format).to_owned(), json!({"type": "string", "format": format})));
         let items =
             json!({"type": "array", "items": {"type": "object", "properties": Value::Object(fields.collect())}});
         crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["list"] = items;
         crd
     };
-    let new = with(&["date-time", "hostname", "int32", "zip"]);
+    let new = crd_with(&["date-time", "hostname", "int32", "zip"]);
     assert_eq!(warnings(&new, None), ["unrecognized format \"int32\"", "unrecognized format \"zip\""]);
-    assert_eq!(warnings(&new, Some(&with(&["zip"]))), ["unrecognized format \"int32\""]);
+    assert_eq!(warnings(&new, Some(&crd_with(&["zip"]))), ["unrecognized format \"int32\""]);
 }
 
 /// Nested schemas are decoded to any depth, as in Go.
 #[test]
 fn schemas_are_decoded() {
     let kind = crate::builtin::all().iter().find(|kind| kind.names.plural == PLURAL).unwrap();
-    let with = |field: Value| {
-        let mut crd = definition();
+    let crd_with = |field: Value| {
+        let mut crd = sample_crd();
         let schema = json!({"type": "object", "properties": {"a": {"type": "object", "properties": {"b": field}}}});
         crd["spec"]["versions"] = json!([{"name": "v1", "schema": {"openAPIV3Schema": schema}}]);
         crd
     };
-    let at = "spec.versions[0].schema.openAPIV3Schema.properties.a.properties.b";
+    let schema_path = "spec.versions[0].schema.openAPIV3Schema.properties.a.properties.b";
     for (field, unknown, pruned) in [
         (json!({"readOnly": true, "type": "string"}), Some("readOnly"), json!({"type": "string"})),
         (json!({"allOf": [{"propertys": {}}]}), Some("allOf[0].propertys"), json!({"allOf": [{}]})),
@@ -368,10 +369,10 @@ fn schemas_are_decoded() {
         ),
         (json!({"nullable": false, "description": "", "default": null, "required": []}), None, json!({})),
     ] {
-        let mut crd = with(field);
+        let mut crd = crd_with(field);
         assert_eq!(kind.schema.decode_error(&crd, "X", "v1"), None);
         kind.schema.normalise(&mut crd);
-        let unknown: Vec<String> = unknown.into_iter().map(|field| format!("{at}.{field}")).collect();
+        let unknown: Vec<String> = unknown.into_iter().map(|field| format!("{schema_path}.{field}")).collect();
         assert_eq!(kind.schema.unknown_fields(&crd), unknown);
         kind.schema.prune(&mut crd);
         let schema = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
@@ -396,7 +397,7 @@ fn schemas_are_decoded() {
             "number into Go struct field JSONSchemaProps.@.properties.items.type of type string",
         ),
     ] {
-        let error = kind.schema.decode_error(&with(field), "X", "v1").unwrap();
+        let error = kind.schema.decode_error(&crd_with(field), "X", "v1").unwrap();
         let expected = invalid.replace('@', "spec.versions.schema.openAPIV3Schema.properties");
         assert!(error.ends_with(&format!("json: cannot unmarshal {expected}")), "{error}");
     }

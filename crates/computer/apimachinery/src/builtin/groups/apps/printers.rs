@@ -1,83 +1,101 @@
 //! Table columns of the `apps` kinds.
 
-use crate::builtin::common::columns::{NONE, age, count, labels, name, number, string, workload};
-use crate::builtin::common::value::{flag, int, list, text};
+use crate::builtin::common::columns::{
+    NONE, age_column, count_cell, format_labels, integer_column, name_column, string_column, workload_columns,
+};
+use crate::builtin::common::value::{bool_field, int_field, list_field, str_field};
 use crate::definition::PrinterColumn;
 
-pub(crate) fn deployment() -> Vec<PrinterColumn> {
+pub(crate) fn deployment_columns() -> Vec<PrinterColumn> {
     let mut columns = vec![
-        name(),
-        string("Ready", "Number of the pod with ready state.", |o, _| {
-            let desired = int(&o["spec"], "replicas").unwrap_or(0);
-            format!("{}/{desired}", count(&o["status"], "readyReplicas")).into()
+        name_column(),
+        string_column("Ready", "Number of the pod with ready state.", |object, _| {
+            let desired = int_field(&object["spec"], "replicas").unwrap_or(0);
+            format!("{}/{desired}", count_cell(&object["status"], "readyReplicas")).into()
         }),
-        string("Up-to-date", "Pods that have the desired template.", |o, _| count(&o["status"], "updatedReplicas")),
-        string("Available", "Pods that have been ready for long enough.", |o, _| {
-            count(&o["status"], "availableReplicas")
+        string_column("Up-to-date", "Pods that have the desired template.", |object, _| {
+            count_cell(&object["status"], "updatedReplicas")
         }),
-        age(),
+        string_column("Available", "Pods that have been ready for long enough.", |object, _| {
+            count_cell(&object["status"], "availableReplicas")
+        }),
+        age_column(),
     ];
-    columns.extend(workload());
+    columns.extend(workload_columns());
     columns
 }
 
-pub(crate) fn replica_set() -> Vec<PrinterColumn> {
+pub(crate) fn replica_set_columns() -> Vec<PrinterColumn> {
     let mut columns = vec![
-        name(),
-        number("Desired", "Number of desired pods.", |o, _| count(&o["spec"], "replicas")),
-        number("Current", "Most recently observed number of pods.", |o, _| count(&o["status"], "replicas")),
-        number("Ready", "Pods with a Ready condition.", |o, _| count(&o["status"], "readyReplicas")),
-        age(),
+        name_column(),
+        integer_column("Desired", "Number of desired pods.", |object, _| count_cell(&object["spec"], "replicas")),
+        integer_column("Current", "Most recently observed number of pods.", |object, _| {
+            count_cell(&object["status"], "replicas")
+        }),
+        integer_column("Ready", "Pods with a Ready condition.", |object, _| {
+            count_cell(&object["status"], "readyReplicas")
+        }),
+        age_column(),
     ];
-    columns.extend(workload());
+    columns.extend(workload_columns());
     columns
 }
 
-pub(crate) fn stateful_set() -> Vec<PrinterColumn> {
+pub(crate) fn stateful_set_columns() -> Vec<PrinterColumn> {
     let mut columns = vec![
-        name(),
-        string("Ready", "Number of the pod with ready state.", |o, _| {
-            let desired = int(&o["spec"], "replicas").unwrap_or(0);
-            format!("{}/{desired}", count(&o["status"], "readyReplicas")).into()
+        name_column(),
+        string_column("Ready", "Number of the pod with ready state.", |object, _| {
+            let desired = int_field(&object["spec"], "replicas").unwrap_or(0);
+            format!("{}/{desired}", count_cell(&object["status"], "readyReplicas")).into()
         }),
-        age(),
+        age_column(),
     ];
-    let [containers, images, _] = workload();
+    let [containers, images, _] = workload_columns();
     columns.extend([containers, images]);
     columns
 }
 
-pub(crate) fn daemon_set() -> Vec<PrinterColumn> {
+pub(crate) fn daemon_set_columns() -> Vec<PrinterColumn> {
     let mut columns = vec![
-        name(),
-        number("Desired", "Nodes that should run the pod.", |o, _| count(&o["status"], "desiredNumberScheduled")),
-        number("Current", "Eligible nodes that run the pod.", |o, _| count(&o["status"], "currentNumberScheduled")),
-        number("Ready", "Nodes where the pod is ready.", |o, _| count(&o["status"], "numberReady")),
-        number("Up-to-date", "Nodes that run the updated pod.", |o, _| count(&o["status"], "updatedNumberScheduled")),
-        number("Available", "Nodes where the pod is available.", |o, _| count(&o["status"], "numberAvailable")),
-        string("Node Selector", "Labels of the nodes that run the pod.", |o, _| {
-            labels(&o["spec"]["template"]["spec"], "nodeSelector").into()
+        name_column(),
+        integer_column("Desired", "Nodes that should run the pod.", |object, _| {
+            count_cell(&object["status"], "desiredNumberScheduled")
         }),
-        age(),
+        integer_column("Current", "Eligible nodes that run the pod.", |object, _| {
+            count_cell(&object["status"], "currentNumberScheduled")
+        }),
+        integer_column("Ready", "Nodes where the pod is ready.", |object, _| {
+            count_cell(&object["status"], "numberReady")
+        }),
+        integer_column("Up-to-date", "Nodes that run the updated pod.", |object, _| {
+            count_cell(&object["status"], "updatedNumberScheduled")
+        }),
+        integer_column("Available", "Nodes where the pod is available.", |object, _| {
+            count_cell(&object["status"], "numberAvailable")
+        }),
+        string_column("Node Selector", "Labels of the nodes that run the pod.", |object, _| {
+            format_labels(&object["spec"]["template"]["spec"], "nodeSelector").into()
+        }),
+        age_column(),
     ];
-    columns.extend(workload());
+    columns.extend(workload_columns());
     columns
 }
 
-pub(crate) fn controller_revision() -> Vec<PrinterColumn> {
+pub(crate) fn controller_revision_columns() -> Vec<PrinterColumn> {
     vec![
-        name(),
-        string("Controller", "Controller of the object.", |o, _| {
-            let owners = list(&o["metadata"], "ownerReferences");
-            let Some(owner) = owners.iter().find(|owner| flag(owner, "controller")) else {
+        name_column(),
+        string_column("Controller", "Controller of the object.", |object, _| {
+            let owners = list_field(&object["metadata"], "ownerReferences");
+            let Some(owner) = owners.iter().find(|owner| bool_field(owner, "controller")) else {
                 return NONE.into();
             };
-            let (api_version, kind) = (text(owner, "apiVersion"), text(owner, "kind").to_lowercase());
+            let (api_version, kind) = (str_field(owner, "apiVersion"), str_field(owner, "kind").to_lowercase());
             let group = api_version.split_once('/').map_or("", |(group, _)| group);
             let dot = if group.is_empty() { "" } else { "." };
-            format!("{kind}{dot}{group}/{}", text(owner, "name")).into()
+            format!("{kind}{dot}{group}/{}", str_field(owner, "name")).into()
         }),
-        string("Revision", "Revision of the state.", |o, _| count(o, "revision")),
-        age(),
+        string_column("Revision", "Revision of the state.", |object, _| count_cell(object, "revision")),
+        age_column(),
     ]
 }

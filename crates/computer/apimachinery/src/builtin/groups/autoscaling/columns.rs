@@ -1,37 +1,41 @@
 //! Table columns for both versions of HorizontalPodAutoscaler.
 
 use super::v1;
-use crate::builtin::common::columns::{NONE, UNKNOWN, age, count, name, string};
-use crate::builtin::common::value::{int, list, text};
+use crate::builtin::common::columns::{NONE, UNKNOWN, age_column, count_cell, name_column, string_column};
+use crate::builtin::common::value::{int_field, list_field, str_field};
 use crate::definition::PrinterColumn;
 use serde_json::Value;
 use std::borrow::Cow;
 
-/// Further metrics are summarized as a count.
+/// Maximum number of metrics in the Targets column. The rest are summarized as a count.
 const MAX_METRICS_SHOWN: usize = 2;
 
 pub(crate) fn columns() -> Vec<PrinterColumn> {
     vec![
-        name(),
-        string("Reference", "The scale target.", |o, _| {
-            let target = &o["spec"]["scaleTargetRef"];
-            format!("{}/{}", text(target, "kind"), text(target, "name")).into()
+        name_column(),
+        string_column("Reference", "The scale target.", |object, _| {
+            let target = &object["spec"]["scaleTargetRef"];
+            format!("{}/{}", str_field(target, "kind"), str_field(target, "name")).into()
         }),
-        string("Targets", "Current and target metric values.", |o, _| metrics(&as_v2(o)).into()),
-        string("MinPods", "Minimum number of replicas.", |o, _| {
-            int(&o["spec"], "minReplicas").map_or_else(|| "<unset>".to_owned(), |min| min.to_string()).into()
+        string_column("Targets", "Current and target metric values.", |object, _| {
+            format_metrics(&as_v2(object)).into()
         }),
-        string("MaxPods", "Maximum number of replicas.", |o, _| count(&o["spec"], "maxReplicas").to_string().into()),
-        string("Replicas", "Current number of replicas.", |o, _| {
-            count(&o["status"], "currentReplicas").to_string().into()
+        string_column("MinPods", "Minimum number of replicas.", |object, _| {
+            int_field(&object["spec"], "minReplicas").map_or_else(|| "<unset>".to_owned(), |min| min.to_string()).into()
         }),
-        age(),
+        string_column("MaxPods", "Maximum number of replicas.", |object, _| {
+            count_cell(&object["spec"], "maxReplicas").to_string().into()
+        }),
+        string_column("Replicas", "Current number of replicas.", |object, _| {
+            count_cell(&object["status"], "currentReplicas").to_string().into()
+        }),
+        age_column(),
     ]
 }
 
 /// Converts to `v2`, which lists all metrics.
 fn as_v2(autoscaler: &Value) -> Cow<'_, Value> {
-    if text(autoscaler, "apiVersion") != v1::API_VERSION {
+    if str_field(autoscaler, "apiVersion") != v1::API_VERSION {
         return Cow::Borrowed(autoscaler);
     }
     let mut autoscaler = autoscaler.clone();
@@ -39,8 +43,9 @@ fn as_v2(autoscaler: &Value) -> Cow<'_, Value> {
     Cow::Owned(autoscaler)
 }
 
-fn metrics(autoscaler: &Value) -> String {
-    let (specs, observed) = (list(&autoscaler["spec"], "metrics"), list(&autoscaler["status"], "currentMetrics"));
+fn format_metrics(autoscaler: &Value) -> String {
+    let (specs, observed) =
+        (list_field(&autoscaler["spec"], "metrics"), list_field(&autoscaler["status"], "currentMetrics"));
     if specs.is_empty() {
         return NONE.into();
     }
@@ -49,34 +54,41 @@ fn metrics(autoscaler: &Value) -> String {
     let shown = shown.collect::<Vec<_>>().join(", ");
     match specs.len().saturating_sub(MAX_METRICS_SHOWN) {
         0 => shown,
-        extra => format!("{shown} + {extra} more..."),
+        hidden_count => format!("{shown} + {hidden_count} more..."),
     }
 }
 
 fn format_metric(metric: &Value, observed: Option<&Value>) -> String {
-    let Some((_, kind)) = super::metrics::SOURCES.iter().find(|(type_, _)| *type_ == text(metric, "type")) else {
+    let Some((_, source_field)) = super::metrics::SOURCES.iter().find(|(type_, _)| *type_ == str_field(metric, "type"))
+    else {
         return "<unknown type>".into();
     };
-    let (source, target) = (&metric[kind], &metric[kind]["target"]);
-    let current = observed.map_or(&Value::Null, |observed| &observed[kind]["current"]);
+    let (source, target) = (&metric[source_field], &metric[source_field]["target"]);
+    let current = observed.map_or(&Value::Null, |observed| &observed[source_field]["current"]);
     let amount = |values: &Value, field: &str, fallback: &str| match &values[field] {
         Value::Null => fallback.to_owned(),
         Value::String(amount) => amount.clone(),
         other => other.to_string(),
     };
-    let pair = |field: &str| format!("{}/{}", amount(current, field, UNKNOWN), amount(target, field, "<auto>"));
-    let averaged = !target["averageValue"].is_null();
-    match *kind {
-        "pods" => pair("averageValue"),
-        "object" | "external" if averaged => format!("{} (avg)", pair("averageValue")),
-        "object" | "external" => pair("value"),
-        _ if averaged => format!("{}: {}", text(source, "name"), pair("averageValue")),
+    let current_and_target =
+        |field: &str| format!("{}/{}", amount(current, field, UNKNOWN), amount(target, field, "<auto>"));
+    let is_average_value = !target["averageValue"].is_null();
+    match *source_field {
+        "pods" => current_and_target("averageValue"),
+        "object" | "external" if is_average_value => format!("{} (avg)", current_and_target("averageValue")),
+        "object" | "external" => current_and_target("value"),
+        _ if is_average_value => format!("{}: {}", str_field(source, "name"), current_and_target("averageValue")),
         _ => {
-            let percent = |values: &Value, fallback: &str| {
-                int(values, "averageUtilization")
+            let format_utilization = |values: &Value, fallback: &str| {
+                int_field(values, "averageUtilization")
                     .map_or_else(|| fallback.to_owned(), |utilization| format!("{utilization}%"))
             };
-            format!("{}: {}/{}", text(source, "name"), percent(current, UNKNOWN), percent(target, "<auto>"))
+            format!(
+                "{}: {}/{}",
+                str_field(source, "name"),
+                format_utilization(current, UNKNOWN),
+                format_utilization(target, "<auto>")
+            )
         }
     }
 }

@@ -2,7 +2,9 @@
 
 use super::job::validate_spec;
 use crate::builtin::common::errors::Errors;
-use crate::builtin::common::value::{default, default_text, existing, flag, int, is_set, text};
+use crate::builtin::common::value::{
+    bool_field, int_field, is_set, object_field_mut, set_default, set_default_str, str_field,
+};
 use crate::builtin::groups::apps::clear_status;
 use crate::builtin::groups::core::pod::defaults;
 use crate::cron::Schedule;
@@ -15,74 +17,74 @@ pub(crate) const CRON_JOB: Rules =
     Rules { default: Some(default_cron_job), prepare: Some(clear_status), validate: Some(validate) };
 
 /// Maximum name length, which leaves 11 characters for the Job name suffix.
-const MAX_NAME: usize = 52;
+const MAX_NAME_LENGTH: usize = 52;
 
 fn default_cron_job(object: &mut Value) {
-    let Some(spec) = existing(object, "spec") else {
+    let Some(spec) = object_field_mut(object, "spec") else {
         return;
     };
-    default_text(spec, "concurrencyPolicy", "Allow");
-    default(spec, "suspend", false);
-    default(spec, "successfulJobsHistoryLimit", 3);
-    default(spec, "failedJobsHistoryLimit", 1);
-    let Some(job) = existing(spec, "jobTemplate") else {
+    set_default_str(spec, "concurrencyPolicy", "Allow");
+    set_default(spec, "suspend", false);
+    set_default(spec, "successfulJobsHistoryLimit", 3);
+    set_default(spec, "failedJobsHistoryLimit", 1);
+    let Some(job) = object_field_mut(spec, "jobTemplate") else {
         return;
     };
-    default(job, "metadata", json!({}));
+    set_default(job, "metadata", json!({}));
     // The remaining Job defaults are applied when the Job is created.
-    if let Some(template) = existing(job, "spec").and_then(|job| existing(job, "template")) {
-        default(template, "metadata", json!({}));
-        defaults::template(template);
+    if let Some(template) = object_field_mut(job, "spec").and_then(|job| object_field_mut(job, "template")) {
+        set_default(template, "metadata", json!({}));
+        defaults::default_template(template);
     }
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let spec = &new["spec"];
-    let name = text(&new["metadata"], "name");
-    if old.is_none() && name.len() > MAX_NAME {
-        errors.invalid("metadata.name", name, format!("must be no more than {MAX_NAME} characters"));
+    let name = str_field(&new["metadata"], "name");
+    if old.is_none() && name.len() > MAX_NAME_LENGTH {
+        errors.invalid("metadata.name", name, format!("must be no more than {MAX_NAME_LENGTH} characters"));
     }
-    let schedule = text(spec, "schedule");
-    let changed = |field: &str| old.is_none_or(|old| old["spec"].get(field) != spec.get(field));
+    let schedule = str_field(spec, "schedule");
+    let is_changed = |field: &str| old.is_none_or(|old| old["spec"].get(field) != spec.get(field));
     if schedule.is_empty() {
         errors.required("spec.schedule", "");
     } else if schedule.contains("TZ") {
-        if changed("schedule") {
+        if is_changed("schedule") {
             let detail = "cannot use TZ or CRON_TZ in schedule, use timeZone field instead";
             errors.invalid("spec.schedule", schedule, detail);
         }
     } else if let Err(message) = Schedule::parse(schedule) {
         errors.invalid("spec.schedule", schedule, message);
     }
-    if is_set(spec, "timeZone") && changed("timeZone") {
-        time_zone(&mut errors, text(spec, "timeZone"));
+    if is_set(spec, "timeZone") && is_changed("timeZone") {
+        validate_time_zone(&mut errors, str_field(spec, "timeZone"));
     }
-    let policy = text(spec, "concurrencyPolicy");
+    let policy = str_field(spec, "concurrencyPolicy");
     if !matches!(policy, "Allow" | "Forbid" | "Replace") {
         errors.unsupported("spec.concurrencyPolicy", policy, &["Allow", "Forbid", "Replace"]);
     }
     for field in ["startingDeadlineSeconds", "successfulJobsHistoryLimit", "failedJobsHistoryLimit"] {
-        errors.non_negative(&format!("spec.{field}"), int(spec, field));
+        errors.check_non_negative(&format!("spec.{field}"), int_field(spec, field));
     }
-    let template = &spec["jobTemplate"]["spec"];
-    let mut job = Errors::default();
-    validate_spec(&mut job, template);
-    if is_set(template, "selector") {
-        job.invalid("spec.selector", template["selector"].clone(), "`selector` will be auto-generated");
+    let job_spec = &spec["jobTemplate"]["spec"];
+    let mut job_errors = Errors::default();
+    validate_spec(&mut job_errors, job_spec);
+    if is_set(job_spec, "selector") {
+        job_errors.invalid("spec.selector", job_spec["selector"].clone(), "`selector` will be auto-generated");
     }
-    if flag(template, "manualSelector") {
-        job.unsupported("spec.manualSelector", "true", &["nil", "false"]);
+    if bool_field(job_spec, "manualSelector") {
+        job_errors.unsupported("spec.manualSelector", "true", &["nil", "false"]);
     }
-    let mut found = job.finish();
-    for error in &mut found {
+    let mut nested_errors = job_errors.finish();
+    for error in &mut nested_errors {
         error.field.insert_str(0, "spec.jobTemplate.");
     }
-    errors.extend(found);
+    errors.extend(nested_errors);
     errors.finish()
 }
 
-fn time_zone(errors: &mut Errors, name: &str) {
+fn validate_time_zone(errors: &mut Errors, name: &str) {
     let field = "spec.timeZone";
     if name.is_empty() {
         errors.invalid(field, name, "timeZone must be nil or non-empty string");

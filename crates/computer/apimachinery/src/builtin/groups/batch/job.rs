@@ -2,9 +2,10 @@
 
 mod policies;
 
-use crate::builtin::common::errors::{Errors, IMMUTABLE};
+use crate::builtin::common::errors::{Errors, IMMUTABLE_MESSAGE};
 use crate::builtin::common::value::{
-    default, default_text, each, existing, flag, int, is_empty, is_set, object, remove, set, text,
+    bool_field, ensure_object, int_field, is_empty, is_set, list_items_mut, object_field_mut, remove_field,
+    set_default, set_default_str, set_field, str_field,
 };
 use crate::builtin::groups::apps::clear_status;
 use crate::builtin::groups::core::template;
@@ -24,37 +25,37 @@ const LEGACY_CONTROLLER_UID_LABEL: &str = "controller-uid";
 const LEGACY_JOB_NAME_LABEL: &str = "job-name";
 
 fn default_job(job: &mut Value) {
-    let Some(spec) = existing(job, "spec") else {
+    let Some(spec) = object_field_mut(job, "spec") else {
         return;
     };
     if !is_set(spec, "completions") && !is_set(spec, "parallelism") {
-        set(spec, "completions", 1);
+        set_field(spec, "completions", 1);
     }
-    default(spec, "parallelism", 1);
-    let limit = if is_set(spec, "backoffLimitPerIndex") { i64::from(i32::MAX) } else { 6 };
-    default(spec, "backoffLimit", limit);
-    default_text(spec, "completionMode", "NonIndexed");
-    default(spec, "suspend", false);
-    default(spec, "manualSelector", false);
-    let replacement = if is_set(spec, "podFailurePolicy") { "Failed" } else { "TerminatingOrFailed" };
-    default_text(spec, "podReplacementPolicy", replacement);
-    if let Some(policy) = existing(spec, "podFailurePolicy") {
-        for rule in each(policy, "rules") {
-            for pattern in each(rule, "onPodConditions") {
-                default_text(pattern, "status", "True");
+    set_default(spec, "parallelism", 1);
+    let backoff_limit = if is_set(spec, "backoffLimitPerIndex") { i64::from(i32::MAX) } else { 6 };
+    set_default(spec, "backoffLimit", backoff_limit);
+    set_default_str(spec, "completionMode", "NonIndexed");
+    set_default(spec, "suspend", false);
+    set_default(spec, "manualSelector", false);
+    let replacement_policy = if is_set(spec, "podFailurePolicy") { "Failed" } else { "TerminatingOrFailed" };
+    set_default_str(spec, "podReplacementPolicy", replacement_policy);
+    if let Some(policy) = object_field_mut(spec, "podFailurePolicy") {
+        for rule in list_items_mut(policy, "rules") {
+            for pattern in list_items_mut(rule, "onPodConditions") {
+                set_default_str(pattern, "status", "True");
             }
         }
     }
-    template::default(spec);
+    template::apply_defaults(spec);
 }
 
 /// A Job without labels inherits those of its template.
 fn inherit_labels(job: &mut Value) {
     let labels = job["spec"]["template"]["metadata"]["labels"].clone();
     if labels.as_object().is_some_and(|labels| !labels.is_empty())
-        && let Some(metadata) = existing(job, "metadata").filter(|metadata| is_empty(metadata, "labels"))
+        && let Some(metadata) = object_field_mut(job, "metadata").filter(|metadata| is_empty(metadata, "labels"))
     {
-        set(metadata, "labels", labels);
+        set_field(metadata, "labels", labels);
     }
 }
 
@@ -68,16 +69,16 @@ fn prepare(new: &mut Value, old: Option<&Value>) {
 }
 
 fn generate_selector(new: &mut Value, old: Option<&Value>) {
-    let (uid, name) = (text(&new["metadata"], "uid").to_owned(), text(&new["metadata"], "name").to_owned());
-    if old.is_some() || uid.is_empty() || flag(&new["spec"], "manualSelector") {
+    let (uid, name) = (str_field(&new["metadata"], "uid").to_owned(), str_field(&new["metadata"], "name").to_owned());
+    if old.is_some() || uid.is_empty() || bool_field(&new["spec"], "manualSelector") {
         return;
     }
-    let Some(spec) = existing(new, "spec") else {
+    let Some(spec) = object_field_mut(new, "spec") else {
         return;
     };
-    if let Some(template) = existing(spec, "template")
-        && object(template, "metadata").is_some()
-        && let Some(labels) = template.get_mut("metadata").and_then(|metadata| object(metadata, "labels"))
+    if let Some(template) = object_field_mut(spec, "template")
+        && ensure_object(template, "metadata").is_some()
+        && let Some(labels) = template.get_mut("metadata").and_then(|metadata| ensure_object(metadata, "labels"))
     {
         for (label, value) in [
             (LEGACY_JOB_NAME_LABEL, &name),
@@ -89,9 +90,10 @@ fn generate_selector(new: &mut Value, old: Option<&Value>) {
         }
     }
     if !is_set(spec, "selector") {
-        set(spec, "selector", json!({}));
+        set_field(spec, "selector", json!({}));
     }
-    if let Some(labels) = existing(spec, "selector").and_then(|selector| object(selector, "matchLabels")) {
+    if let Some(labels) = object_field_mut(spec, "selector").and_then(|selector| ensure_object(selector, "matchLabels"))
+    {
         labels.entry(CONTROLLER_UID_LABEL).or_insert_with(|| uid.into());
     }
 }
@@ -99,11 +101,11 @@ fn generate_selector(new: &mut Value, old: Option<&Value>) {
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let spec = &new["spec"];
-    let (manual, uid) = (flag(spec, "manualSelector"), text(&new["metadata"], "uid"));
-    if old.is_none() && !manual {
+    let (has_manual_selector, uid) = (bool_field(spec, "manualSelector"), str_field(&new["metadata"], "uid"));
+    if old.is_none() && !has_manual_selector {
         validate_generated_selector(&mut errors, new, uid);
     }
-    template::selector(&mut errors, spec, "job");
+    template::validate_selector(&mut errors, spec, "job");
     validate_spec(&mut errors, spec);
     if let Some(old) = old {
         // The stored object may predate some defaults.
@@ -125,52 +127,55 @@ pub(crate) fn validate_spec(errors: &mut Errors, spec: &Value) {
         "backoffLimitPerIndex",
         "maxFailedIndexes",
     ] {
-        errors.non_negative(&format!("spec.{key}"), int(spec, key));
+        errors.check_non_negative(&format!("spec.{key}"), int_field(spec, key));
     }
-    let (indexed, completions) = (text(spec, "completionMode") == "Indexed", int(spec, "completions"));
-    if indexed && completions.is_none() {
+    let (is_indexed, completions) = (str_field(spec, "completionMode") == "Indexed", int_field(spec, "completions"));
+    if is_indexed && completions.is_none() {
         errors.required("spec.completions", "when completion mode is Indexed");
     }
-    let failed = int(spec, "maxFailedIndexes");
-    if failed.is_some() && !is_set(spec, "backoffLimitPerIndex") {
+    let max_failed = int_field(spec, "maxFailedIndexes");
+    if max_failed.is_some() && !is_set(spec, "backoffLimitPerIndex") {
         errors.required("spec.backoffLimitPerIndex", "when maxFailedIndexes is specified");
     }
-    for field in ["backoffLimitPerIndex", "maxFailedIndexes"].iter().filter(|field| !indexed && is_set(spec, field)) {
+    for field in ["backoffLimitPerIndex", "maxFailedIndexes"].iter().filter(|field| !is_indexed && is_set(spec, field))
+    {
         errors.invalid(&format!("spec.{field}"), spec[field].clone(), "requires indexed completion mode");
     }
-    if let Some(failed) = failed.filter(|failed| indexed && completions.is_some_and(|all| *failed > all)) {
-        errors.invalid("spec.maxFailedIndexes", failed, "must be less than or equal to completions");
+    if let Some(max_failed) =
+        max_failed.filter(|max_failed| is_indexed && completions.is_some_and(|total| *max_failed > total))
+    {
+        errors.invalid("spec.maxFailedIndexes", max_failed, "must be less than or equal to completions");
     }
-    managed_by(errors, spec);
+    validate_managed_by(errors, spec);
     policies::validate(errors, spec);
-    let replacement = text(spec, "podReplacementPolicy");
-    if is_set(spec, "podFailurePolicy") && !matches!(replacement, "" | "Failed") {
-        errors.unsupported("spec.podReplacementPolicy", replacement, &["Failed"]);
+    let replacement_policy = str_field(spec, "podReplacementPolicy");
+    if is_set(spec, "podFailurePolicy") && !matches!(replacement_policy, "" | "Failed") {
+        errors.unsupported("spec.podReplacementPolicy", replacement_policy, &["Failed"]);
     }
     template::validate(errors, spec, &["OnFailure", "Never"], "Job");
-    if is_set(spec, "podFailurePolicy") && text(&spec["template"]["spec"], "restartPolicy") != "Never" {
-        let policy = text(&spec["template"]["spec"], "restartPolicy");
+    if is_set(spec, "podFailurePolicy") && str_field(&spec["template"]["spec"], "restartPolicy") != "Never" {
+        let policy = str_field(&spec["template"]["spec"], "restartPolicy");
         let detail = "only \"Never\" is supported when podFailurePolicy is specified";
         errors.invalid("spec.template.spec.restartPolicy", policy, detail);
     }
 }
 
 /// Validates `spec.managedBy`, a controller name such as `example.com/name`.
-fn managed_by(errors: &mut Errors, spec: &Value) {
+fn validate_managed_by(errors: &mut Errors, spec: &Value) {
     const FIELD: &str = "spec.managedBy";
-    const MAX: usize = 63;
-    let name = text(spec, "managedBy");
+    const MAX_LENGTH: usize = 63;
+    let name = str_field(spec, "managedBy");
     if !is_set(spec, "managedBy") {
         return;
     }
     if name.is_empty() {
         errors.required(FIELD, "");
-    } else if name.len() > MAX {
-        errors.too_long(FIELD, MAX);
+    } else if name.len() > MAX_LENGTH {
+        errors.too_long(FIELD, MAX_LENGTH);
     } else {
         match name.split_once('/') {
             Some((domain, path)) if !domain.is_empty() && !path.is_empty() => {
-                errors.each_invalid(FIELD, domain, dns1123_subdomain(domain));
+                errors.add_messages(FIELD, domain, dns1123_subdomain(domain));
                 if !path.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&byte)) {
                     let detail = r"Invalid path (regex used for validation is '[A-Za-z0-9/\-._~%!$&'()*+,;=:]+')";
                     errors.invalid(FIELD, path, detail);
@@ -184,7 +189,7 @@ fn managed_by(errors: &mut Errors, spec: &Value) {
 /// Without `manualSelector`, the selector and labels must be the generated ones.
 fn validate_generated_selector(errors: &mut Errors, job: &Value, uid: &str) {
     let labels = &job["spec"]["template"]["metadata"]["labels"];
-    let name = text(&job["metadata"], "name");
+    let name = str_field(&job["metadata"], "name");
     let path = "spec.template.metadata.labels";
     for (label, expected) in [
         (LEGACY_CONTROLLER_UID_LABEL, uid),
@@ -192,8 +197,8 @@ fn validate_generated_selector(errors: &mut Errors, job: &Value, uid: &str) {
         (LEGACY_JOB_NAME_LABEL, name),
         (JOB_NAME_LABEL, name),
     ] {
-        if text(labels, label) != expected {
-            errors.invalid(&format!("{path}[{label}]"), text(labels, label), format!("must be '{expected}'"));
+        if str_field(labels, label) != expected {
+            errors.invalid(&format!("{path}[{label}]"), str_field(labels, label), format!("must be '{expected}'"));
         }
     }
     let selector = &job["spec"]["selector"];
@@ -207,21 +212,21 @@ fn validate_generated_selector(errors: &mut Errors, job: &Value, uid: &str) {
 fn validate_update(errors: &mut Errors, spec: &Value, old: &Value) {
     let old_spec = &old["spec"];
     // An indexed Job may be resized when parallelism follows completions.
-    let elastic = text(old_spec, "completionMode") == "Indexed"
-        && int(spec, "completions").is_some()
-        && int(spec, "completions") == int(spec, "parallelism");
-    if !elastic {
-        errors.immutable("spec.completions", spec, old_spec, "completions");
+    let is_elastic = str_field(old_spec, "completionMode") == "Indexed"
+        && int_field(spec, "completions").is_some()
+        && int_field(spec, "completions") == int_field(spec, "parallelism");
+    if !is_elastic {
+        errors.check_immutable("spec.completions", spec, old_spec, "completions");
     }
     for key in ["selector", "completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy"]
     {
-        errors.immutable(&format!("spec.{key}"), spec, old_spec, key);
+        errors.check_immutable(&format!("spec.{key}"), spec, old_spec, key);
     }
-    let (new, old_template) = (&spec["template"], &old_spec["template"]);
+    let (new_template, old_template) = (&spec["template"], &old_spec["template"]);
     // Scheduling fields are mutable while a Job is suspended and has never started.
-    let scheduling_mutable = flag(old_spec, "suspend") && !is_set(&old["status"], "startTime");
-    if immutable_part(new, scheduling_mutable) != immutable_part(old_template, scheduling_mutable) {
-        errors.invalid("spec.template", new.clone(), IMMUTABLE);
+    let scheduling_mutable = bool_field(old_spec, "suspend") && !is_set(&old["status"], "startTime");
+    if immutable_part(new_template, scheduling_mutable) != immutable_part(old_template, scheduling_mutable) {
+        errors.invalid("spec.template", new_template.clone(), IMMUTABLE_MESSAGE);
     }
 }
 
@@ -230,13 +235,13 @@ fn immutable_part(template: &Value, scheduling_mutable: bool) -> Value {
     if !scheduling_mutable {
         return template;
     }
-    if let Some(metadata) = existing(&mut template, "metadata") {
-        remove(metadata, "labels");
-        remove(metadata, "annotations");
+    if let Some(metadata) = object_field_mut(&mut template, "metadata") {
+        remove_field(metadata, "labels");
+        remove_field(metadata, "annotations");
     }
-    if let Some(spec) = existing(&mut template, "spec") {
+    if let Some(spec) = object_field_mut(&mut template, "spec") {
         for key in ["nodeSelector", "tolerations", "schedulingGates", "affinity"] {
-            remove(spec, key);
+            remove_field(spec, key);
         }
     }
     template

@@ -1,11 +1,13 @@
 //! Defaults and validation for ConfigMap and Secret.
 
 use crate::builtin::common::errors::Errors;
-use crate::builtin::common::names::config_key;
-use crate::builtin::common::value::{default_text, entries, flag, is_set, object, remove, same, text};
+use crate::builtin::common::names::config_key_errors;
+use crate::builtin::common::value::{
+    bool_field, ensure_object, field_equals, is_set, map_entries, remove_field, set_default_str, str_field,
+};
 use crate::definition::Rules;
 use crate::parse;
-use crate::schema::{decode_bytes, go_value};
+use crate::schema::{decode_bytes, describe_go_value};
 use crate::status::FieldError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -19,42 +21,42 @@ pub(crate) const SECRET: Rules =
 const MAX_DATA_BYTES: usize = 1024 * 1024;
 
 fn default_secret(secret: &mut Value) {
-    default_text(secret, "type", "Opaque");
-    encode_strings(secret);
+    set_default_str(secret, "type", "Opaque");
+    merge_string_data(secret);
 }
 
 /// Merges the write-only `stringData` into `data`, so that the writer becomes the field manager of `data`.
-fn encode_strings(secret: &mut Value) {
-    let Some(Value::Object(strings)) = secret.as_object_mut().and_then(|secret| secret.remove("stringData")) else {
+fn merge_string_data(secret: &mut Value) {
+    let Some(Value::Object(string_data)) = secret.as_object_mut().and_then(|secret| secret.remove("stringData")) else {
         return;
     };
-    if let Some(data) = object(secret, "data") {
-        for (key, value) in strings {
+    if let Some(data) = ensure_object(secret, "data") {
+        for (key, value) in string_data {
             if let Some(text) = value.as_str() {
                 data.insert(key, STANDARD.encode(text).into());
             }
         }
     }
     if secret.get("data").and_then(Value::as_object).is_some_and(serde_json::Map::is_empty) {
-        remove(secret, "data");
+        remove_field(secret, "data");
     }
 }
 
 fn validate_config_map(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let mut size = 0;
-    for (key, value) in entries(new, "data") {
-        errors.each_invalid(&format!("data[{key}]"), key, config_key(key));
+    let mut total_bytes = 0;
+    for (key, value) in map_entries(new, "data") {
+        errors.add_messages(&format!("data[{key}]"), key, config_key_errors(key));
         if new["binaryData"].get(key).is_some() {
             errors.invalid(&format!("data[{key}]"), key.as_str(), "duplicate of key present in binaryData");
         }
-        size += value.as_str().map_or(0, str::len);
+        total_bytes += value.as_str().map_or(0, str::len);
     }
-    for (key, value) in entries(new, "binaryData") {
-        errors.each_invalid(&format!("binaryData[{key}]"), key, config_key(key));
-        size += decoded_len(&mut errors, &format!("binaryData[{key}]"), value);
+    for (key, value) in map_entries(new, "binaryData") {
+        errors.add_messages(&format!("binaryData[{key}]"), key, config_key_errors(key));
+        total_bytes += validate_base64(&mut errors, &format!("binaryData[{key}]"), value);
     }
-    if size > MAX_DATA_BYTES {
+    if total_bytes > MAX_DATA_BYTES {
         // Upstream uses `[]` as the path of the whole object.
         errors.too_long("[]", MAX_DATA_BYTES);
     }
@@ -64,15 +66,15 @@ fn validate_config_map(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 fn validate_secret(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let mut size = 0;
-    for (key, value) in entries(new, "data") {
-        errors.each_invalid(&format!("data[{key}]"), key, config_key(key));
-        size += decoded_len(&mut errors, &format!("data[{key}]"), value);
+    let mut total_bytes = 0;
+    for (key, value) in map_entries(new, "data") {
+        errors.add_messages(&format!("data[{key}]"), key, config_key_errors(key));
+        total_bytes += validate_base64(&mut errors, &format!("data[{key}]"), value);
     }
-    if size > MAX_DATA_BYTES {
+    if total_bytes > MAX_DATA_BYTES {
         errors.too_long("data", MAX_DATA_BYTES);
     }
-    let required: &[&str] = match text(new, "type") {
+    let required_keys: &[&str] = match str_field(new, "type") {
         "kubernetes.io/tls" => &["tls.crt", "tls.key"],
         "kubernetes.io/dockerconfigjson" => &[".dockerconfigjson"],
         "kubernetes.io/dockercfg" => &[".dockercfg"],
@@ -80,7 +82,7 @@ fn validate_secret(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         _ => &[],
     };
     let data = &new["data"];
-    for key in required {
+    for key in required_keys {
         let field = format!("data[{key}]");
         match data.get(key).and_then(Value::as_str) {
             None => errors.required(&field, ""),
@@ -93,18 +95,18 @@ fn validate_secret(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             Some(_) => {}
         }
     }
-    if text(new, "type") == "kubernetes.io/basic-auth" && !is_set(data, "username") && !is_set(data, "password") {
+    if str_field(new, "type") == "kubernetes.io/basic-auth" && !is_set(data, "username") && !is_set(data, "password") {
         errors.required("data[username]", "");
         errors.required("data[password]", "");
     }
-    let account = "kubernetes.io/service-account.name";
-    if text(new, "type") == "kubernetes.io/service-account-token"
-        && text(&new["metadata"]["annotations"], account).is_empty()
+    let account_annotation = "kubernetes.io/service-account.name";
+    if str_field(new, "type") == "kubernetes.io/service-account-token"
+        && str_field(&new["metadata"]["annotations"], account_annotation).is_empty()
     {
-        errors.required(&format!("metadata.annotations[{account}]"), "");
+        errors.required(&format!("metadata.annotations[{account_annotation}]"), "");
     }
     if let Some(old) = old {
-        errors.immutable("type", new, old, "type");
+        errors.check_immutable("type", new, old, "type");
     }
     validate_immutable(&mut errors, new, old, &["data"], "field is immutable when `immutable` is set");
     errors.finish()
@@ -116,27 +118,27 @@ fn json_object_error(field: &str) -> Option<String> {
         Err(message) => Some(message),
         Ok((Value::Object(_) | Value::Null, _)) => None,
         Ok((other, _)) => {
-            let found = go_value(&other, false);
-            Some(format!("json: cannot unmarshal {found} into Go value of type map[string]interface {{}}"))
+            let go_type = describe_go_value(&other, false);
+            Some(format!("json: cannot unmarshal {go_type} into Go value of type map[string]interface {{}}"))
         }
     }
 }
 
 /// Once `immutable` is set, neither it nor `fields` can change.
 fn validate_immutable(errors: &mut Errors, new: &Value, old: Option<&Value>, fields: &[&str], detail: &str) {
-    let Some(old) = old.filter(|old| flag(old, "immutable")) else {
+    let Some(old) = old.filter(|old| bool_field(old, "immutable")) else {
         return;
     };
-    if !flag(new, "immutable") {
+    if !bool_field(new, "immutable") {
         errors.forbidden("immutable", detail);
     }
-    for field in fields.iter().filter(|field| !same(new, old, field)) {
+    for field in fields.iter().filter(|field| !field_equals(new, old, field)) {
         errors.forbidden(field, detail);
     }
 }
 
 /// Validates base64 and returns the decoded length.
-fn decoded_len(errors: &mut Errors, path: &str, value: &Value) -> usize {
+fn validate_base64(errors: &mut Errors, path: &str, value: &Value) -> usize {
     let text = value.as_str().unwrap_or_default();
     let bytes = decode_bytes(text);
     if bytes.is_none() {

@@ -2,7 +2,7 @@
 
 use crate::builtin::common::errors::Errors;
 use crate::builtin::common::names::is_ip;
-use crate::builtin::common::value::{default_text, each, int, list, text};
+use crate::builtin::common::value::{int_field, list_field, list_items_mut, set_default_str, str_field};
 use crate::definition::Rules;
 use crate::status::FieldError;
 use crate::validation::{NameRule, dns1123_label, dns1123_subdomain, qualified_name};
@@ -13,38 +13,38 @@ pub(crate) const ENDPOINTS: Rules =
     Rules { default: Some(default_endpoints), prepare: None, validate: Some(validate_endpoints) };
 
 fn default_endpoints(endpoints: &mut Value) {
-    for subset in each(endpoints, "subsets") {
-        for port in each(subset, "ports") {
-            default_text(port, "protocol", "TCP");
+    for subset in list_items_mut(endpoints, "subsets") {
+        for port in list_items_mut(subset, "ports") {
+            set_default_str(port, "protocol", "TCP");
         }
     }
 }
 
 fn validate_endpoints(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    for (i, subset) in list(new, "subsets").iter().enumerate() {
+    for (i, subset) in list_field(new, "subsets").iter().enumerate() {
         let path = format!("subsets[{i}]");
-        if list(subset, "addresses").is_empty() && list(subset, "notReadyAddresses").is_empty() {
+        if list_field(subset, "addresses").is_empty() && list_field(subset, "notReadyAddresses").is_empty() {
             errors.required(&path, "must specify `addresses` or `notReadyAddresses`");
         }
-        for kind in ["addresses", "notReadyAddresses"] {
-            for (j, address) in list(subset, kind).iter().enumerate() {
-                let path = format!("{path}.{kind}[{j}]");
-                ip(&mut errors, text(address, "ip"), &format!("{path}.ip"));
-                names(&mut errors, address, &path, &ENDPOINT_NAME_RULES);
+        for field in ["addresses", "notReadyAddresses"] {
+            for (j, address) in list_field(subset, field).iter().enumerate() {
+                let path = format!("{path}.{field}[{j}]");
+                validate_endpoint_ip(&mut errors, str_field(address, "ip"), &format!("{path}.ip"));
+                validate_name_fields(&mut errors, address, &path, &ENDPOINT_NAME_RULES);
             }
         }
-        let ports = list(subset, "ports");
+        let ports = list_field(subset, "ports");
         for (j, port) in ports.iter().enumerate() {
             let path = format!("{path}.ports[{j}]");
-            let name = text(port, "name");
+            let name = str_field(port, "name");
             if name.is_empty() && ports.len() > 1 {
                 errors.required(&format!("{path}.name"), "");
             } else if !name.is_empty() {
-                errors.each_invalid(&format!("{path}.name"), name, dns1123_label(name));
+                errors.add_messages(&format!("{path}.name"), name, dns1123_label(name));
             }
-            errors.port(&format!("{path}.port"), int(port, "port").unwrap_or(0));
-            names(&mut errors, port, &path, &PORT_NAME_RULES);
+            errors.check_port(&format!("{path}.port"), int_field(port, "port").unwrap_or(0));
+            validate_name_fields(&mut errors, port, &path, &PORT_NAME_RULES);
         }
     }
     errors.finish()
@@ -55,17 +55,17 @@ pub(crate) const ENDPOINT_NAME_RULES: [(&str, NameRule); 2] =
     [("hostname", dns1123_label), ("nodeName", dns1123_subdomain)];
 pub(crate) const PORT_NAME_RULES: [(&str, NameRule); 1] = [("appProtocol", qualified_name)];
 
-pub(crate) fn names(errors: &mut Errors, object: &Value, path: &str, names: &[(&str, NameRule)]) {
-    for (field, rule) in names {
-        let name = text(object, field);
+pub(crate) fn validate_name_fields(errors: &mut Errors, object: &Value, path: &str, name_rules: &[(&str, NameRule)]) {
+    for (field, rule) in name_rules {
+        let name = str_field(object, field);
         if !name.is_empty() {
-            errors.each_invalid(&format!("{path}.{field}"), name, rule(name));
+            errors.add_messages(&format!("{path}.{field}"), name, rule(name));
         }
     }
 }
 
 /// Checks an address that traffic is sent to.
-pub(crate) fn ip(errors: &mut Errors, address: &str, path: &str) {
+pub(crate) fn validate_endpoint_ip(errors: &mut Errors, address: &str, path: &str) {
     match address.parse() {
         Ok(parsed) if is_ip(address) => reject_special_ip(errors, parsed, path),
         _ => errors.invalid(path, address, "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)"),
@@ -74,7 +74,7 @@ pub(crate) fn ip(errors: &mut Errors, address: &str, path: &str) {
 
 /// Rejects unspecified, loopback and link-local addresses, whose meaning differs per node.
 fn reject_special_ip(errors: &mut Errors, address: IpAddr, path: &str) {
-    let (link_local, multicast) = match address {
+    let (is_link_local, is_link_local_multicast) = match address {
         IpAddr::V4(ip) => (ip.is_link_local(), ip.octets()[..3] == [224, 0, 0]),
         IpAddr::V6(ip) => (ip.is_unicast_link_local(), ip.segments()[0] & 0xff0f == 0xff02),
     };
@@ -82,8 +82,8 @@ fn reject_special_ip(errors: &mut Errors, address: IpAddr, path: &str) {
     for (in_range, range) in [
         (address.is_unspecified(), unspecified.as_str()),
         (address.is_loopback(), "in the loopback range (127.0.0.0/8, ::1/128)"),
-        (link_local, "in the link-local range (169.254.0.0/16, fe80::/10)"),
-        (multicast, "in the link-local multicast range (224.0.0.0/24, ff02::/10)"),
+        (is_link_local, "in the link-local range (169.254.0.0/16, fe80::/10)"),
+        (is_link_local_multicast, "in the link-local multicast range (224.0.0.0/24, ff02::/10)"),
     ] {
         if in_range {
             errors.invalid(path, address.to_string(), format!("may not be {range}"));

@@ -1,10 +1,12 @@
 //! Defaults and validation for LimitRange.
 
 use crate::builtin::common::errors::Errors;
-use crate::builtin::common::quantities::{amount, amounts};
-use crate::builtin::common::value::{each, entries, existing, is_empty, list, object, text};
-use crate::builtin::groups::core::pod::container::resource_name;
-use crate::builtin::groups::core::pod::defaults::canonical_quantities;
+use crate::builtin::common::quantities::{resource_quantities, resource_quantity};
+use crate::builtin::common::value::{
+    ensure_object, is_empty, list_field, list_items_mut, map_entries, object_field_mut, str_field,
+};
+use crate::builtin::groups::core::pod::container::validate_resource_name;
+use crate::builtin::groups::core::pod::defaults::canonicalize_quantities;
 use crate::definition::Rules;
 use crate::quantity::Quantity;
 use crate::status::FieldError;
@@ -12,34 +14,35 @@ use crate::validation::qualified_name;
 use serde_json::Value;
 use std::collections::{BTreeSet, HashSet};
 
-pub(crate) const LIMIT_RANGE: Rules = Rules { default: Some(default), prepare: None, validate: Some(validate) };
+pub(crate) const LIMIT_RANGE: Rules =
+    Rules { default: Some(default_limit_range), prepare: None, validate: Some(validate) };
 
-const AMOUNTS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
+const RESOURCE_LIST_FIELDS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
 
-fn default(range: &mut Value) {
-    let Some(spec) = existing(range, "spec") else {
+fn default_limit_range(range: &mut Value) {
+    let Some(spec) = object_field_mut(range, "spec") else {
         return;
     };
-    for limit in each(spec, "limits") {
-        for field in AMOUNTS {
-            canonical_quantities(limit, field);
+    for limit in list_items_mut(spec, "limits") {
+        for field in RESOURCE_LIST_FIELDS {
+            canonicalize_quantities(limit, field);
         }
         // Missing container defaults are derived from the bounds.
-        if text(limit, "type") == "Container" {
-            fill(limit, "default", "max");
-            fill(limit, "defaultRequest", "default");
-            fill(limit, "defaultRequest", "min");
+        if str_field(limit, "type") == "Container" {
+            copy_missing_resources(limit, "default", "max");
+            copy_missing_resources(limit, "defaultRequest", "default");
+            copy_missing_resources(limit, "defaultRequest", "min");
         }
     }
 }
 
-/// Copies the resources that `field` lacks from the map `from`.
-fn fill(limit: &mut Value, field: &str, from: &str) {
-    if is_empty(limit, from) {
+/// Copies the resources that `field` lacks from the map `source_field`.
+fn copy_missing_resources(limit: &mut Value, field: &str, source_field: &str) {
+    if is_empty(limit, source_field) {
         return;
     }
-    let source = limit.get(from).and_then(Value::as_object).cloned().unwrap_or_default();
-    if let Some(amounts) = object(limit, field) {
+    let source = limit.get(source_field).and_then(Value::as_object).cloned().unwrap_or_default();
+    if let Some(amounts) = ensure_object(limit, field) {
         for (name, amount) in source {
             amounts.entry(name).or_insert(amount);
         }
@@ -48,18 +51,18 @@ fn fill(limit: &mut Value, field: &str, from: &str) {
 
 fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let mut types = HashSet::new();
-    for (i, limit) in list(&new["spec"], "limits").iter().enumerate() {
+    let mut seen_types = HashSet::new();
+    for (i, limit) in list_field(&new["spec"], "limits").iter().enumerate() {
         let path = format!("spec.limits[{i}]");
-        let type_ = text(limit, "type");
+        let type_ = str_field(limit, "type");
         if !matches!(type_, "Pod" | "Container" | "PersistentVolumeClaim") {
-            errors.each_invalid(&format!("{path}.type"), type_, qualified_name(type_));
+            errors.add_messages(&format!("{path}.type"), type_, qualified_name(type_));
             if !type_.contains('/') {
                 let detail = "must be a standard limit type or fully qualified";
                 errors.invalid(&format!("{path}.type"), type_, detail);
             }
         }
-        if !types.insert(type_) {
+        if !seen_types.insert(type_) {
             errors.duplicate(&format!("{path}.type"), type_);
         }
         validate_limit(&mut errors, limit, &path);
@@ -68,35 +71,36 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
 }
 
 fn validate_limit(errors: &mut Errors, limit: &Value, path: &str) {
-    if text(limit, "type") == "Pod" {
+    if str_field(limit, "type") == "Pod" {
         for field in ["default", "defaultRequest"].iter().filter(|field| !is_empty(limit, field)) {
             errors.forbidden(&format!("{path}.{field}"), "may not be specified when `type` is 'Pod'");
         }
     }
-    let storage = |field| amount(limit, field, "storage");
-    if text(limit, "type") == "PersistentVolumeClaim" && storage("min").is_none() && storage("max").is_none() {
+    let storage = |field| resource_quantity(limit, field, "storage");
+    if str_field(limit, "type") == "PersistentVolumeClaim" && storage("min").is_none() && storage("max").is_none() {
         let detail = "either minimum or maximum storage value is required, but neither was provided";
         errors.required(&format!("{path}.limits"), detail);
     }
-    for field in AMOUNTS {
-        for (name, _) in entries(limit, field) {
+    for field in RESOURCE_LIST_FIELDS {
+        for (name, _) in map_entries(limit, field) {
             let path = format!("{path}.{field}[{name}]");
-            match text(limit, "type") {
-                "Pod" | "Container" => resource_name(errors, name, &path),
-                _ => errors.each_invalid(&path, name, qualified_name(name)),
+            match str_field(limit, "type") {
+                "Pod" | "Container" => validate_resource_name(errors, name, &path),
+                _ => errors.add_messages(&path, name, qualified_name(name)),
             }
         }
     }
-    let names: BTreeSet<&str> = AMOUNTS.iter().flat_map(|field| amounts(limit, field)).map(|(name, _)| name).collect();
+    let names: BTreeSet<&str> =
+        RESOURCE_LIST_FIELDS.iter().flat_map(|field| resource_quantities(limit, field)).map(|(name, _)| name).collect();
     for name in names {
-        bounds(errors, limit, path, name);
+        validate_bounds(errors, limit, path, name);
     }
 }
 
 /// Checks that `min <= defaultRequest <= default <= max` for one resource, and checks its ratio.
-fn bounds(errors: &mut Errors, limit: &Value, path: &str, name: &str) {
+fn validate_bounds(errors: &mut Errors, limit: &Value, path: &str, name: &str) {
     // (lower field, upper field, field to report, lower label, upper label)
-    const ORDER: [(&str, &str, &str, &str, &str); 6] = [
+    const ORDERED_PAIRS: [(&str, &str, &str, &str, &str); 6] = [
         ("min", "max", "min", "min value", "max value"),
         ("min", "defaultRequest", "defaultRequest", "min value", "default request value"),
         ("defaultRequest", "max", "defaultRequest", "default request value", "max value"),
@@ -104,19 +108,19 @@ fn bounds(errors: &mut Errors, limit: &Value, path: &str, name: &str) {
         ("min", "default", "default", "min value", "default value"),
         ("default", "max", "default", "default value", "max value"),
     ];
-    let quantity = |field| amount(limit, field, name);
-    for (lower, upper, reported, lower_label, upper_label) in ORDER {
-        if let (Some(low), Some(high)) = (quantity(lower), quantity(upper))
+    let quantity = |field| resource_quantity(limit, field, name);
+    for (lower_field, upper_field, reported_field, lower_label, upper_label) in ORDERED_PAIRS {
+        if let (Some(low), Some(high)) = (quantity(lower_field), quantity(upper_field))
             && low > high
         {
             // For errors on `default`, upstream reports the violated bound as the value.
-            let value = if reported == "default" {
-                if lower == "min" { low } else { high }
+            let value = if reported_field == "default" {
+                if lower_field == "min" { low } else { high }
             } else {
-                quantity(reported).unwrap_or(low)
+                quantity(reported_field).unwrap_or(low)
             };
             let detail = format!("{lower_label} {low} is greater than {upper_label} {high}");
-            errors.invalid(&format!("{path}.{reported}[{name}]"), value.to_string(), detail);
+            errors.invalid(&format!("{path}.{reported_field}[{name}]"), value.to_string(), detail);
         }
     }
     let Some(ratio) = quantity("maxLimitRequestRatio") else {

@@ -16,20 +16,22 @@ pub(crate) mod volumes;
 mod tests;
 
 use crate::builtin::common::errors::Errors;
-use crate::builtin::common::value::{entries, existing, int, is_empty, is_set, list, set, text};
+use crate::builtin::common::value::{
+    int_field, is_empty, is_set, list_field, map_entries, object_field_mut, set_field, str_field,
+};
 use crate::builtin::conditions::set_condition;
 use crate::definition::Rules;
 use crate::quantity::Quantity;
 use crate::status::FieldError;
 use serde_json::{Value, json};
 
-pub(crate) const RULES: Rules = Rules { default: Some(default), prepare: Some(prepare), validate: Some(validate) };
+pub(crate) const RULES: Rules = Rules { default: Some(default_pod), prepare: Some(prepare), validate: Some(validate) };
 
-fn default(pod: &mut Value) {
-    if let Some(spec) = existing(pod, "spec") {
-        defaults::pod(spec);
+fn default_pod(pod: &mut Value) {
+    if let Some(spec) = object_field_mut(pod, "spec") {
+        defaults::default_pod_spec(spec);
     }
-    if let Some(status) = existing(pod, "status") {
+    if let Some(status) = object_field_mut(pod, "status") {
         sync_pod_ips(status);
     }
 }
@@ -37,19 +39,19 @@ fn default(pod: &mut Value) {
 /// Returns a defaulted copy of a stored Pod, which may predate some defaults.
 fn with_defaults(pod: &Value) -> Value {
     let mut pod = pod.clone();
-    default(&mut pod);
+    default_pod(&mut pod);
     pod
 }
 
 /// Keeps `podIP` equal to `podIPs[0]`, since clients may set only one of them.
 fn sync_pod_ips(status: &mut Value) {
-    let (pod_ip, first) = (text(status, "podIP").to_owned(), status["podIPs"][0].clone());
+    let (pod_ip, first_entry) = (str_field(status, "podIP").to_owned(), status["podIPs"][0].clone());
     if pod_ip.is_empty() {
-        if !text(&first, "ip").is_empty() {
-            set(status, "podIP", text(&first, "ip"));
+        if !str_field(&first_entry, "ip").is_empty() {
+            set_field(status, "podIP", str_field(&first_entry, "ip"));
         }
-    } else if text(&first, "ip") != pod_ip {
-        set(status, "podIPs", json!([{"ip": pod_ip}]));
+    } else if str_field(&first_entry, "ip") != pod_ip {
+        set_field(status, "podIPs", json!([{"ip": pod_ip}]));
     }
 }
 
@@ -58,24 +60,24 @@ fn prepare(new: &mut Value, old: Option<&Value>) {
     match old {
         None => {
             let qos = qos_class(&new["spec"]);
-            set(new, "status", json!({"phase": "Pending", "qosClass": qos}));
+            set_field(new, "status", json!({"phase": "Pending", "qosClass": qos}));
             if !is_empty(&new["spec"], "schedulingGates") {
-                let since = text(&new["metadata"], "creationTimestamp").to_owned();
+                let created_at = str_field(&new["metadata"], "creationTimestamp").to_owned();
                 let message = "Scheduling is blocked due to non-empty scheduling gates";
-                set_condition(new, "PodScheduled", "False", "SchedulingGated", message, &since);
+                set_condition(new, "PodScheduled", "False", "SchedulingGated", message, &created_at);
             }
             profile::apply_annotations(new);
-            if let Some(spec) = existing(new, "spec") {
+            if let Some(spec) = object_field_mut(new, "spec") {
                 // Older templates can contain negative values.
-                if int(spec, "terminationGracePeriodSeconds").is_some_and(|seconds| seconds < 0) {
-                    set(spec, "terminationGracePeriodSeconds", 1);
+                if int_field(spec, "terminationGracePeriodSeconds").is_some_and(|seconds| seconds < 0) {
+                    set_field(spec, "terminationGracePeriodSeconds", 1);
                 }
             }
         }
         Some(old) => {
-            let class = text(&old["status"], "qosClass").to_owned();
-            if let Some(status) = existing(new, "status").filter(|_| !class.is_empty()) {
-                set(status, "qosClass", class);
+            let old_qos = str_field(&old["status"], "qosClass").to_owned();
+            if let Some(status) = object_field_mut(new, "status").filter(|_| !old_qos.is_empty()) {
+                set_field(status, "qosClass", old_qos);
             }
         }
     }
@@ -85,7 +87,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let spec = &new["spec"];
     spec::validate(&mut errors, spec, "spec");
-    profile::annotations(&mut errors, new);
+    profile::validate_annotations(&mut errors, new);
     if !is_empty(spec, "schedulingGates") && !is_empty(spec, "nodeName") {
         errors.forbidden("spec.nodeName", "cannot be set until all schedulingGates have been cleared");
     }
@@ -103,25 +105,28 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 /// containers.
 #[must_use]
 pub fn qos_class(spec: &Value) -> &'static str {
-    let mut any = false;
-    let mut guaranteed = true;
-    let pod_level = is_set(spec, "resources");
-    let containers = list(spec, "initContainers").iter().chain(list(spec, "containers")).filter(|_| !pod_level);
-    for part in containers.chain(pod_level.then_some(spec)) {
-        let resources = &part["resources"];
-        let positive = |key: &str| {
-            entries(resources, key)
+    let mut has_resources = false;
+    let mut is_guaranteed = true;
+    let has_pod_level_resources = is_set(spec, "resources");
+    let containers = list_field(spec, "initContainers")
+        .iter()
+        .chain(list_field(spec, "containers"))
+        .filter(|_| !has_pod_level_resources);
+    for owner in containers.chain(has_pod_level_resources.then_some(spec)) {
+        let resources = &owner["resources"];
+        let positive_cpu_and_memory = |key: &str| {
+            map_entries(resources, key)
                 .filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory"))
                 .filter_map(|(name, value)| Some((name.as_str(), Quantity::from_value(value).ok()?)))
                 .filter(|(_, quantity)| !quantity.is_zero() && !quantity.is_negative())
                 .collect::<Vec<_>>()
         };
-        let (requests, limits) = (positive("requests"), positive("limits"));
-        any |= !requests.is_empty() || !limits.is_empty();
-        guaranteed &= limits.len() == 2
+        let (requests, limits) = (positive_cpu_and_memory("requests"), positive_cpu_and_memory("limits"));
+        has_resources |= !requests.is_empty() || !limits.is_empty();
+        is_guaranteed &= limits.len() == 2
             && requests.iter().all(|(name, request)| limits.iter().any(|(key, limit)| key == name && limit == request));
     }
-    match (any, guaranteed) {
+    match (has_resources, is_guaranteed) {
         (false, _) => "BestEffort",
         (true, true) => "Guaranteed",
         (true, false) => "Burstable",

@@ -1,82 +1,92 @@
 //! Table columns of the core kinds that do not define their own.
 
-use crate::builtin::common::columns::{UNKNOWN, age, joined, labels, name, or_none, shortened, string, wide};
-use crate::builtin::common::value::{entries, flag, int, list, text};
+use crate::builtin::common::columns::{
+    UNKNOWN, age_column, format_labels, join_or_none, join_truncated, name_column, or_none, string_column, wide_only,
+};
+use crate::builtin::common::value::{bool_field, int_field, list_field, map_entries, str_field};
 use crate::definition::PrinterColumn;
 use serde_json::Value;
 
-pub(crate) fn service() -> Vec<PrinterColumn> {
+pub(crate) fn service_columns() -> Vec<PrinterColumn> {
     vec![
-        name(),
-        string("Type", "How the service is exposed.", |o, _| text(&o["spec"], "type").into()),
-        string("Cluster-IP", "Address of the service in the cluster.", |o, _| or_none(text(&o["spec"], "clusterIP"))),
-        string("External-IP", "Addresses of the service outside the cluster.", |o, _| external_ip(o).into()),
-        string("Port(s)", "Ports of the service.", |o, _| service_ports(o).into()),
-        age(),
-        wide(string("Selector", "Labels of the Pods behind the service.", |o, _| {
-            labels(&o["spec"], "selector").into()
+        name_column(),
+        string_column("Type", "How the service is exposed.", |object, _| str_field(&object["spec"], "type").into()),
+        string_column("Cluster-IP", "Address of the service in the cluster.", |object, _| {
+            or_none(str_field(&object["spec"], "clusterIP"))
+        }),
+        string_column("External-IP", "Addresses of the service outside the cluster.", |object, _| {
+            format_external_ips(object).into()
+        }),
+        string_column("Port(s)", "Ports of the service.", |object, _| format_service_ports(object).into()),
+        age_column(),
+        wide_only(string_column("Selector", "Labels of the Pods behind the service.", |object, _| {
+            format_labels(&object["spec"], "selector").into()
         })),
     ]
 }
 
-fn external_ip(service: &Value) -> String {
+fn format_external_ips(service: &Value) -> String {
     let spec = &service["spec"];
-    let mut addresses: Vec<&str> = list(spec, "externalIPs").iter().filter_map(Value::as_str).collect();
-    match text(spec, "type") {
+    let mut addresses: Vec<&str> = list_field(spec, "externalIPs").iter().filter_map(Value::as_str).collect();
+    match str_field(spec, "type") {
         "LoadBalancer" => {
-            for ingress in list(&service["status"]["loadBalancer"], "ingress") {
-                let ip = text(ingress, "ip");
-                addresses.push(if ip.is_empty() { text(ingress, "hostname") } else { ip });
+            for ingress in list_field(&service["status"]["loadBalancer"], "ingress") {
+                let ip = str_field(ingress, "ip");
+                addresses.push(if ip.is_empty() { str_field(ingress, "hostname") } else { ip });
             }
             if addresses.is_empty() { "<pending>".into() } else { addresses.join(",") }
         }
-        "ExternalName" => text(spec, "externalName").to_owned(),
-        _ => joined(&addresses),
+        "ExternalName" => str_field(spec, "externalName").to_owned(),
+        _ => join_or_none(&addresses),
     }
 }
 
-fn service_ports(service: &Value) -> String {
-    let ports: Vec<_> = list(&service["spec"], "ports")
+fn format_service_ports(service: &Value) -> String {
+    let ports: Vec<_> = list_field(&service["spec"], "ports")
         .iter()
         .map(|port| {
-            let (number, protocol) = (int(port, "port").unwrap_or(0), text(port, "protocol"));
-            match int(port, "nodePort").filter(|node_port| *node_port != 0) {
+            let (number, protocol) = (int_field(port, "port").unwrap_or(0), str_field(port, "protocol"));
+            match int_field(port, "nodePort").filter(|node_port| *node_port != 0) {
                 Some(node_port) => format!("{number}:{node_port}/{protocol}"),
                 None => format!("{number}/{protocol}"),
             }
         })
         .collect();
-    joined(&ports)
+    join_or_none(&ports)
 }
 
-pub(crate) fn endpoints() -> Vec<PrinterColumn> {
-    vec![name(), string("Endpoints", "Addresses and ports that are ready.", |o, _| endpoints_cell(o).into()), age()]
+pub(crate) fn endpoints_columns() -> Vec<PrinterColumn> {
+    vec![
+        name_column(),
+        string_column("Endpoints", "Addresses and ports that are ready.", |object, _| endpoints_cell(object).into()),
+        age_column(),
+    ]
 }
 
 fn endpoints_cell(endpoints: &Value) -> String {
-    let mut all = Vec::new();
-    for subset in list(endpoints, "subsets") {
-        let ports = list(subset, "ports");
-        for address in list(subset, "addresses") {
-            let ip = text(address, "ip");
+    let mut addresses = Vec::new();
+    for subset in list_field(endpoints, "subsets") {
+        let ports = list_field(subset, "ports");
+        for address in list_field(subset, "addresses") {
+            let ip = str_field(address, "ip");
             if ports.is_empty() {
-                all.push(ip.to_owned());
+                addresses.push(ip.to_owned());
             }
             for port in ports {
-                let port = int(port, "port").unwrap_or(0);
-                all.push(if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") });
+                let port = int_field(port, "port").unwrap_or(0);
+                addresses.push(if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") });
             }
         }
     }
-    shortened(&all)
+    join_truncated(&addresses)
 }
 
-pub(crate) fn node() -> Vec<PrinterColumn> {
+pub(crate) fn node_columns() -> Vec<PrinterColumn> {
     vec![
-        name(),
-        string("Status", "Whether the node is ready and schedulable.", |o, _| node_status(o).into()),
-        string("Roles", "The roles of the node.", |o, _| {
-            let mut roles: Vec<_> = entries(&o["metadata"], "labels")
+        name_column(),
+        string_column("Status", "Whether the node is ready and schedulable.", |object, _| node_status(object).into()),
+        string_column("Roles", "The roles of the node.", |object, _| {
+            let mut roles: Vec<_> = map_entries(&object["metadata"], "labels")
                 .filter_map(|(key, value)| match key.strip_prefix("node-role.kubernetes.io/") {
                     Some(role) => Some(role),
                     None if key == "kubernetes.io/role" => value.as_str(),
@@ -86,88 +96,119 @@ pub(crate) fn node() -> Vec<PrinterColumn> {
                 .collect();
             roles.sort_unstable();
             roles.dedup();
-            joined(&roles).into()
+            join_or_none(&roles).into()
         }),
-        age(),
-        string("Version", "Kubelet version that the node reports.", |o, _| {
-            text(&o["status"]["nodeInfo"], "kubeletVersion").into()
+        age_column(),
+        string_column("Version", "Kubelet version that the node reports.", |object, _| {
+            str_field(&object["status"]["nodeInfo"], "kubeletVersion").into()
         }),
-        wide(string("Internal-IP", "Address inside the cluster.", |o, _| address(o, "InternalIP"))),
-        wide(string("External-IP", "Address outside the cluster.", |o, _| address(o, "ExternalIP"))),
-        wide(string("OS-Image", "Operating system of the node.", |o, _| info(o, "osImage"))),
-        wide(string("Kernel-Version", "Kernel of the node.", |o, _| info(o, "kernelVersion"))),
-        wide(string("Container-Runtime", "Runtime of the node.", |o, _| info(o, "containerRuntimeVersion"))),
+        wide_only(string_column("Internal-IP", "Address inside the cluster.", |object, _| {
+            node_address_cell(object, "InternalIP")
+        })),
+        wide_only(string_column("External-IP", "Address outside the cluster.", |object, _| {
+            node_address_cell(object, "ExternalIP")
+        })),
+        wide_only(string_column("OS-Image", "Operating system of the node.", |object, _| {
+            node_info_cell(object, "osImage")
+        })),
+        wide_only(string_column("Kernel-Version", "Kernel of the node.", |object, _| {
+            node_info_cell(object, "kernelVersion")
+        })),
+        wide_only(string_column("Container-Runtime", "Runtime of the node.", |object, _| {
+            node_info_cell(object, "containerRuntimeVersion")
+        })),
     ]
 }
 
 fn node_status(node: &Value) -> String {
-    let conditions = list(&node["status"], "conditions");
-    let ready = conditions.iter().find(|condition| text(condition, "type") == "Ready");
-    let mut status = match ready.map(|ready| text(ready, "status")) {
+    let conditions = list_field(&node["status"], "conditions");
+    let ready = conditions.iter().find(|condition| str_field(condition, "type") == "Ready");
+    let mut status = match ready.map(|ready| str_field(ready, "status")) {
         Some("True") => "Ready",
         Some(_) => "NotReady",
         None => "Unknown",
     }
     .to_owned();
-    if flag(&node["spec"], "unschedulable") {
+    if bool_field(&node["spec"], "unschedulable") {
         status.push_str(",SchedulingDisabled");
     }
     status
 }
 
-fn address(node: &Value, type_: &str) -> Value {
-    let addresses = list(&node["status"], "addresses");
-    or_none(addresses.iter().find(|address| text(address, "type") == type_).map_or("", |found| text(found, "address")))
+fn node_address_cell(node: &Value, type_: &str) -> Value {
+    let addresses = list_field(&node["status"], "addresses");
+    or_none(
+        addresses
+            .iter()
+            .find(|address| str_field(address, "type") == type_)
+            .map_or("", |found| str_field(found, "address")),
+    )
 }
 
-fn info(node: &Value, field: &str) -> Value {
-    let value = text(&node["status"]["nodeInfo"], field);
+fn node_info_cell(node: &Value, field: &str) -> Value {
+    let value = str_field(&node["status"]["nodeInfo"], field);
     if value.is_empty() { UNKNOWN.into() } else { value.into() }
 }
 
-pub(crate) fn namespace() -> Vec<PrinterColumn> {
-    vec![name(), string("Status", "The status of the namespace.", |o, _| text(&o["status"], "phase").into()), age()]
-}
-
-pub(crate) fn secret() -> Vec<PrinterColumn> {
+pub(crate) fn namespace_columns() -> Vec<PrinterColumn> {
     vec![
-        name(),
-        string("Type", "Used to facilitate programmatic handling of secret data.", |o, _| text(o, "type").into()),
-        string("Data", "Number of entries.", |o, _| entries(o, "data").count().into()),
-        age(),
-    ]
-}
-
-pub(crate) fn config_map() -> Vec<PrinterColumn> {
-    vec![
-        name(),
-        string("Data", "Number of entries.", |o, _| {
-            (entries(o, "data").count() + entries(o, "binaryData").count()).into()
+        name_column(),
+        string_column("Status", "The status of the namespace.", |object, _| {
+            str_field(&object["status"], "phase").into()
         }),
-        age(),
+        age_column(),
     ]
 }
 
-pub(crate) fn service_account() -> Vec<PrinterColumn> {
-    vec![name(), string("Secrets", "Number of secrets.", |o, _| list(o, "secrets").len().into()), age()]
+pub(crate) fn secret_columns() -> Vec<PrinterColumn> {
+    vec![
+        name_column(),
+        string_column("Type", "Used to facilitate programmatic handling of secret data.", |object, _| {
+            str_field(object, "type").into()
+        }),
+        string_column("Data", "Number of entries.", |object, _| map_entries(object, "data").count().into()),
+        age_column(),
+    ]
 }
 
-pub(crate) fn component_status() -> Vec<PrinterColumn> {
-    fn healthy(component: &Value) -> &Value {
-        let conditions = list(component, "conditions");
-        conditions.iter().find(|condition| text(condition, "type") == "Healthy").unwrap_or(&Value::Null)
+pub(crate) fn config_map_columns() -> Vec<PrinterColumn> {
+    vec![
+        name_column(),
+        string_column("Data", "Number of entries.", |object, _| {
+            (map_entries(object, "data").count() + map_entries(object, "binaryData").count()).into()
+        }),
+        age_column(),
+    ]
+}
+
+pub(crate) fn service_account_columns() -> Vec<PrinterColumn> {
+    vec![
+        name_column(),
+        string_column("Secrets", "Number of secrets.", |object, _| list_field(object, "secrets").len().into()),
+        age_column(),
+    ]
+}
+
+pub(crate) fn component_status_columns() -> Vec<PrinterColumn> {
+    fn health_condition(component: &Value) -> &Value {
+        let conditions = list_field(component, "conditions");
+        conditions.iter().find(|condition| str_field(condition, "type") == "Healthy").unwrap_or(&Value::Null)
     }
     vec![
-        name(),
-        string("Status", "Health of the component.", |o, _| {
-            match healthy(o) {
+        name_column(),
+        string_column("Status", "Health of the component.", |object, _| {
+            match health_condition(object) {
                 Value::Null => "Unknown",
-                condition if text(condition, "status") == "True" => "Healthy",
+                condition if str_field(condition, "status") == "True" => "Healthy",
                 _ => "Unhealthy",
             }
             .into()
         }),
-        string("Message", "Message from the health check.", |o, _| text(healthy(o), "message").into()),
-        string("Error", "Error from the health check.", |o, _| text(healthy(o), "error").into()),
+        string_column("Message", "Message from the health check.", |object, _| {
+            str_field(health_condition(object), "message").into()
+        }),
+        string_column("Error", "Error from the health check.", |object, _| {
+            str_field(health_condition(object), "error").into()
+        }),
     ]
 }

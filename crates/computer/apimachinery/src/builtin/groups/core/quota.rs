@@ -1,10 +1,10 @@
 //! Defaults, validation and table columns for ResourceQuota.
 
-use crate::builtin::common::columns::{age, name, string};
-use crate::builtin::common::errors::{Errors, IMMUTABLE};
-use crate::builtin::common::quantities::{amount, amounts, validate_quantity};
-use crate::builtin::common::value::{existing, is_set, list, set, text};
-use crate::builtin::groups::core::pod::defaults::canonical_quantities;
+use crate::builtin::common::columns::{age_column, name_column, string_column};
+use crate::builtin::common::errors::{Errors, IMMUTABLE_MESSAGE};
+use crate::builtin::common::quantities::{resource_quantities, resource_quantity, validate_quantity};
+use crate::builtin::common::value::{is_set, list_field, object_field_mut, set_field, str_field};
+use crate::builtin::groups::core::pod::defaults::canonicalize_quantities;
 use crate::definition::{PrinterColumn, Rules};
 use crate::quantity::{Format, Quantity};
 use crate::status::FieldError;
@@ -12,10 +12,11 @@ use crate::validation::qualified_name;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-pub(crate) const QUOTA: Rules = Rules { default: Some(default), prepare: Some(prepare), validate: Some(validate) };
+pub(crate) const QUOTA: Rules =
+    Rules { default: Some(default_quota), prepare: Some(prepare), validate: Some(validate) };
 
 /// Resource names that need no domain prefix.
-const STANDARD: [&str; 19] = [
+const STANDARD_RESOURCES: [&str; 19] = [
     "configmaps",
     "cpu",
     "ephemeral-storage",
@@ -46,25 +47,27 @@ const SCOPES: [&str; 7] = [
     "VolumeAttributesClass",
 ];
 /// Mutually exclusive scopes.
-const CONFLICTING: [[&str; 2]; 2] = [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]];
+const CONFLICTING_SCOPES: [[&str; 2]; 2] = [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]];
 
 pub(crate) fn columns() -> Vec<PrinterColumn> {
     vec![
-        name(),
-        string("Request", "Usage and quota for requests and object counts.", |o, _| {
-            used(o, |name| !name.starts_with("limits."))
+        name_column(),
+        string_column("Request", "Usage and quota for requests and object counts.", |object, _| {
+            usage_cell(object, |name| !name.starts_with("limits."))
         }),
-        string("Limit", "Usage and quota for limits.", |o, _| used(o, |name| name.starts_with("limits."))),
-        age(),
+        string_column("Limit", "Usage and quota for limits.", |object, _| {
+            usage_cell(object, |name| name.starts_with("limits."))
+        }),
+        age_column(),
     ]
 }
 
-fn used(quota: &Value, include: fn(&str) -> bool) -> Value {
+fn usage_cell(quota: &Value, include: fn(&str) -> bool) -> Value {
     let status = &quota["status"];
-    let mut parts: Vec<String> = amounts(status, "hard")
+    let mut parts: Vec<String> = resource_quantities(status, "hard")
         .filter(|(name, _)| include(name))
         .map(|(name, hard)| {
-            let used = amount(status, "used", name).unwrap_or(Quantity::from_units(0, Format::DecimalSi));
+            let used = resource_quantity(status, "used", name).unwrap_or(Quantity::from_units(0, Format::DecimalSi));
             format!("{name}: {used}/{hard}")
         })
         .collect();
@@ -72,54 +75,54 @@ fn used(quota: &Value, include: fn(&str) -> bool) -> Value {
     parts.join(", ").into()
 }
 
-fn default(quota: &mut Value) {
-    if let Some(spec) = existing(quota, "spec") {
-        canonical_quantities(spec, "hard");
+fn default_quota(quota: &mut Value) {
+    if let Some(spec) = object_field_mut(quota, "spec") {
+        canonicalize_quantities(spec, "hard");
     }
 }
 
 fn prepare(new: &mut Value, old: Option<&Value>) {
     if old.is_none() {
-        set(new, "status", json!({}));
+        set_field(new, "status", json!({}));
     }
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    for (object, field) in [("spec", "hard"), ("status", "hard"), ("status", "used")] {
-        for (name, amount) in amounts(&new[object], field) {
-            let path = format!("{object}.{field}[{name}]");
-            resource_name(&mut errors, &path, name);
+    for (section, field) in [("spec", "hard"), ("status", "hard"), ("status", "used")] {
+        for (name, amount) in resource_quantities(&new[section], field) {
+            let path = format!("{section}.{field}[{name}]");
+            validate_resource_name(&mut errors, &path, name);
             validate_quantity(&mut errors, &path, name, amount);
         }
     }
     let spec = &new["spec"];
-    scopes(&mut errors, spec);
+    validate_scopes(&mut errors, spec);
     if is_set(spec, "scopeSelector") {
-        scope_selector(&mut errors, spec);
+        validate_scope_selector(&mut errors, spec);
     }
-    let all = |spec: &Value| -> BTreeSet<String> {
-        list(spec, "scopes").iter().filter_map(Value::as_str).map(str::to_owned).collect()
+    let scope_set = |spec: &Value| -> BTreeSet<String> {
+        list_field(spec, "scopes").iter().filter_map(Value::as_str).map(str::to_owned).collect()
     };
-    if old.is_some_and(|old| all(&old["spec"]) != all(spec)) {
-        errors.invalid("spec.scopes", spec["scopes"].clone(), IMMUTABLE);
+    if old.is_some_and(|old| scope_set(&old["spec"]) != scope_set(spec)) {
+        errors.invalid("spec.scopes", spec["scopes"].clone(), IMMUTABLE_MESSAGE);
     }
     errors.finish()
 }
 
 fn is_standard(name: &str) -> bool {
-    STANDARD.contains(&name) || name.starts_with("hugepages-") || name.starts_with("requests.hugepages-")
+    STANDARD_RESOURCES.contains(&name) || name.starts_with("hugepages-") || name.starts_with("requests.hugepages-")
 }
 
-fn resource_name(errors: &mut Errors, path: &str, name: &str) {
-    errors.each_invalid(path, name, qualified_name(name));
+fn validate_resource_name(errors: &mut Errors, path: &str, name: &str) {
+    errors.add_messages(path, name, qualified_name(name));
     if !name.contains('/') && !is_standard(name) {
         errors.invalid(path, name, "must be a standard resource for quota");
     }
 }
 
 /// Whether `resource` can be limited under `scope`.
-fn applies(scope: &str, resource: &str) -> bool {
+fn scope_supports_resource(scope: &str, resource: &str) -> bool {
     match scope {
         "BestEffort" => resource == "pods",
         "VolumeAttributesClass" => matches!(resource, "persistentvolumeclaims" | "requests.storage"),
@@ -130,32 +133,36 @@ fn applies(scope: &str, resource: &str) -> bool {
     }
 }
 
-fn scopes(errors: &mut Errors, spec: &Value) {
-    let scopes: Vec<&str> = list(spec, "scopes").iter().filter_map(Value::as_str).collect();
-    let mut invalid = |detail: &str| errors.invalid("spec.scopes", spec["scopes"].clone(), detail);
+fn validate_scopes(errors: &mut Errors, spec: &Value) {
+    let scopes: Vec<&str> = list_field(spec, "scopes").iter().filter_map(Value::as_str).collect();
+    let mut report_invalid = |detail: &str| errors.invalid("spec.scopes", spec["scopes"].clone(), detail);
     for scope in &scopes {
         if !SCOPES.contains(scope) {
-            invalid("unsupported scope");
+            report_invalid("unsupported scope");
         }
-        for _ in amounts(spec, "hard").filter(|(name, _)| is_standard(name) && !applies(scope, name)) {
-            invalid("unsupported scope applied to resource");
+        for _ in resource_quantities(spec, "hard")
+            .filter(|(name, _)| is_standard(name) && !scope_supports_resource(scope, name))
+        {
+            report_invalid("unsupported scope applied to resource");
         }
     }
-    if CONFLICTING.iter().any(|pair| pair.iter().all(|scope| scopes.contains(scope))) {
-        invalid("conflicting scopes");
+    if CONFLICTING_SCOPES.iter().any(|pair| pair.iter().all(|scope| scopes.contains(scope))) {
+        report_invalid("conflicting scopes");
     }
 }
 
-fn scope_selector(errors: &mut Errors, spec: &Value) {
+fn validate_scope_selector(errors: &mut Errors, spec: &Value) {
     const PATH: &str = "spec.scopeSelector.matchExpressions";
     let selector = &spec["scopeSelector"];
-    let expressions = list(selector, "matchExpressions");
+    let expressions = list_field(selector, "matchExpressions");
     for expression in expressions {
-        let (scope, operator) = (text(expression, "scopeName"), text(expression, "operator"));
+        let (scope, operator) = (str_field(expression, "scopeName"), str_field(expression, "operator"));
         if !SCOPES.contains(&scope) {
             errors.invalid(&format!("{PATH}.scopeName"), scope, "unsupported scope");
         }
-        for _ in amounts(spec, "hard").filter(|(name, _)| is_standard(name) && !applies(scope, name)) {
+        for _ in resource_quantities(spec, "hard")
+            .filter(|(name, _)| is_standard(name) && !scope_supports_resource(scope, name))
+        {
             errors.invalid(PATH, selector.clone(), "unsupported scope applied to resource");
         }
         if !matches!(scope, "PriorityClass" | "VolumeAttributesClass")
@@ -170,7 +177,7 @@ fn scope_selector(errors: &mut Errors, spec: &Value) {
                  ResourceQuotaScopeCrossNamespacePodAffinity",
             );
         }
-        let values = list(expression, "values");
+        let values = list_field(expression, "values");
         match operator {
             "In" | "NotIn" if values.is_empty() => {
                 let detail = "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector";
@@ -184,8 +191,8 @@ fn scope_selector(errors: &mut Errors, spec: &Value) {
             other => errors.invalid(&format!("{PATH}.operator"), other, "not a valid selector operator"),
         }
     }
-    let has = |scope: &&str| expressions.iter().any(|expression| text(expression, "scopeName") == *scope);
-    if CONFLICTING.iter().any(|pair| pair.iter().all(has)) {
+    let has_scope = |scope: &&str| expressions.iter().any(|expression| str_field(expression, "scopeName") == *scope);
+    if CONFLICTING_SCOPES.iter().any(|pair| pair.iter().all(has_scope)) {
         errors.invalid(PATH, spec["scopes"].clone(), "conflicting scopes");
     }
 }

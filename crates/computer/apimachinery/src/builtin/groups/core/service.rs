@@ -7,10 +7,11 @@ pub use external::{has_health_port, has_node_ports};
 
 use crate::builtin::common::errors::Errors;
 use crate::builtin::common::value::{
-    default, default_text, each, entries, existing, int, is_empty, is_set, list, remove, set, text,
+    int_field, is_empty, is_set, list_field, list_items_mut, map_entries, object_field_mut, remove_field, set_default,
+    set_default_str, set_field, str_field,
 };
-use crate::builtin::groups::core::pod::container::target_port;
-use crate::builtin::groups::core::pod::spec::label;
+use crate::builtin::groups::core::pod::container::validate_target_port;
+use crate::builtin::groups::core::pod::spec::validate_label;
 use crate::definition::Rules;
 use crate::status::FieldError;
 use crate::validation::{dns1123_label, dns1123_subdomain, qualified_name};
@@ -23,47 +24,50 @@ pub(crate) const RULES: Rules =
 
 /// `clusterIP` of a Service without an address.
 const HEADLESS: &str = "None";
+const DEFAULT_AFFINITY_TIMEOUT_SECONDS: i64 = 3 * 3600;
 /// Supported values of `trafficDistribution`.
-const DISTRIBUTIONS: [&str; 3] = ["PreferClose", "PreferSameZone", "PreferSameNode"];
+const TRAFFIC_DISTRIBUTIONS: [&str; 3] = ["PreferClose", "PreferSameZone", "PreferSameNode"];
 
 fn default_service(service: &mut Value) {
-    let Some(spec) = existing(service, "spec") else {
+    let Some(spec) = object_field_mut(service, "spec") else {
         return;
     };
-    default_text(spec, "sessionAffinity", "None");
-    if text(spec, "sessionAffinity") == "None" {
-        remove(spec, "sessionAffinityConfig");
+    set_default_str(spec, "sessionAffinity", "None");
+    if str_field(spec, "sessionAffinity") == "None" {
+        remove_field(spec, "sessionAffinityConfig");
     } else {
-        default(spec, "sessionAffinityConfig", json!({}));
-        if let Some(config) = existing(spec, "sessionAffinityConfig") {
-            default(config, "clientIP", json!({}));
-            if let Some(client) = existing(config, "clientIP") {
-                default(client, "timeoutSeconds", 10800);
+        set_default(spec, "sessionAffinityConfig", json!({}));
+        if let Some(config) = object_field_mut(spec, "sessionAffinityConfig") {
+            set_default(config, "clientIP", json!({}));
+            if let Some(client_ip) = object_field_mut(config, "clientIP") {
+                set_default(client_ip, "timeoutSeconds", DEFAULT_AFFINITY_TIMEOUT_SECONDS);
             }
         }
     }
-    default_text(spec, "type", "ClusterIP");
-    for port in each(spec, "ports") {
-        default_text(port, "protocol", "TCP");
+    set_default_str(spec, "type", "ClusterIP");
+    for port in list_items_mut(spec, "ports") {
+        set_default_str(port, "protocol", "TCP");
         let target = port.get("targetPort");
         if target.is_none_or(|target| target.is_null() || *target == 0 || *target == "") {
             let number = port.get("port").cloned().unwrap_or_default();
-            set(port, "targetPort", number);
+            set_field(port, "targetPort", number);
         }
     }
     if is_externally_accessible(spec) {
-        default_text(spec, "externalTrafficPolicy", "Cluster");
+        set_default_str(spec, "externalTrafficPolicy", "Cluster");
     }
-    if text(spec, "type") != "ExternalName" {
-        default_text(spec, "internalTrafficPolicy", "Cluster");
+    if str_field(spec, "type") != "ExternalName" {
+        set_default_str(spec, "internalTrafficPolicy", "Cluster");
     }
     if is_load_balancer(spec) {
-        default(spec, "allocateLoadBalancerNodePorts", true);
-        let Some(status) = existing(service, "status").and_then(|status| existing(status, "loadBalancer")) else {
+        set_default(spec, "allocateLoadBalancerNodePorts", true);
+        let Some(status) =
+            object_field_mut(service, "status").and_then(|status| object_field_mut(status, "loadBalancer"))
+        else {
             return;
         };
-        for point in each(status, "ingress").filter(|point| !is_empty(point, "ip")) {
-            default_text(point, "ipMode", "VIP");
+        for ingress_entry in list_items_mut(status, "ingress").filter(|ingress_entry| !is_empty(ingress_entry, "ip")) {
+            set_default_str(ingress_entry, "ipMode", "VIP");
         }
     }
 }
@@ -72,30 +76,32 @@ fn default_service(service: &mut Value) {
 fn prepare(new: &mut Value, old: Option<&Value>) {
     let was_load_balancer = old.is_some_and(|old| is_load_balancer(&old["spec"]));
     if old.is_none() || (was_load_balancer && !is_load_balancer(&new["spec"])) {
-        set(new, "status", json!({"loadBalancer": {}}));
+        set_field(new, "status", json!({"loadBalancer": {}}));
     }
-    let Some(spec) = existing(new, "spec") else {
+    let Some(spec) = object_field_mut(new, "spec") else {
         return;
     };
     let old = old.map(|old| &old["spec"]);
-    let needs_cluster_ip = |spec: &Value| text(spec, "type") != "ExternalName";
+    let needs_cluster_ip = |spec: &Value| str_field(spec, "type") != "ExternalName";
     if let Some(old) = old {
         if needs_cluster_ip(spec) && needs_cluster_ip(old) {
             for key in ["clusterIP", "clusterIPs"] {
                 if is_empty(spec, key) && !is_empty(old, key) {
-                    set(spec, key, old[key].clone());
+                    set_field(spec, key, old[key].clone());
                 }
             }
-            if text(spec, "clusterIP") != text(old, "clusterIP") && spec.get("clusterIPs") == old.get("clusterIPs") {
-                remove(spec, "clusterIPs");
+            if str_field(spec, "clusterIP") != str_field(old, "clusterIP")
+                && spec.get("clusterIPs") == old.get("clusterIPs")
+            {
+                remove_field(spec, "clusterIPs");
             }
         }
         keep_node_ports(spec, old);
         drop_type_specific_fields(spec, old);
     }
-    let address = text(spec, "clusterIP").to_owned();
-    if !address.is_empty() && is_empty(spec, "clusterIPs") {
-        set(spec, "clusterIPs", json!([address]));
+    let cluster_ip = str_field(spec, "clusterIP").to_owned();
+    if !cluster_ip.is_empty() && is_empty(spec, "clusterIPs") {
+        set_field(spec, "clusterIPs", json!([cluster_ip]));
     }
     if needs_cluster_ip(spec) {
         families::initialize(spec, old);
@@ -105,38 +111,39 @@ fn prepare(new: &mut Value, old: Option<&Value>) {
 /// Preserves node ports by port name, unless another port now uses the number.
 fn keep_node_ports(spec: &mut Value, old: &Value) {
     if has_node_ports(old) && has_node_ports(spec) {
-        let given: HashSet<_> = list(spec, "ports").iter().map(node_port).collect();
-        for port in each(spec, "ports").filter(|port| node_port(port) == 0) {
-            let before = list(old, "ports").iter().find(|before| text(before, "name") == text(port, "name"));
-            if let Some(number) = before.map(node_port).filter(|number| !given.contains(number)) {
-                set(port, "nodePort", number);
+        let requested_ports: HashSet<_> = list_field(spec, "ports").iter().map(node_port).collect();
+        for port in list_items_mut(spec, "ports").filter(|port| node_port(port) == 0) {
+            let old_port =
+                list_field(old, "ports").iter().find(|old_port| str_field(old_port, "name") == str_field(port, "name"));
+            if let Some(number) = old_port.map(node_port).filter(|number| !requested_ports.contains(number)) {
+                set_field(port, "nodePort", number);
             }
         }
     }
     let key = "healthCheckNodePort";
-    if has_health_port(old) && has_health_port(spec) && int(spec, key).unwrap_or(0) == 0 && is_set(old, key) {
-        set(spec, key, old[key].clone());
+    if has_health_port(old) && has_health_port(spec) && int_field(spec, key).unwrap_or(0) == 0 && is_set(old, key) {
+        set_field(spec, key, old[key].clone());
     }
 }
 
 /// The node port of a port; 0 when it has none.
 fn node_port(port: &Value) -> i64 {
-    int(port, "nodePort").unwrap_or(0)
+    int_field(port, "nodePort").unwrap_or(0)
 }
 
 /// Clears fields that apply only to the previous Service type, unless the same update changes them.
 fn drop_type_specific_fields(spec: &mut Value, old: &Value) {
-    let (before, after) = (text(old, "type").to_owned(), text(spec, "type").to_owned());
+    let (old_type, new_type) = (str_field(old, "type").to_owned(), str_field(spec, "type").to_owned());
     let uses_node_ports = |type_: &str| matches!(type_, "NodePort" | "LoadBalancer");
-    if before != "ExternalName" && after == "ExternalName" {
+    if old_type != "ExternalName" && new_type == "ExternalName" {
         for key in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy", "internalTrafficPolicy"] {
             drop_unchanged(spec, old, key);
         }
     }
-    if uses_node_ports(&before) && !uses_node_ports(&after) {
-        let node_ports: Vec<_> = list(old, "ports").iter().map(node_port).collect();
-        for port in each(spec, "ports").filter(|port| node_ports.contains(&node_port(port))) {
-            remove(port, "nodePort");
+    if uses_node_ports(&old_type) && !uses_node_ports(&new_type) {
+        let node_ports: Vec<_> = list_field(old, "ports").iter().map(node_port).collect();
+        for port in list_items_mut(spec, "ports").filter(|port| node_ports.contains(&node_port(port))) {
+            remove_field(port, "nodePort");
         }
     }
     if has_health_port(old) && !has_health_port(spec) {
@@ -153,57 +160,57 @@ fn drop_type_specific_fields(spec: &mut Value, old: &Value) {
 
 fn drop_unchanged(spec: &mut Value, old: &Value, key: &str) {
     if spec.get(key) == old.get(key) {
-        remove(spec, key);
+        remove_field(spec, key);
     }
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    external::status(&mut errors, new, old);
+    external::validate_status(&mut errors, new, old);
     let (spec, old) = (&new["spec"], old.map(|old| &old["spec"]));
     // Skip an unchanged spec, which may predate a rule, so that status and label updates succeed.
     if old == Some(spec) {
         return errors.finish();
     }
-    let (type_, address) = (text(spec, "type"), text(spec, "clusterIP"));
+    let (type_, cluster_ip) = (str_field(spec, "type"), str_field(spec, "clusterIP"));
     if type_ != "ExternalName" {
         // Upstream allocates IPs before validation, so on create it reports only these errors.
-        let family_errors = families::violations(spec);
+        let family_errors = families::validate(spec);
         if !family_errors.is_empty() && old.is_none() {
             return family_errors;
         }
         errors.extend(family_errors);
     }
-    if list(spec, "ports").is_empty() && address != HEADLESS && type_ != "ExternalName" {
+    if list_field(spec, "ports").is_empty() && cluster_ip != HEADLESS && type_ != "ExternalName" {
         errors.required("spec.ports", "");
     }
     if type_ == "ExternalName" {
         for key in ["clusterIPs", "ipFamilies", "ipFamilyPolicy"].into_iter().filter(|key| !is_empty(spec, key)) {
             errors.forbidden(&format!("spec.{key}"), "may not be set for ExternalName services");
         }
-        let name = text(spec, "externalName").trim_end_matches('.');
+        let name = str_field(spec, "externalName").trim_end_matches('.');
         if name.is_empty() {
             errors.required("spec.externalName", "");
         } else {
-            errors.each_invalid("spec.externalName", name, dns1123_subdomain(name));
+            errors.add_messages("spec.externalName", name, dns1123_subdomain(name));
         }
     }
-    if address == HEADLESS && matches!(type_, "NodePort" | "LoadBalancer") {
+    if cluster_ip == HEADLESS && matches!(type_, "NodePort" | "LoadBalancer") {
         errors.invalid("spec.clusterIPs[0]", HEADLESS, format!("may not be set to 'None' for {type_} services"));
     }
-    ports(&mut errors, spec);
-    for (key, value) in entries(spec, "selector") {
-        label(&mut errors, "spec.selector", key, value);
+    validate_ports(&mut errors, spec);
+    for (key, value) in map_entries(spec, "selector") {
+        validate_label(&mut errors, "spec.selector", key, value);
     }
-    let timeout = int(&spec["sessionAffinityConfig"]["clientIP"], "timeoutSeconds");
+    let timeout = int_field(&spec["sessionAffinityConfig"]["clientIP"], "timeoutSeconds");
     if let Some(seconds) = timeout.filter(|seconds| !(1..=86400).contains(seconds)) {
         let detail = "must be greater than 0 and less than 86400";
         errors.invalid("spec.sessionAffinityConfig.clientIP.timeoutSeconds", seconds, detail);
     }
     external::validate(&mut errors, spec, old);
-    let distribution = text(spec, "trafficDistribution");
-    if is_set(spec, "trafficDistribution") && !DISTRIBUTIONS.contains(&distribution) {
-        errors.unsupported("spec.trafficDistribution", distribution, &DISTRIBUTIONS);
+    let distribution = str_field(spec, "trafficDistribution");
+    if is_set(spec, "trafficDistribution") && !TRAFFIC_DISTRIBUTIONS.contains(&distribution) {
+        errors.unsupported("spec.trafficDistribution", distribution, &TRAFFIC_DISTRIBUTIONS);
     }
     if let Some(old) = old {
         validate_cluster_ip_unchanged(&mut errors, spec, old);
@@ -211,36 +218,36 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.finish()
 }
 
-fn ports(errors: &mut Errors, spec: &Value) {
-    let (mut names, mut numbers, mut node_ports) = (HashSet::new(), HashSet::new(), HashSet::new());
-    let ports = list(spec, "ports");
+fn validate_ports(errors: &mut Errors, spec: &Value) {
+    let (mut seen_names, mut seen_ports, mut seen_node_ports) = (HashSet::new(), HashSet::new(), HashSet::new());
+    let ports = list_field(spec, "ports");
     for (i, port) in ports.iter().enumerate() {
         let path = format!("spec.ports[{i}]");
-        let (name, protocol) = (text(port, "name"), text(port, "protocol"));
+        let (name, protocol) = (str_field(port, "name"), str_field(port, "protocol"));
         if name.is_empty() {
             if ports.len() > 1 {
                 errors.required(&format!("{path}.name"), "");
             }
         } else {
-            errors.each_invalid(&format!("{path}.name"), name, dns1123_label(name));
-            if !names.insert(name) {
+            errors.add_messages(&format!("{path}.name"), name, dns1123_label(name));
+            if !seen_names.insert(name) {
                 errors.duplicate(&format!("{path}.name"), name);
             }
         }
-        let number = int(port, "port").unwrap_or(0);
-        errors.port(&format!("{path}.port"), number);
-        if !numbers.insert((number, protocol)) {
+        let number = int_field(port, "port").unwrap_or(0);
+        errors.check_port(&format!("{path}.port"), number);
+        if !seen_ports.insert((number, protocol)) {
             errors.duplicate(&path, json!({"port": number, "protocol": protocol}));
         }
-        target_port(errors, &port["targetPort"], &format!("{path}.targetPort"));
+        validate_target_port(errors, &port["targetPort"], &format!("{path}.targetPort"));
         if let Some(app_protocol) = port.get("appProtocol").and_then(Value::as_str) {
-            errors.each_invalid(&format!("{path}.appProtocol"), app_protocol, qualified_name(app_protocol));
+            errors.add_messages(&format!("{path}.appProtocol"), app_protocol, qualified_name(app_protocol));
         }
-        if let Some(node_port) = int(port, "nodePort").filter(|number| *number != 0) {
-            errors.port(&format!("{path}.nodePort"), node_port);
-            if text(spec, "type") == "ClusterIP" {
+        if let Some(node_port) = int_field(port, "nodePort").filter(|number| *number != 0) {
+            errors.check_port(&format!("{path}.nodePort"), node_port);
+            if str_field(spec, "type") == "ClusterIP" {
                 errors.forbidden(&format!("{path}.nodePort"), "may not be used when `type` is 'ClusterIP'");
-            } else if !node_ports.insert((node_port, protocol)) {
+            } else if !seen_node_ports.insert((node_port, protocol)) {
                 errors.duplicate(&format!("{path}.nodePort"), node_port);
             }
         }
@@ -249,10 +256,10 @@ fn ports(errors: &mut Errors, spec: &Value) {
 
 /// The cluster IP is immutable, except when changing to or from `ExternalName`.
 fn validate_cluster_ip_unchanged(errors: &mut Errors, spec: &Value, old: &Value) {
-    if text(spec, "type") == "ExternalName" || text(old, "type") == "ExternalName" {
+    if str_field(spec, "type") == "ExternalName" || str_field(old, "type") == "ExternalName" {
         return;
     }
-    let (new, old) = (text(spec, "clusterIP"), text(old, "clusterIP"));
+    let (new, old) = (str_field(spec, "clusterIP"), str_field(old, "clusterIP"));
     if !old.is_empty() && new != old {
         errors.invalid("spec.clusterIPs[0]", spec["clusterIPs"].clone(), "may not change once set");
     }

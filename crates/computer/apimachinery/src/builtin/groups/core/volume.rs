@@ -2,15 +2,16 @@
 
 mod source;
 
-use crate::builtin::admission::classes::CLASS_ANNOTATION;
-use crate::builtin::common::columns::{age, name, string, wide};
+use crate::builtin::admission::classes::STORAGE_CLASS_ANNOTATION;
+use crate::builtin::common::columns::{age_column, name_column, string_column, wide_only};
 use crate::builtin::common::errors::Errors;
 use crate::builtin::common::node_selector;
-use crate::builtin::common::quantities::{amount, amounts, positive};
+use crate::builtin::common::quantities::{resource_quantities, resource_quantity, validate_positive};
 use crate::builtin::common::value::{
-    default, default_text, existing, is_empty, is_set, list, object, remove, same, set, text,
+    ensure_object, field_equals, is_empty, is_set, list_field, object_field_mut, remove_field, set_default,
+    set_default_str, set_field, str_field,
 };
-use crate::builtin::groups::core::pod::defaults::canonical_quantities;
+use crate::builtin::groups::core::pod::defaults::canonicalize_quantities;
 use crate::definition::{PrinterColumn, Rules};
 use crate::status::FieldError;
 use crate::validation::dns1123_subdomain;
@@ -20,33 +21,39 @@ use source::SOURCES;
 pub(crate) const VOLUME: Rules =
     Rules { default: Some(default_volume), prepare: Some(prepare), validate: Some(validate) };
 
-const MODES: [(&str, &str); 4] =
+const ACCESS_MODES: [(&str, &str); 4] =
     [("ReadWriteOnce", "RWO"), ("ReadOnlyMany", "ROX"), ("ReadWriteMany", "RWX"), ("ReadWriteOncePod", "RWOP")];
 
 pub(crate) fn columns() -> Vec<PrinterColumn> {
     vec![
-        name(),
-        string("Capacity", "Capacity of the volume.", |o, _| storage(&o["spec"], "capacity").into()),
-        string("Access Modes", "Access modes of the volume.", |o, _| access_modes(&o["spec"]).into()),
-        string("Reclaim Policy", "How the volume is reclaimed after its claim is deleted.", |o, _| {
-            text(&o["spec"], "persistentVolumeReclaimPolicy").into()
+        name_column(),
+        string_column("Capacity", "Capacity of the volume.", |object, _| {
+            format_storage(&object["spec"], "capacity").into()
         }),
-        string("Status", "Whether the volume is bound.", |o, _| phase(o).into()),
-        string("Claim", "The claim that the volume is bound to.", |o, _| {
-            let claim = &o["spec"]["claimRef"];
+        string_column("Access Modes", "Access modes of the volume.", |object, _| {
+            format_access_modes(&object["spec"]).into()
+        }),
+        string_column("Reclaim Policy", "How the volume is reclaimed after its claim is deleted.", |object, _| {
+            str_field(&object["spec"], "persistentVolumeReclaimPolicy").into()
+        }),
+        string_column("Status", "Whether the volume is bound.", |object, _| display_phase(object).into()),
+        string_column("Claim", "The claim that the volume is bound to.", |object, _| {
+            let claim = &object["spec"]["claimRef"];
             if claim.is_object() {
-                format!("{}/{}", text(claim, "namespace"), text(claim, "name")).into()
+                format!("{}/{}", str_field(claim, "namespace"), str_field(claim, "name")).into()
             } else {
                 "".into()
             }
         }),
-        string("StorageClass", "The class of the volume.", |o, _| class(o).into()),
-        string("VolumeAttributesClass", "The class of the volume's attributes.", |o, _| {
-            or_unset(&o["spec"]["volumeAttributesClassName"])
+        string_column("StorageClass", "The class of the volume.", |object, _| storage_class_name(object).into()),
+        string_column("VolumeAttributesClass", "The class of the volume's attributes.", |object, _| {
+            or_unset(&object["spec"]["volumeAttributesClassName"])
         }),
-        string("Reason", "Why the volume failed.", |o, _| text(&o["status"], "reason").into()),
-        age(),
-        wide(string("VolumeMode", "Whether the volume has a file system.", |o, _| or_unset(&o["spec"]["volumeMode"]))),
+        string_column("Reason", "Why the volume failed.", |object, _| str_field(&object["status"], "reason").into()),
+        age_column(),
+        wide_only(string_column("VolumeMode", "Whether the volume has a file system.", |object, _| {
+            or_unset(&object["spec"]["volumeMode"])
+        })),
     ]
 }
 
@@ -56,49 +63,52 @@ pub(crate) fn or_unset(value: &Value) -> Value {
 }
 
 /// Formats the `storage` quantity of a resource list, defaulting to `0`.
-pub(crate) fn storage(object: &Value, field: &str) -> String {
-    amount(object, field, "storage").map_or_else(|| "0".to_owned(), |amount| amount.to_string())
+pub(crate) fn format_storage(object: &Value, field: &str) -> String {
+    resource_quantity(object, field, "storage").map_or_else(|| "0".to_owned(), |amount| amount.to_string())
 }
 
 /// Abbreviates access modes, such as `RWO,ROX`.
-pub(crate) fn access_modes(object: &Value) -> String {
-    let modes = list(object, "accessModes");
-    let short = MODES.iter().filter(|(mode, _)| modes.iter().any(|given| given == mode)).map(|(_, short)| *short);
-    short.collect::<Vec<_>>().join(",")
+pub(crate) fn format_access_modes(object: &Value) -> String {
+    let modes = list_field(object, "accessModes");
+    let abbreviated = ACCESS_MODES
+        .iter()
+        .filter(|(mode, _)| modes.iter().any(|requested| requested == mode))
+        .map(|(_, abbreviation)| *abbreviation);
+    abbreviated.collect::<Vec<_>>().join(",")
 }
 
 /// The phase of a volume or claim; one that is being deleted is terminating.
-pub(crate) fn phase(object: &Value) -> &str {
-    if is_set(&object["metadata"], "deletionTimestamp") { "Terminating" } else { text(&object["status"], "phase") }
+pub(crate) fn display_phase(object: &Value) -> &str {
+    if is_set(&object["metadata"], "deletionTimestamp") { "Terminating" } else { str_field(&object["status"], "phase") }
 }
 
 /// The storage class of a volume or claim.
-pub(crate) fn class(object: &Value) -> &str {
-    let annotated = text(&object["metadata"]["annotations"], CLASS_ANNOTATION);
-    if annotated.is_empty() { text(&object["spec"], "storageClassName") } else { annotated }
+pub(crate) fn storage_class_name(object: &Value) -> &str {
+    let from_annotation = str_field(&object["metadata"]["annotations"], STORAGE_CLASS_ANNOTATION);
+    if from_annotation.is_empty() { str_field(&object["spec"], "storageClassName") } else { from_annotation }
 }
 
 fn default_volume(volume: &mut Value) {
-    let Some(spec) = existing(volume, "spec") else {
+    let Some(spec) = object_field_mut(volume, "spec") else {
         return;
     };
-    default_text(spec, "persistentVolumeReclaimPolicy", "Retain");
-    default_text(spec, "volumeMode", "Filesystem");
-    canonical_quantities(spec, "capacity");
-    if let Some(path) = existing(spec, "hostPath") {
-        default(path, "type", "");
+    set_default_str(spec, "persistentVolumeReclaimPolicy", "Retain");
+    set_default_str(spec, "volumeMode", "Filesystem");
+    canonicalize_quantities(spec, "capacity");
+    if let Some(host_path) = object_field_mut(spec, "hostPath") {
+        set_default(host_path, "type", "");
     }
-    if let Some(target) = existing(spec, "iscsi") {
-        default(target, "lun", 0);
+    if let Some(iscsi) = object_field_mut(spec, "iscsi") {
+        set_default(iscsi, "lun", 0);
     }
 }
 
 fn prepare(new: &mut Value, old: Option<&Value>) {
     if old.is_none() {
-        let since = new["metadata"]["creationTimestamp"].clone();
-        set(new, "status", json!({"phase": "Pending"}));
-        if let Some(status) = object(new, "status").filter(|_| !since.is_null()) {
-            status.insert("lastPhaseTransitionTime".into(), since);
+        let created_at = new["metadata"]["creationTimestamp"].clone();
+        set_field(new, "status", json!({"phase": "Pending"}));
+        if let Some(status) = ensure_object(new, "status").filter(|_| !created_at.is_null()) {
+            status.insert("lastPhaseTransitionTime".into(), created_at);
         }
     }
 }
@@ -106,16 +116,16 @@ fn prepare(new: &mut Value, old: Option<&Value>) {
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let spec = &new["spec"];
-    access(&mut errors, spec, "spec", "");
+    validate_access_modes(&mut errors, spec, "spec", "");
     if is_empty(spec, "capacity") {
         errors.required("spec.capacity", "");
-    } else if amount(spec, "capacity", "storage").is_none()
-        || spec["capacity"].as_object().is_some_and(|all| all.len() > 1)
+    } else if resource_quantity(spec, "capacity", "storage").is_none()
+        || spec["capacity"].as_object().is_some_and(|capacity| capacity.len() > 1)
     {
         errors.unsupported("spec.capacity", &spec["capacity"].to_string(), &["storage"]);
     }
-    for (name, amount) in amounts(spec, "capacity") {
-        positive(&mut errors, &format!("spec.capacity[{name}]"), amount);
+    for (name, amount) in resource_quantities(spec, "capacity") {
+        validate_positive(&mut errors, &format!("spec.capacity[{name}]"), amount);
     }
     if is_set(spec, "nodeAffinity") {
         let required = &spec["nodeAffinity"]["required"];
@@ -126,58 +136,58 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         }
     }
     source::validate(&mut errors, spec);
-    class_name(&mut errors, spec, "storageClassName", "spec");
+    validate_class_name(&mut errors, spec, "storageClassName", "spec");
     if is_set(spec, "volumeAttributesClassName") {
         if is_empty(spec, "volumeAttributesClassName") {
             errors.required("spec.volumeAttributesClassName", "an empty string is disallowed");
         }
-        class_name(&mut errors, spec, "volumeAttributesClassName", "spec");
+        validate_class_name(&mut errors, spec, "volumeAttributesClassName", "spec");
         if !is_set(spec, "csi") {
             errors.required("spec.csi", "has to be specified when using volumeAttributesClassName");
         }
     }
     if let Some(old) = old {
-        update(&mut errors, spec, &old["spec"]);
+        validate_update(&mut errors, spec, &old["spec"]);
     }
     errors.finish()
 }
 
 /// Checks the access modes of a volume or claim.
-pub(crate) fn access(errors: &mut Errors, spec: &Value, path: &str, when_missing: &str) {
+pub(crate) fn validate_access_modes(errors: &mut Errors, spec: &Value, path: &str, missing_message: &str) {
     let path = format!("{path}.accessModes");
-    let modes = list(spec, "accessModes");
+    let modes = list_field(spec, "accessModes");
     if modes.is_empty() {
-        errors.required(&path, when_missing);
+        errors.required(&path, missing_message);
     }
-    let known = |mode: &str| MODES.iter().any(|(known, _)| *known == mode);
-    let (mut single_pod, mut other_mode) = (false, false);
+    let is_known = |mode: &str| ACCESS_MODES.iter().any(|(name, _)| *name == mode);
+    let (mut has_once_pod_mode, mut has_other_mode) = (false, false);
     for mode in modes.iter().filter_map(Value::as_str) {
-        if !known(mode) {
+        if !is_known(mode) {
             let supported = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
             errors.unsupported(&path, mode, &supported);
         }
-        single_pod |= mode == "ReadWriteOncePod";
-        other_mode |= mode != "ReadWriteOncePod" && known(mode);
+        has_once_pod_mode |= mode == "ReadWriteOncePod";
+        has_other_mode |= mode != "ReadWriteOncePod" && is_known(mode);
     }
-    if single_pod && other_mode {
+    if has_once_pod_mode && has_other_mode {
         errors.forbidden(&path, "may not use ReadWriteOncePod with other access modes");
     }
 }
 
 /// Checks the name of a class, if there is one.
-pub(crate) fn class_name(errors: &mut Errors, spec: &Value, field: &str, path: &str) {
-    let name = text(spec, field);
+pub(crate) fn validate_class_name(errors: &mut Errors, spec: &Value, field: &str, path: &str) {
+    let name = str_field(spec, field);
     if !name.is_empty() {
-        errors.each_invalid(&format!("{path}.{field}"), name, dns1123_subdomain(name));
+        errors.add_messages(&format!("{path}.{field}"), name, dns1123_subdomain(name));
     }
 }
 
-fn update(errors: &mut Errors, new: &Value, old: &Value) {
+fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
     let sources_of = |spec: &Value| {
         let mut source = SOURCES.map(|source| spec.get(source).cloned().unwrap_or_default());
         // `controllerExpandSecretRef` may be added after creation.
         if old["csi"].is_object() && !is_set(&old["csi"], "controllerExpandSecretRef") {
-            source.iter_mut().for_each(|source| remove(source, "controllerExpandSecretRef"));
+            source.iter_mut().for_each(|source| remove_field(source, "controllerExpandSecretRef"));
         }
         source
     };
@@ -185,8 +195,8 @@ fn update(errors: &mut Errors, new: &Value, old: &Value) {
         let detail = "spec.persistentvolumesource is immutable after creation";
         errors.forbidden("spec.persistentvolumesource", detail);
     }
-    errors.immutable("volumeMode", new, old, "volumeMode");
-    if is_set(old, "nodeAffinity") && !same(new, old, "nodeAffinity") {
+    errors.check_immutable("volumeMode", new, old, "volumeMode");
+    if is_set(old, "nodeAffinity") && !field_equals(new, old, "nodeAffinity") {
         let detail = "field is immutable, except for updating from beta label to GA";
         errors.invalid("nodeAffinity", new["nodeAffinity"].clone(), detail);
     }

@@ -1,7 +1,7 @@
 //! Validates a Job's `podFailurePolicy` and `successPolicy`.
 
 use crate::builtin::common::errors::Errors;
-use crate::builtin::common::value::{int, is_empty, is_set, list, text};
+use crate::builtin::common::value::{int_field, is_empty, is_set, list_field, str_field};
 use crate::status::{FieldError, FieldErrorKind};
 use crate::validation::qualified_name;
 use serde_json::Value;
@@ -9,58 +9,58 @@ use serde_json::Value;
 /// Maximum rules per policy, and conditions per rule.
 const MAX_RULES: usize = 20;
 /// Maximum exit codes per rule.
-const MAX_CODES: usize = 255;
+const MAX_EXIT_CODES: usize = 255;
 /// Maximum length of `succeededIndexes`, in bytes.
-const MAX_INDEXES: usize = 64 * 1024;
+const MAX_INDEXES_BYTES: usize = 64 * 1024;
 
 /// Checks the policies of a Job's spec.
 pub(super) fn validate(errors: &mut Errors, spec: &Value) {
-    let (rules, path) = (list(&spec["podFailurePolicy"], "rules"), "spec.podFailurePolicy.rules");
-    at_most(errors, rules, MAX_RULES, path);
+    let (rules, path) = (list_field(&spec["podFailurePolicy"], "rules"), "spec.podFailurePolicy.rules");
+    validate_max_items(errors, rules, MAX_RULES, path);
     for (i, rule) in rules.iter().enumerate() {
         validate_failure_rule(errors, rule, spec, &format!("{path}[{i}]"));
     }
     if !is_set(spec, "successPolicy") {
         return;
     }
-    if text(spec, "completionMode") != "Indexed" {
+    if str_field(spec, "completionMode") != "Indexed" {
         errors.invalid("spec.successPolicy", spec["successPolicy"].clone(), "requires indexed completion mode");
         return;
     }
-    let (rules, path) = (list(&spec["successPolicy"], "rules"), "spec.successPolicy.rules");
+    let (rules, path) = (list_field(&spec["successPolicy"], "rules"), "spec.successPolicy.rules");
     if rules.is_empty() {
         errors.required(path, "at least one rules must be specified when the successPolicy is specified");
     }
-    at_most(errors, rules, MAX_RULES, path);
+    validate_max_items(errors, rules, MAX_RULES, path);
     for (i, rule) in rules.iter().enumerate() {
         validate_success_rule(errors, rule, spec, &format!("{path}[{i}]"));
     }
 }
 
-fn at_most(errors: &mut Errors, items: &[Value], limit: usize, path: &str) {
+fn validate_max_items(errors: &mut Errors, items: &[Value], limit: usize, path: &str) {
     if items.len() > limit {
         errors.too_many(path, items.len(), limit);
     }
 }
 
 fn validate_failure_rule(errors: &mut Errors, rule: &Value, spec: &Value, path: &str) {
-    if text(rule, "action") == "FailIndex" && !is_set(spec, "backoffLimitPerIndex") {
+    if str_field(rule, "action") == "FailIndex" && !is_set(spec, "backoffLimitPerIndex") {
         errors.invalid(&format!("{path}.action"), "FailIndex", "requires the backoffLimitPerIndex to be set");
     }
-    let (codes, conditions) = (&rule["onExitCodes"], list(rule, "onPodConditions"));
-    if codes.is_object() {
-        exit_codes(errors, codes, &spec["template"]["spec"], &format!("{path}.onExitCodes"));
+    let (on_exit_codes, conditions) = (&rule["onExitCodes"], list_field(rule, "onPodConditions"));
+    if on_exit_codes.is_object() {
+        validate_exit_codes(errors, on_exit_codes, &spec["template"]["spec"], &format!("{path}.onExitCodes"));
     }
-    at_most(errors, conditions, MAX_RULES, &format!("{path}.onPodConditions"));
+    validate_max_items(errors, conditions, MAX_RULES, &format!("{path}.onPodConditions"));
     for (i, condition) in conditions.iter().enumerate() {
         let path = format!("{path}.onPodConditions[{i}]");
-        let (kind, status) = (text(condition, "type"), text(condition, "status"));
-        errors.each_invalid(&format!("{path}.type"), kind, qualified_name(kind));
+        let (kind, status) = (str_field(condition, "type"), str_field(condition, "status"));
+        errors.add_messages(&format!("{path}.type"), kind, qualified_name(kind));
         if !matches!(status, "False" | "True" | "Unknown") {
             errors.unsupported(&format!("{path}.status"), status, &["False", "True", "Unknown"]);
         }
     }
-    let detail = match (codes.is_object(), conditions.is_empty()) {
+    let detail = match (on_exit_codes.is_object(), conditions.is_empty()) {
         (true, false) => "specifying both OnExitCodes and OnPodConditions is not supported",
         (false, true) => "specifying one of OnExitCodes and OnPodConditions is required",
         _ => return,
@@ -69,19 +69,19 @@ fn validate_failure_rule(errors: &mut Errors, rule: &Value, spec: &Value, path: 
     errors.extend(vec![FieldError { kind, field, value: None, detail: detail.into() }]);
 }
 
-fn exit_codes(errors: &mut Errors, codes: &Value, pod: &Value, path: &str) {
-    let name = text(codes, "containerName");
-    let mut containers = list(pod, "containers").iter().chain(list(pod, "initContainers"));
-    if !name.is_empty() && !containers.any(|container| text(container, "name") == name) {
+fn validate_exit_codes(errors: &mut Errors, on_exit_codes: &Value, pod_spec: &Value, path: &str) {
+    let name = str_field(on_exit_codes, "containerName");
+    let mut containers = list_field(pod_spec, "containers").iter().chain(list_field(pod_spec, "initContainers"));
+    if !name.is_empty() && !containers.any(|container| str_field(container, "name") == name) {
         let detail = "must be one of the container or initContainer names in the pod template";
         errors.invalid(&format!("{path}.containerName"), name, detail);
     }
-    let (values, path) = (list(codes, "values"), format!("{path}.values"));
+    let (values, path) = (list_field(on_exit_codes, "values"), format!("{path}.values"));
     if values.is_empty() {
         errors.invalid(&path, values, "at least one value is required");
     }
-    at_most(errors, values, MAX_CODES, &path);
-    if text(codes, "operator") == "In" {
+    validate_max_items(errors, values, MAX_EXIT_CODES, &path);
+    if str_field(on_exit_codes, "operator") == "In" {
         for (i, _) in values.iter().enumerate().filter(|(_, value)| value.as_i64() == Some(0)) {
             errors.invalid(&format!("{path}[{i}]"), 0, "must not be 0 for the In operator");
         }
@@ -92,32 +92,33 @@ fn exit_codes(errors: &mut Errors, codes: &Value, pod: &Value, path: &str) {
 }
 
 fn validate_success_rule(errors: &mut Errors, rule: &Value, spec: &Value, path: &str) {
-    let (count, completions) = (int(rule, "succeededCount"), int(spec, "completions").unwrap_or(0));
-    if count.is_none() && !is_set(rule, "succeededIndexes") {
+    let (succeeded_count, completions) =
+        (int_field(rule, "succeededCount"), int_field(spec, "completions").unwrap_or(0));
+    if succeeded_count.is_none() && !is_set(rule, "succeededIndexes") {
         errors.required(path, "at least one of succeededCount or succeededIndexes must be specified");
     }
     let count_path = format!("{path}.succeededCount");
-    errors.non_negative(&count_path, count);
-    if let Some(count) = count.filter(|count| *count > completions) {
+    errors.check_non_negative(&count_path, succeeded_count);
+    if let Some(succeeded_count) = succeeded_count.filter(|succeeded_count| *succeeded_count > completions) {
         let detail = format!("must be less than or equal to {completions} (the number of specified completions)");
-        errors.invalid(&count_path, count, detail);
+        errors.invalid(&count_path, succeeded_count, detail);
     }
     if is_empty(rule, "succeededIndexes") {
         return;
     }
-    let (indexes, field) = (text(rule, "succeededIndexes"), format!("{path}.succeededIndexes"));
-    if indexes.len() > MAX_INDEXES {
-        errors.too_long(&field, MAX_INDEXES);
+    let (indexes, field) = (str_field(rule, "succeededIndexes"), format!("{path}.succeededIndexes"));
+    if indexes.len() > MAX_INDEXES_BYTES {
+        errors.too_long(&field, MAX_INDEXES_BYTES);
         return;
     }
     match count_indexes(indexes, completions) {
         Err(message) => errors.invalid(&field, indexes, format!("error parsing succeededIndexes: {message}")),
-        Ok(total) => {
-            if let Some(count) = count.filter(|count| *count > total) {
+        Ok(index_count) => {
+            if let Some(succeeded_count) = succeeded_count.filter(|succeeded_count| *succeeded_count > index_count) {
                 let detail = format!(
-                    "must be less than or equal to {total} (the number of indexes in the specified succeededIndexes field)"
+                    "must be less than or equal to {index_count} (the number of indexes in the specified succeededIndexes field)"
                 );
-                errors.invalid(&count_path, count, detail);
+                errors.invalid(&count_path, succeeded_count, detail);
             }
         }
     }
@@ -125,27 +126,27 @@ fn validate_success_rule(errors: &mut Errors, rule: &Value, spec: &Value, path: 
 
 /// Counts the indexes in a list such as `0,2-4`. They must be increasing and below `completions`.
 fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
-    let (mut total, mut previous) = (0, None);
+    let (mut index_count, mut previous) = (0, None);
     for interval in text.split(',') {
         if interval.split('-').count() > 2 {
             return Err(format!(
                 "the fragment {interval:?} violates the requirement that an index interval can have at most two parts separated by '-'"
             ));
         }
-        let mut first = None;
-        for end in interval.split('-') {
-            let Ok(index) = end.parse::<i32>().map(i64::from) else {
-                return Err(format!("cannot convert string to integer for index: {end:?}"));
+        let mut interval_start = None;
+        for bound in interval.split('-') {
+            let Ok(index) = bound.parse::<i32>().map(i64::from) else {
+                return Err(format!("cannot convert string to integer for index: {bound:?}"));
             };
             if let Some(previous) = previous.filter(|previous| index <= *previous) {
                 return Err(format!("non-increasing order, previous: {previous}, current: {index}"));
             }
             if index >= completions {
-                return Err(format!("too large index: {end:?}"));
+                return Err(format!("too large index: {bound:?}"));
             }
-            total += first.map_or(1, |first| index - first);
-            (first, previous) = (Some(index), Some(index));
+            index_count += interval_start.map_or(1, |interval_start| index - interval_start);
+            (interval_start, previous) = (Some(index), Some(index));
         }
     }
-    Ok(total)
+    Ok(index_count)
 }

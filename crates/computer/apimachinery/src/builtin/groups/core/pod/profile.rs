@@ -1,14 +1,16 @@
 //! Seccomp and AppArmor profiles of Pods and their containers.
 
 use super::defaults::CONTAINER_LISTS;
-use super::volumes::relative_path;
+use super::volumes::validate_relative_path;
 use crate::builtin::common::errors::Errors;
-use crate::builtin::common::value::{each, entries, existing, is_set, list, object, text};
+use crate::builtin::common::value::{
+    ensure_object, is_set, list_field, list_items_mut, map_entries, object_field_mut, str_field,
+};
 use serde_json::{Value, json};
 use std::collections::HashSet;
 
 /// Prefix of the legacy per-container AppArmor annotation.
-const ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
+const APP_ARMOR_ANNOTATION_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 
 /// Checks the profiles of a security context at `path`.
 pub(super) fn validate(errors: &mut Errors, context: &Value, path: &str) {
@@ -16,20 +18,24 @@ pub(super) fn validate(errors: &mut Errors, context: &Value, path: &str) {
         let Some(profile) = context.get(field).filter(|profile| profile.is_object()) else {
             continue;
         };
-        let file_field = format!("{path}.{field}.localhostProfile");
-        let file = text(profile, "localhostProfile");
-        match text(profile, "type") {
+        let error_path = format!("{path}.{field}.localhostProfile");
+        let localhost_profile = str_field(profile, "localhostProfile");
+        match str_field(profile, "type") {
             "" => errors.required(&format!("{path}.{field}.type"), &format!("type is required when {field} is set")),
-            "Localhost" if file.is_empty() => {
-                errors.required(&file_field, &format!("must be set when {label} type is Localhost"));
+            "Localhost" if localhost_profile.is_empty() => {
+                errors.required(&error_path, &format!("must be set when {label} type is Localhost"));
             }
-            "Localhost" if field == "seccompProfile" => relative_path(errors, file, &file_field),
-            "Localhost" if file.trim() != file => {
-                errors.invalid(&file_field, file, "must not be padded with whitespace");
+            "Localhost" if field == "seccompProfile" => validate_relative_path(errors, localhost_profile, &error_path),
+            "Localhost" if localhost_profile.trim() != localhost_profile => {
+                errors.invalid(&error_path, localhost_profile, "must not be padded with whitespace");
             }
             "Localhost" => {}
             _ if is_set(profile, "localhostProfile") => {
-                errors.invalid(&file_field, file, format!("can only be set when {label} type is Localhost"));
+                errors.invalid(
+                    &error_path,
+                    localhost_profile,
+                    format!("can only be set when {label} type is Localhost"),
+                );
             }
             _ => {}
         }
@@ -41,7 +47,7 @@ fn parse_annotation(value: &str) -> Option<Value> {
     match (value, value.strip_prefix("localhost/")) {
         ("runtime/default", _) => Some(json!({"type": "RuntimeDefault"})),
         ("unconfined", _) => Some(json!({"type": "Unconfined"})),
-        (_, Some(file)) => Some(json!({"type": "Localhost", "localhostProfile": file})),
+        (_, Some(localhost_profile)) => Some(json!({"type": "Localhost", "localhostProfile": localhost_profile})),
         _ => None,
     }
 }
@@ -49,15 +55,16 @@ fn parse_annotation(value: &str) -> Option<Value> {
 /// Copies AppArmor annotations to containers that have no `appArmorProfile` field.
 pub(super) fn apply_annotations(pod: &mut Value) {
     let annotations = pod["metadata"]["annotations"].clone();
-    let Some(spec) = existing(pod, "spec").filter(|spec| text(&spec["os"], "name") != "windows") else {
+    let Some(spec) = object_field_mut(pod, "spec").filter(|spec| str_field(&spec["os"], "name") != "windows") else {
         return;
     };
     let pod_profile = spec["securityContext"]["appArmorProfile"].clone();
     for field in CONTAINER_LISTS {
-        for container in each(spec, field) {
-            let value = text(&annotations, &format!("{ANNOTATION}{}", text(container, "name")));
+        for container in list_items_mut(spec, field) {
+            let value =
+                str_field(&annotations, &format!("{APP_ARMOR_ANNOTATION_PREFIX}{}", str_field(container, "name")));
             if let Some(profile) = parse_annotation(value).filter(|profile| *profile != pod_profile)
-                && let Some(context) = object(container, "securityContext")
+                && let Some(context) = ensure_object(container, "securityContext")
             {
                 context.entry("appArmorProfile").or_insert(profile);
             }
@@ -66,11 +73,11 @@ pub(super) fn apply_annotations(pod: &mut Value) {
 }
 
 /// Validates the AppArmor annotations.
-pub(super) fn annotations(errors: &mut Errors, pod: &Value) {
-    let containers = CONTAINER_LISTS.iter().flat_map(|field| list(&pod["spec"], field));
-    let containers: HashSet<&str> = containers.map(|container| text(container, "name")).collect();
-    for (key, value) in entries(&pod["metadata"], "annotations") {
-        let Some(name) = key.strip_prefix(ANNOTATION) else {
+pub(super) fn validate_annotations(errors: &mut Errors, pod: &Value) {
+    let containers = CONTAINER_LISTS.iter().flat_map(|field| list_field(&pod["spec"], field));
+    let containers: HashSet<&str> = containers.map(|container| str_field(container, "name")).collect();
+    for (key, value) in map_entries(&pod["metadata"], "annotations") {
+        let Some(name) = key.strip_prefix(APP_ARMOR_ANNOTATION_PREFIX) else {
             continue;
         };
         let (path, value) = (format!("metadata.annotations[{key}]"), value.as_str().unwrap_or_default());

@@ -3,8 +3,8 @@
 use super::container;
 use crate::builtin::admission::{is_pod_level_resource, pod_totals};
 use crate::builtin::common::errors::Errors;
-use crate::builtin::common::quantities::{amount, amounts};
-use crate::builtin::common::value::{entries, is_empty, list, remove, text};
+use crate::builtin::common::quantities::{resource_quantities, resource_quantity};
+use crate::builtin::common::value::{is_empty, list_field, map_entries, remove_field, str_field};
 use crate::status::{FieldError, FieldErrorKind};
 use serde_json::Value;
 use std::collections::{BTreeSet, HashSet};
@@ -18,28 +18,31 @@ pub(super) fn validate(errors: &mut Errors, spec: &Value, path: &str) {
     if !is_empty(pod_level, "claims") {
         errors.forbidden(&format!("{path}.claims"), "claims may not be set for Resources at pod-level");
     }
-    let mut all_known = true;
+    let mut all_supported = true;
     for section in ["limits", "requests"] {
-        for (name, _) in entries(pod_level, section).filter(|(name, _)| !is_pod_level_resource(name)) {
+        for (name, _) in map_entries(pod_level, section).filter(|(name, _)| !is_pod_level_resource(name)) {
             errors.unsupported(&format!("{path}.{section}[{name}]"), name, &["cpu", "hugepages-", "memory"]);
-            all_known = false;
+            all_supported = false;
         }
     }
-    if all_known {
-        container::resources(errors, pod_level, &path);
+    if all_supported {
+        container::validate_resources(errors, pod_level, &path);
     }
     let mut containers_only = spec.clone();
-    remove(&mut containers_only, "resources");
-    for (name, needed) in pod_totals(&containers_only, "requests") {
-        if let Some(requested) = amount(pod_level, "requests", &name).filter(|requested| *requested < needed) {
-            let detail = format!("must be greater than or equal to aggregate container requests of {needed}");
+    remove_field(&mut containers_only, "resources");
+    for (name, container_total) in pod_totals(&containers_only, "requests") {
+        if let Some(requested) =
+            resource_quantity(pod_level, "requests", &name).filter(|requested| *requested < container_total)
+        {
+            let detail = format!("must be greater than or equal to aggregate container requests of {container_total}");
             errors.invalid(&format!("{path}.requests[{name}]"), requested.to_string(), detail);
         }
     }
-    for (i, container) in list(spec, "containers").iter().enumerate() {
-        for (name, limit) in amounts(&container["resources"], "limits") {
-            if let Some(max) = amount(pod_level, "limits", name).filter(|max| limit > *max) {
-                let detail = format!("must be less than or equal to pod limits of {max}");
+    for (i, container) in list_field(spec, "containers").iter().enumerate() {
+        for (name, limit) in resource_quantities(&container["resources"], "limits") {
+            if let Some(pod_limit) = resource_quantity(pod_level, "limits", name).filter(|pod_limit| limit > *pod_limit)
+            {
+                let detail = format!("must be less than or equal to pod limits of {pod_limit}");
                 errors.invalid(&format!("{path}.containers[{i}][{name}].limits"), limit.to_string(), detail);
             }
         }
@@ -50,10 +53,10 @@ pub(super) fn validate(errors: &mut Errors, spec: &Value, path: &str) {
 const MAX_HINT_CHARS: usize = 256;
 
 /// Checks that a container's claims are declared by its Pod.
-pub(super) fn claims(errors: &mut Errors, container: &Value, pod_claims: &BTreeSet<&str>, path: &str) {
+pub(super) fn validate_claims(errors: &mut Errors, container: &Value, pod_claims: &BTreeSet<&str>, path: &str) {
     let mut names = HashSet::new();
-    for (i, claim) in list(&container["resources"], "claims").iter().enumerate() {
-        let (name, field) = (text(claim, "name"), format!("{path}[{i}]"));
+    for (i, claim) in list_field(&container["resources"], "claims").iter().enumerate() {
+        let (name, field) = (str_field(claim, "name"), format!("{path}[{i}]"));
         if name.is_empty() {
             errors.required(&field, "");
         } else if !pod_claims.contains(name) {
@@ -63,7 +66,7 @@ pub(super) fn claims(errors: &mut Errors, container: &Value, pod_claims: &BTreeS
             let detail = format!("must be one of the names in pod.spec.resourceClaims{hint}");
             let (kind, value) = (FieldErrorKind::NotFound, Some(name.into()));
             errors.extend(vec![FieldError { kind, field, value, detail }]);
-        } else if !names.insert((name, text(claim, "request"))) {
+        } else if !names.insert((name, str_field(claim, "request"))) {
             errors.duplicate(&field, name);
         }
     }

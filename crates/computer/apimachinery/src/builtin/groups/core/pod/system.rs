@@ -2,7 +2,7 @@
 
 use super::defaults::CONTAINER_LISTS;
 use crate::builtin::common::errors::Errors;
-use crate::builtin::common::value::{flag, is_set, list, text};
+use crate::builtin::common::value::{bool_field, is_set, list_field, str_field};
 use serde_json::Value;
 
 /// Spec fields that are forbidden for Windows Pods.
@@ -37,16 +37,17 @@ const LINUX_ONLY_CONTAINER_CONTEXT: [&str; 10] = [
 pub(super) fn validate(errors: &mut Errors, spec: &Value, path: &str) {
     if uses_user_namespace(spec) {
         // The capitalization matches upstream's messages.
-        for (field, shown) in [("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")] {
-            if flag(spec, field) {
-                errors.forbidden(&format!("{path}.{shown}"), "when `hostUsers` is false");
+        for (field, reported_field) in [("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")]
+        {
+            if bool_field(spec, field) {
+                errors.forbidden(&format!("{path}.{reported_field}"), "when `hostUsers` is false");
             }
         }
     }
     if !is_set(spec, "os") {
         return;
     }
-    match text(&spec["os"], "name") {
+    match str_field(&spec["os"], "name") {
         "" => errors.required(&format!("{path}.os.name"), ""),
         "linux" => {
             let detail = "windows options cannot be set for a linux pod";
@@ -76,20 +77,20 @@ fn forbid_context_fields(
     [pod_fields, container_fields]: [&[&str]; 2],
     detail: &str,
 ) {
-    let mut check = |object: &Value, path: &str, fields: &[&str]| {
+    let mut forbid_fields = |object: &Value, path: &str, fields: &[&str]| {
         for field in fields.iter().filter(|field| is_specified(&object["securityContext"], field)) {
             errors.forbidden(&format!("{path}.securityContext.{field}"), detail);
         }
     };
-    check(spec, path, pod_fields);
-    for containers in CONTAINER_LISTS {
-        for (i, container) in list(spec, containers).iter().enumerate() {
-            check(container, &format!("{path}.{containers}[{i}]"), container_fields);
+    forbid_fields(spec, path, pod_fields);
+    for list_name in CONTAINER_LISTS {
+        for (i, container) in list_field(spec, list_name).iter().enumerate() {
+            forbid_fields(container, &format!("{path}.{list_name}[{i}]"), container_fields);
         }
     }
 }
 
 /// Whether a field is set. For `hostPID` and `hostIPC`, `false` counts as unset.
 fn is_specified(object: &Value, field: &str) -> bool {
-    if matches!(field, "hostPID" | "hostIPC") { flag(object, field) } else { is_set(object, field) }
+    if matches!(field, "hostPID" | "hostIPC") { bool_field(object, field) } else { is_set(object, field) }
 }

@@ -4,14 +4,14 @@ use super::*;
 use crate::builtin::all;
 
 /// Defaults, prepares and validates a new Pod. Returns it with the error messages.
-fn create(spec: Value) -> (Value, Vec<String>) {
+fn create_pod(spec: Value) -> (Value, Vec<String>) {
     let definition = all().iter().find(|definition| definition.gvk.kind == "Pod").unwrap();
     let metadata = json!({
         "name": "p", "namespace": "n", "uid": "00000000-0000-4000-8000-000000000000",
         "creationTimestamp": "2026-01-01T00:00:00Z",
     });
     let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec});
-    default(&mut pod);
+    default_pod(&mut pod);
     prepare(&mut pod, None);
     definition.schema.apply_defaults(&mut pod);
     let mut errors = definition.schema.validate(&pod);
@@ -31,7 +31,7 @@ fn spec_with_container(container: Value) -> Value {
 
 #[test]
 fn defaults_match_upstream() {
-    let (pod, errors) = create(spec_with_container(json!({"ports": [{"containerPort": 80}]})));
+    let (pod, errors) = create_pod(spec_with_container(json!({"ports": [{"containerPort": 80}]})));
     assert!(errors.is_empty(), "{errors:?}");
     let spec = &pod["spec"];
     for (key, expected) in [
@@ -56,7 +56,7 @@ fn defaults_match_upstream() {
 fn negative_grace_period_becomes_one_second() {
     let mut spec = spec_with_container(json!({}));
     spec["terminationGracePeriodSeconds"] = (-5).into();
-    let (pod, errors) = create(spec);
+    let (pod, errors) = create_pod(spec);
     assert_eq!((&pod["spec"]["terminationGracePeriodSeconds"], errors.len()), (&json!(1), 0));
 }
 
@@ -71,7 +71,7 @@ fn pull_policy_follows_from_the_tag() {
         ("a@sha256:0123", "IfNotPresent"),
         ("a:latest@sha256:0123", "Always"),
     ] {
-        let (pod, _) = create(spec_with_container(json!({"image": image})));
+        let (pod, _) = create_pod(spec_with_container(json!({"image": image})));
         assert_eq!(pod["spec"]["containers"][0]["imagePullPolicy"], policy, "{image}");
     }
 }
@@ -90,7 +90,7 @@ fn quality_of_service_follows_from_resources() {
         ),
         (json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m"}}), "Burstable"),
     ] {
-        let (pod, errors) = create(spec_with_container(json!({"resources": resources})));
+        let (pod, errors) = create_pod(spec_with_container(json!({"resources": resources})));
         assert!(errors.is_empty(), "{errors:?}");
         assert_eq!(pod["status"]["qosClass"], class, "{resources}");
     }
@@ -98,14 +98,15 @@ fn quality_of_service_follows_from_resources() {
 
 #[test]
 fn requests_default_to_limits_and_are_canonical() {
-    let (pod, _) = create(spec_with_container(json!({"resources": {"limits": {"cpu": "0.5", "memory": "1024Mi"}}})));
+    let (pod, _) =
+        create_pod(spec_with_container(json!({"resources": {"limits": {"cpu": "0.5", "memory": "1024Mi"}}})));
     let resources = &pod["spec"]["containers"][0]["resources"];
     assert_eq!(resources["limits"], json!({"cpu": "500m", "memory": "1Gi"}));
     assert_eq!(resources["requests"], resources["limits"]);
     for (written, stored) in
         [("0.0001", "1m"), ("1.0001", "1001m"), ("10Pi", "10Pi"), ("9223372036854775807", "9223372036854775807")]
     {
-        let (pod, _) = create(spec_with_container(json!({"resources": {"requests": {"cpu": written}}})));
+        let (pod, _) = create_pod(spec_with_container(json!({"resources": {"requests": {"cpu": written}}})));
         assert_eq!(pod["spec"]["containers"][0]["resources"]["requests"]["cpu"], stored, "{written}");
     }
 }
@@ -123,7 +124,7 @@ fn pod_level_requests_default_from_containers_or_limits() {
     ] {
         let mut spec = spec_with_container(json!({"resources": container}));
         spec["resources"] = json!({"limits": limits});
-        let (pod, errors) = create(spec);
+        let (pod, errors) = create_pod(spec);
         assert!(errors.is_empty(), "{errors:?}");
         assert_eq!(pod["spec"]["resources"]["requests"], requests);
         assert_eq!(pod["status"]["qosClass"], class);
@@ -132,9 +133,9 @@ fn pod_level_requests_default_from_containers_or_limits() {
 
 #[test]
 fn sets_explicit_zero_values() {
-    let cpu = json!({"resourceFieldRef": {"resource": "limits.cpu", "containerName": "c"}});
-    let mut spec = spec_with_container(json!({"env": [{"name": "CPU", "valueFrom": cpu}]}));
-    let mut item = cpu;
+    let cpu_ref = json!({"resourceFieldRef": {"resource": "limits.cpu", "containerName": "c"}});
+    let mut spec = spec_with_container(json!({"env": [{"name": "CPU", "valueFrom": cpu_ref}]}));
+    let mut item = cpu_ref;
     item["path"] = "cpu".into();
     let items = json!({"items": [item]});
     spec["volumes"] = json!([
@@ -142,16 +143,16 @@ fn sets_explicit_zero_values() {
         {"name": "b", "projected": {"sources": [{"downwardAPI": items}]}},
         {"name": "c", "azureDisk": {"diskName": "d", "diskURI": "/subscriptions/d"}},
     ]);
-    let (pod, errors) = create(spec);
+    let (pod, errors) = create_pod(spec);
     assert!(errors.is_empty(), "{errors:?}");
     let spec = &pod["spec"];
     let volumes = &spec["volumes"];
-    for from in [
+    for source in [
         &spec["containers"][0]["env"][0]["valueFrom"],
         &volumes[0]["downwardAPI"]["items"][0],
         &volumes[1]["projected"]["sources"][0]["downwardAPI"]["items"][0],
     ] {
-        assert_eq!(from["resourceFieldRef"]["divisor"], "0");
+        assert_eq!(source["resourceFieldRef"]["divisor"], "0");
     }
     assert_eq!(volumes[2]["azureDisk"]["readOnly"], false);
 }
@@ -170,7 +171,7 @@ fn pod_ip_and_pod_ips_stay_in_sync() {
         (json!({}), json!({})),
     ] {
         let mut pod = json!({"spec": {}, "status": status});
-        default(&mut pod);
+        default_pod(&mut pod);
         assert_eq!(pod["status"], expected);
     }
 }
@@ -204,7 +205,7 @@ fn apparmor_annotations_become_fields() {
 fn gated_pod_has_scheduling_gated_condition() {
     let mut spec = spec_with_container(json!({}));
     spec["schedulingGates"] = json!([{"name": "a.b/c"}]);
-    let (pod, errors) = create(spec.clone());
+    let (pod, errors) = create_pod(spec.clone());
     assert!(errors.is_empty(), "{errors:?}");
     let condition = &pod["status"]["conditions"][0];
     let actual = ["type", "status", "reason"].map(|field| condition[field].as_str().unwrap());
@@ -212,7 +213,7 @@ fn gated_pod_has_scheduling_gated_condition() {
     assert_eq!(condition["lastTransitionTime"], pod["metadata"]["creationTimestamp"]);
     spec["nodeName"] = "n".into();
     let expected = "spec.nodeName: Forbidden: cannot be set until all schedulingGates have been cleared";
-    assert_eq!(create(spec).1, [expected]);
+    assert_eq!(create_pod(spec).1, [expected]);
 }
 
 #[test]
@@ -243,31 +244,34 @@ fn validation_errors_match_upstream() {
         ),
     ];
     for (spec, expected) in table {
-        let (_, errors) = create(spec);
+        let (_, errors) = create_pod(spec);
         assert_eq!(errors, [expected]);
     }
-    let twice = json!({"containers": [{"name": "c", "image": "i"}, {"name": "c", "image": "i"}]});
-    assert!(create(twice).1.contains(&"spec.containers[1].name: Duplicate value: \"c\"".to_owned()));
+    let duplicate_names = json!({"containers": [{"name": "c", "image": "i"}, {"name": "c", "image": "i"}]});
+    assert!(create_pod(duplicate_names).1.contains(&"spec.containers[1].name: Duplicate value: \"c\"".to_owned()));
 }
 
 #[test]
 fn validates_sysctls() {
-    let with = |extra: Value, names: &[&str]| {
+    let sysctl_errors = |extra: Value, names: &[&str]| {
         let mut spec = spec_with_container(json!({}));
         spec.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
         let sysctls: Vec<_> = names.iter().map(|name| json!({"name": name, "value": "1"})).collect();
         spec["securityContext"] = json!({"sysctls": sysctls});
-        create(spec).1
+        create_pod(spec).1
     };
     let extra = json!({});
-    assert!(with(extra.clone(), &["kernel.shm_rmid_forced", "net/ipv4/conf/eth0.1/rp_filter"]).is_empty());
+    assert!(sysctl_errors(extra.clone(), &["kernel.shm_rmid_forced", "net/ipv4/conf/eth0.1/rp_filter"]).is_empty());
     let path = "spec.securityContext.sysctls";
-    assert_eq!(with(extra.clone(), &["net.a", "net.a"]), [format!("{path}[1].name: Duplicate value: \"net.a\"")]);
-    assert!(with(extra, &["net..a"])[0].contains("must have at most 253 characters and match regex"));
+    assert_eq!(
+        sysctl_errors(extra.clone(), &["net.a", "net.a"]),
+        [format!("{path}[1].name: Duplicate value: \"net.a\"")]
+    );
+    assert!(sysctl_errors(extra, &["net..a"])[0].contains("must have at most 253 characters and match regex"));
     for (field, name) in [("hostNetwork", "net.core.somaxconn"), ("hostIPC", "kernel/sem")] {
         let expected =
             format!("{path}[0].name: Invalid value: \"{name}\": may not be specified when '{field}' is true");
-        assert_eq!(with(json!({field: true}), &[name]), [expected]);
+        assert_eq!(sysctl_errors(json!({field: true}), &[name]), [expected]);
     }
 }
 
@@ -276,55 +280,57 @@ fn validates_sysctls() {
 fn pull_secret_name_may_be_empty() {
     let mut spec = spec_with_container(json!({}));
     spec["imagePullSecrets"] = json!([{"name": ""}]);
-    assert!(create(spec).1.is_empty());
+    assert!(create_pod(spec).1.is_empty());
 }
 
 #[test]
 fn most_spec_fields_are_immutable() {
-    let (mut pod, _) = create(spec_with_container(json!({})));
+    let (mut pod, _) = create_pod(spec_with_container(json!({})));
     pod["spec"]["tolerations"] = json!([{"key": "a", "operator": "Exists"}]);
-    let changed = |change: fn(&mut Value)| {
+    let rejected_fields = |change: fn(&mut Value)| {
         let mut new = pod.clone();
         change(&mut new);
         prepare(&mut new, Some(&pod));
         validate(&new, Some(&pod)).iter().map(|error| error.field.clone()).collect::<Vec<_>>()
     };
-    let none: [&str; 0] = [];
-    assert_eq!(changed(|_| {}), none);
-    assert_eq!(changed(|pod| pod["spec"]["containers"][0]["image"] = "i:2".into()), none);
-    assert_eq!(changed(|pod| pod["spec"]["activeDeadlineSeconds"] = 5.into()), none);
-    assert_eq!(changed(|pod| pod["spec"]["nodeName"] = "n".into()), ["spec"], "only a binding does that");
+    let no_errors: [&str; 0] = [];
+    assert_eq!(rejected_fields(|_| {}), no_errors);
+    assert_eq!(rejected_fields(|pod| pod["spec"]["containers"][0]["image"] = "i:2".into()), no_errors);
+    assert_eq!(rejected_fields(|pod| pod["spec"]["activeDeadlineSeconds"] = 5.into()), no_errors);
+    assert_eq!(rejected_fields(|pod| pod["spec"]["nodeName"] = "n".into()), ["spec"], "only a binding does that");
     let bind = |pod: &mut Value| {
         pod["spec"]["nodeName"] = "n".into();
         pod["status"]["conditions"] = json!([{"type": "PodScheduled", "status": "True"}]);
     };
-    assert_eq!(changed(bind), none);
-    assert_eq!(changed(|pod| pod["spec"]["hostNetwork"] = true.into()), ["spec"]);
-    assert_eq!(changed(|pod| pod["spec"]["containers"][0]["command"] = json!(["x"])), ["spec"]);
-    assert_eq!(changed(|pod| pod["spec"]["tolerations"] = json!([])), ["spec.tolerations"]);
-    let grow = |pod: &mut Value| pod["spec"]["containers"] = json!([pod["spec"]["containers"][0], {"name": "d"}]);
-    assert!(changed(grow).contains(&"spec.containers".to_owned()));
+    assert_eq!(rejected_fields(bind), no_errors);
+    assert_eq!(rejected_fields(|pod| pod["spec"]["hostNetwork"] = true.into()), ["spec"]);
+    assert_eq!(rejected_fields(|pod| pod["spec"]["containers"][0]["command"] = json!(["x"])), ["spec"]);
+    assert_eq!(rejected_fields(|pod| pod["spec"]["tolerations"] = json!([])), ["spec.tolerations"]);
+    let add_container =
+        |pod: &mut Value| pod["spec"]["containers"] = json!([pod["spec"]["containers"][0], {"name": "d"}]);
+    assert!(rejected_fields(add_container).contains(&"spec.containers".to_owned()));
 }
 
 /// Controllers restrict a Pod's placement before removing its scheduling gates.
 #[test]
 fn gated_pod_can_only_narrow_node_selection() {
     const TERMS: &str = "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms";
-    let nodes = |terms: &[&[&str]]| {
-        let exist =
+    let node_affinity = |terms: &[&[&str]]| {
+        let exists_expressions =
             |keys: &&[&str]| keys.iter().map(|key| json!({"key": key, "operator": "Exists"})).collect::<Value>();
-        let terms: Vec<Value> = terms.iter().map(|keys| json!({"matchExpressions": exist(keys)})).collect();
+        let terms: Vec<Value> =
+            terms.iter().map(|keys| json!({"matchExpressions": exists_expressions(keys)})).collect();
         json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}})
     };
     let pod_affinity =
         json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "a"}]}});
     for (before, after, expected) in [
-        (Value::Null, nodes(&[&["a"]]), vec![]),
-        (nodes(&[&["a"]]), nodes(&[&["a", "b"]]), vec![]),
-        (nodes(&[&["a"]]), nodes(&[&["b"]]), vec![format!("{TERMS}[0]")]),
-        (nodes(&[&["a", "b"]]), nodes(&[&["a"]]), vec![format!("{TERMS}[0]")]),
-        (nodes(&[&["a"]]), nodes(&[&["a"], &["b"]]), vec![TERMS.to_owned()]),
-        (nodes(&[&["a"]]), Value::Null, vec![TERMS.to_owned()]),
+        (Value::Null, node_affinity(&[&["a"]]), vec![]),
+        (node_affinity(&[&["a"]]), node_affinity(&[&["a", "b"]]), vec![]),
+        (node_affinity(&[&["a"]]), node_affinity(&[&["b"]]), vec![format!("{TERMS}[0]")]),
+        (node_affinity(&[&["a", "b"]]), node_affinity(&[&["a"]]), vec![format!("{TERMS}[0]")]),
+        (node_affinity(&[&["a"]]), node_affinity(&[&["a"], &["b"]]), vec![TERMS.to_owned()]),
+        (node_affinity(&[&["a"]]), Value::Null, vec![TERMS.to_owned()]),
         (Value::Null, pod_affinity, vec!["spec".to_owned()]),
     ] {
         for gated in [true, false] {
@@ -333,47 +339,48 @@ fn gated_pod_can_only_narrow_node_selection() {
                 spec["schedulingGates"] = json!([{"name": "a"}]);
             }
             spec["affinity"] = before.clone();
-            let (old, _) = create(spec);
+            let (old, _) = create_pod(spec);
             let mut new = old.clone();
             new["spec"]["affinity"] = after.clone();
-            let found: Vec<_> = validate(&new, Some(&old)).into_iter().map(|error| error.field).collect();
-            assert_eq!(found, if gated { expected.clone() } else { vec!["spec".to_owned()] }, "{before} {after}");
+            let errors: Vec<_> = validate(&new, Some(&old)).into_iter().map(|error| error.field).collect();
+            assert_eq!(errors, if gated { expected.clone() } else { vec!["spec".to_owned()] }, "{before} {after}");
         }
     }
     let mut spec = spec_with_container(json!({}));
     spec["schedulingGates"] = json!([{"name": "a"}]);
     spec["nodeSelector"] = json!({"a": "b"});
-    let (old, _) = create(spec);
+    let (old, _) = create_pod(spec);
     for (selector, error_count) in [(json!({"a": "b", "c": "d"}), 0), (json!({"a": "c"}), 1), (Value::Null, 1)] {
         let mut new = old.clone();
         new["spec"]["nodeSelector"] = selector;
-        let found = validate(&new, Some(&old));
-        assert_eq!(found.len(), error_count);
-        assert!(found.iter().all(|error| error.field == "spec.nodeSelector"));
+        let errors = validate(&new, Some(&old));
+        assert_eq!(errors.len(), error_count);
+        assert!(errors.iter().all(|error| error.field == "spec.nodeSelector"));
     }
 }
 
 /// Otherwise its status could no longer be updated.
 #[test]
 fn pod_stored_without_a_newer_default_can_be_updated() {
-    let cpu = json!({"resourceFieldRef": {"resource": "limits.cpu"}});
-    let (new, _) = create(spec_with_container(json!({"env": [{"name": "CPU", "valueFrom": cpu}]})));
+    let cpu_ref = json!({"resourceFieldRef": {"resource": "limits.cpu"}});
+    let (new, _) = create_pod(spec_with_container(json!({"env": [{"name": "CPU", "valueFrom": cpu_ref}]})));
     let mut old = new.clone();
-    old["spec"]["containers"][0]["env"][0]["valueFrom"] = cpu;
+    old["spec"]["containers"][0]["env"][0]["valueFrom"] = cpu_ref;
     assert_ne!(new["spec"], old["spec"]);
     assert!(validate(&new, Some(&old)).is_empty());
 }
 
 #[test]
 fn existing_violations_do_not_block_updates() {
-    let old = create(spec_with_container(json!({"lifecycle": {"preStop": {"sleep": {"seconds": 31}}}}))).0;
-    let violations = |new: &Value, old: Option<&Value>| crate::definition::new_violations(validate, new, old).len();
-    assert_eq!(violations(&old, None), 1);
+    let old = create_pod(spec_with_container(json!({"lifecycle": {"preStop": {"sleep": {"seconds": 31}}}}))).0;
+    let violation_count =
+        |new: &Value, old: Option<&Value>| crate::definition::new_violations(validate, new, old).len();
+    assert_eq!(violation_count(&old, None), 1);
     let mut new = old.clone();
     new["spec"]["containers"][0]["image"] = "i:2".into();
-    assert_eq!(violations(&new, Some(&old)), 0);
+    assert_eq!(violation_count(&new, Some(&old)), 0);
     new["spec"]["hostNetwork"] = true.into();
-    assert_eq!(violations(&new, Some(&old)), 1);
+    assert_eq!(violation_count(&new, Some(&old)), 1);
 }
 
 #[test]
@@ -383,7 +390,7 @@ fn create_resets_status_and_rejects_ephemeral_containers() {
     assert_eq!(pod["status"]["phase"], "Pending");
     let mut spec = spec_with_container(json!({}));
     spec["ephemeralContainers"] = json!([{"name": "e", "image": "i"}]);
-    let (mut pod, errors) = create(spec);
+    let (mut pod, errors) = create_pod(spec);
     assert_eq!(errors, ["spec.ephemeralContainers: Forbidden: cannot be set on create"]);
     pod["metadata"]["resourceVersion"] = "1".into();
     assert!(validate(&pod, None).is_empty(), "a stored Pod may have ephemeral containers");

@@ -1,9 +1,9 @@
 //! Validation of a Pod's volumes.
 
-use super::container::{field_path, resource_field_ref};
+use super::container::{validate_field_path, validate_resource_field_ref};
 use crate::builtin::common::errors::Errors;
-use crate::builtin::common::names::config_key;
-use crate::builtin::common::value::{int, is_empty, is_set, list, text};
+use crate::builtin::common::names::config_key_errors;
+use crate::builtin::common::value::{int_field, is_empty, is_set, list_field, str_field};
 use crate::builtin::groups::core::volume_claim;
 use crate::quantity::Quantity;
 use crate::validation::{dns1123_label, dns1123_subdomain};
@@ -15,77 +15,78 @@ pub(super) type Volumes = HashMap<String, bool>;
 
 /// Checks volumes at `path` and returns them.
 pub(super) fn validate(errors: &mut Errors, volumes: &[Value], path: &str) -> Volumes {
-    let mut names = Volumes::new();
+    let mut by_name = Volumes::new();
     for (i, volume) in volumes.iter().enumerate() {
         let path = format!("{path}[{i}]");
-        let name = text(volume, "name");
+        let name = str_field(volume, "name");
         if name.is_empty() {
             errors.required(&format!("{path}.name"), "");
-        } else if names.contains_key(name) {
+        } else if by_name.contains_key(name) {
             errors.duplicate(&format!("{path}.name"), name);
         } else {
-            let is_device = is_set(volume, "persistentVolumeClaim") || is_set(volume, "ephemeral");
-            names.insert(name.to_owned(), is_device);
-            errors.each_invalid(&format!("{path}.name"), name, dns1123_label(name));
+            let supports_block_mode = is_set(volume, "persistentVolumeClaim") || is_set(volume, "ephemeral");
+            by_name.insert(name.to_owned(), supports_block_mode);
+            errors.add_messages(&format!("{path}.name"), name, dns1123_label(name));
         }
-        source(errors, volume, &path);
+        validate_source(errors, volume, &path);
     }
-    names
+    by_name
 }
 
-fn source(errors: &mut Errors, volume: &Value, path: &str) {
+fn validate_source(errors: &mut Errors, volume: &Value, path: &str) {
     let sources = volume.as_object().into_iter().flatten().filter(|(key, value)| *key != "name" && !value.is_null());
-    for (i, (kind, source)) in sources.enumerate() {
-        let path = format!("{path}.{kind}");
+    for (i, (source_type, source)) in sources.enumerate() {
+        let path = format!("{path}.{source_type}");
         if i > 0 {
             errors.forbidden(&path, "may not specify more than 1 volume type");
             continue;
         }
-        match kind.as_str() {
+        match source_type.as_str() {
             "hostPath" => {
-                let target = text(source, "path");
-                if target.is_empty() {
+                let file_path = str_field(source, "path");
+                if file_path.is_empty() {
                     errors.required(&format!("{path}.path"), "");
-                } else if target.split('/').any(|part| part == "..") {
-                    errors.invalid(&format!("{path}.path"), target, "must not contain '..'");
+                } else if file_path.split('/').any(|part| part == "..") {
+                    errors.invalid(&format!("{path}.path"), file_path, "must not contain '..'");
                 }
             }
             "secret" => {
-                required(errors, source, "secretName", &path);
-                mode(errors, source, "defaultMode", &path);
-                items(errors, source, &path);
+                require_field(errors, source, "secretName", &path);
+                validate_file_mode(errors, source, "defaultMode", &path);
+                validate_key_to_path_items(errors, source, &path);
             }
             "configMap" => {
-                required(errors, source, "name", &path);
-                mode(errors, source, "defaultMode", &path);
-                items(errors, source, &path);
+                require_field(errors, source, "name", &path);
+                validate_file_mode(errors, source, "defaultMode", &path);
+                validate_key_to_path_items(errors, source, &path);
             }
             "downwardAPI" => {
-                mode(errors, source, "defaultMode", &path);
-                downward(errors, source, &path);
+                validate_file_mode(errors, source, "defaultMode", &path);
+                validate_downward_api(errors, source, &path);
             }
             "nfs" => {
-                required(errors, source, "server", &path);
-                required(errors, source, "path", &path);
-                let target = text(source, "path");
-                if !target.starts_with('/') {
-                    errors.invalid(&format!("{path}.path"), target, "must be an absolute path");
+                require_field(errors, source, "server", &path);
+                require_field(errors, source, "path", &path);
+                let file_path = str_field(source, "path");
+                if !file_path.starts_with('/') {
+                    errors.invalid(&format!("{path}.path"), file_path, "must be an absolute path");
                 }
             }
-            "csi" => driver(errors, source, &path),
+            "csi" => validate_csi(errors, source, &path),
             "ephemeral" => {
                 let (claim, path) = (&source["volumeClaimTemplate"], format!("{path}.volumeClaimTemplate"));
                 if claim.is_object() {
-                    volume_claim::spec(errors, &claim["spec"], &format!("{path}.spec"));
+                    volume_claim::validate_spec(errors, &claim["spec"], &format!("{path}.spec"));
                 } else {
                     errors.required(&path, "");
                 }
             }
-            "projected" => projected(errors, source, &path),
-            "persistentVolumeClaim" => required(errors, source, "claimName", &path),
+            "projected" => validate_projected(errors, source, &path),
+            "persistentVolumeClaim" => require_field(errors, source, "claimName", &path),
             "emptyDir" => {
-                let limit = source.get("sizeLimit").filter(|limit| !limit.is_null()).map(Quantity::from_value);
-                if limit.is_some_and(|limit| limit.is_ok_and(Quantity::is_negative)) {
+                let size_limit =
+                    source.get("sizeLimit").filter(|size_limit| !size_limit.is_null()).map(Quantity::from_value);
+                if size_limit.is_some_and(|size_limit| size_limit.is_ok_and(Quantity::is_negative)) {
                     let detail = "SizeLimit field must be a valid resource quantity";
                     errors.forbidden(&format!("{path}.sizeLimit"), detail);
                 }
@@ -96,106 +97,111 @@ fn source(errors: &mut Errors, volume: &Value, path: &str) {
 }
 
 /// Validates downward API items. Upstream omits the item index from errors.
-fn downward(errors: &mut Errors, source: &Value, path: &str) {
+fn validate_downward_api(errors: &mut Errors, source: &Value, path: &str) {
     const FIELDS: &[&str] =
         &["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
-    for item in list(source, "items") {
-        required(errors, item, "path", path);
-        projected_path(errors, text(item, "path"), &format!("{path}.path"));
-        let (field, amount) = (&item["fieldRef"], &item["resourceFieldRef"]);
-        if field.is_object() {
-            field_path(errors, text(field, "fieldPath"), &format!("{path}.fieldRef.fieldPath"), FIELDS);
-            if amount.is_object() {
+    for item in list_field(source, "items") {
+        require_field(errors, item, "path", path);
+        validate_projected_path(errors, str_field(item, "path"), &format!("{path}.path"));
+        let (field_ref, resource_ref) = (&item["fieldRef"], &item["resourceFieldRef"]);
+        if field_ref.is_object() {
+            validate_field_path(
+                errors,
+                str_field(field_ref, "fieldPath"),
+                &format!("{path}.fieldRef.fieldPath"),
+                FIELDS,
+            );
+            if resource_ref.is_object() {
                 errors.invalid(path, "resource", "fieldRef and resourceFieldRef can not be specified simultaneously");
             }
-        } else if !amount.is_object() {
+        } else if !resource_ref.is_object() {
             errors.required(path, "one of fieldRef and resourceFieldRef is required");
-        } else if is_empty(amount, "containerName") {
+        } else if is_empty(resource_ref, "containerName") {
             errors.required(&format!("{path}.resourceFieldRef.containerName"), "");
         } else {
-            resource_field_ref(errors, amount, &format!("{path}.resourceFieldRef"));
+            validate_resource_field_ref(errors, resource_ref, &format!("{path}.resourceFieldRef"));
         }
-        mode(errors, item, "mode", path);
+        validate_file_mode(errors, item, "mode", path);
     }
 }
 
-fn driver(errors: &mut Errors, source: &Value, path: &str) {
-    const MAX: usize = 63;
-    let (name, field) = (text(source, "driver"), format!("{path}.driver"));
-    required(errors, source, "driver", path);
-    if name.len() > MAX {
-        errors.too_long(&field, MAX);
+fn validate_csi(errors: &mut Errors, source: &Value, path: &str) {
+    const MAX_DRIVER_NAME_BYTES: usize = 63;
+    let (name, field) = (str_field(source, "driver"), format!("{path}.driver"));
+    require_field(errors, source, "driver", path);
+    if name.len() > MAX_DRIVER_NAME_BYTES {
+        errors.too_long(&field, MAX_DRIVER_NAME_BYTES);
     }
-    errors.each_invalid(&field, name, dns1123_subdomain(&name.to_lowercase()));
+    errors.add_messages(&field, name, dns1123_subdomain(&name.to_lowercase()));
     if is_set(source, "nodePublishSecretRef") {
-        required(errors, &source["nodePublishSecretRef"], "name", &format!("{path}.nodePublishSecretRef"));
+        require_field(errors, &source["nodePublishSecretRef"], "name", &format!("{path}.nodePublishSecretRef"));
     }
 }
 
-fn projected(errors: &mut Errors, source: &Value, path: &str) {
-    mode(errors, source, "defaultMode", path);
-    for (i, projection) in list(source, "sources").iter().enumerate() {
+fn validate_projected(errors: &mut Errors, source: &Value, path: &str) {
+    validate_file_mode(errors, source, "defaultMode", path);
+    for (i, projection) in list_field(source, "sources").iter().enumerate() {
         let path = format!("{path}.sources[{i}]");
-        for kind in ["secret", "configMap"] {
-            if let Some(source) = projection.get(kind).filter(|source| source.is_object()) {
-                let path = format!("{path}.{kind}");
-                required(errors, source, "name", &path);
-                items(errors, source, &path);
+        for source_type in ["secret", "configMap"] {
+            if let Some(source) = projection.get(source_type).filter(|source| source.is_object()) {
+                let path = format!("{path}.{source_type}");
+                require_field(errors, source, "name", &path);
+                validate_key_to_path_items(errors, source, &path);
             }
         }
-        downward(errors, &projection["downwardAPI"], &format!("{path}.downwardAPI"));
+        validate_downward_api(errors, &projection["downwardAPI"], &format!("{path}.downwardAPI"));
         if let Some(token) = projection.get("serviceAccountToken").filter(|token| token.is_object()) {
             let path = format!("{path}.serviceAccountToken");
-            if int(token, "expirationSeconds").is_some_and(|seconds| seconds < 600) {
+            if int_field(token, "expirationSeconds").is_some_and(|seconds| seconds < 600) {
                 let detail = "may not specify a duration less than 10 minutes";
                 errors.invalid(&format!("{path}.expirationSeconds"), token["expirationSeconds"].clone(), detail);
             }
-            required(errors, token, "path", &path);
+            require_field(errors, token, "path", &path);
         }
     }
 }
 
-fn items(errors: &mut Errors, source: &Value, path: &str) {
-    for (i, item) in list(source, "items").iter().enumerate() {
+fn validate_key_to_path_items(errors: &mut Errors, source: &Value, path: &str) {
+    for (i, item) in list_field(source, "items").iter().enumerate() {
         let path = format!("{path}.items[{i}]");
-        let key = text(item, "key");
+        let key = str_field(item, "key");
         if key.is_empty() {
             errors.required(&format!("{path}.key"), "");
         } else {
-            errors.each_invalid(&format!("{path}.key"), key, config_key(key));
+            errors.add_messages(&format!("{path}.key"), key, config_key_errors(key));
         }
-        required(errors, item, "path", &path);
-        projected_path(errors, text(item, "path"), &format!("{path}.path"));
-        mode(errors, item, "mode", &path);
+        require_field(errors, item, "path", &path);
+        validate_projected_path(errors, str_field(item, "path"), &format!("{path}.path"));
+        validate_file_mode(errors, item, "mode", &path);
     }
 }
 
 /// Requires a relative path without `..` segments.
-pub(super) fn relative_path(errors: &mut Errors, target: &str, field: &str) {
-    if target.starts_with('/') {
-        errors.invalid(field, target, "must be a relative path");
-    } else if target.split('/').any(|part| part == "..") {
-        errors.invalid(field, target, "must not contain '..'");
+pub(super) fn validate_relative_path(errors: &mut Errors, file_path: &str, field: &str) {
+    if file_path.starts_with('/') {
+        errors.invalid(field, file_path, "must be a relative path");
+    } else if file_path.split('/').any(|part| part == "..") {
+        errors.invalid(field, file_path, "must not contain '..'");
     }
 }
 
-/// Like `relative_path`, and also rejects the `..` prefix, which the kubelet reserves for atomic updates.
-fn projected_path(errors: &mut Errors, target: &str, field: &str) {
-    relative_path(errors, target, field);
-    if target.starts_with("..") && !target.split('/').any(|part| part == "..") {
-        errors.invalid(field, target, "must not start with '..'");
+/// Like `validate_relative_path`, and also rejects the `..` prefix, which the kubelet reserves for atomic updates.
+fn validate_projected_path(errors: &mut Errors, file_path: &str, field: &str) {
+    validate_relative_path(errors, file_path, field);
+    if file_path.starts_with("..") && !file_path.split('/').any(|part| part == "..") {
+        errors.invalid(field, file_path, "must not start with '..'");
     }
 }
 
-fn mode(errors: &mut Errors, source: &Value, key: &str, path: &str) {
-    if let Some(mode) = int(source, key).filter(|mode| !(0..=0o777).contains(mode)) {
+fn validate_file_mode(errors: &mut Errors, source: &Value, key: &str, path: &str) {
+    if let Some(mode) = int_field(source, key).filter(|mode| !(0..=0o777).contains(mode)) {
         let detail = "must be a number between 0 and 0777 (octal), both inclusive";
         errors.invalid(&format!("{path}.{key}"), mode, detail);
     }
 }
 
-fn required(errors: &mut Errors, source: &Value, key: &str, path: &str) {
-    if text(source, key).is_empty() {
+fn require_field(errors: &mut Errors, source: &Value, key: &str, path: &str) {
+    if str_field(source, key).is_empty() {
         errors.required(&format!("{path}.{key}"), "");
     }
 }

@@ -4,20 +4,20 @@
 use super::HEADLESS;
 use crate::builtin::common::errors::Errors;
 use crate::builtin::common::names::is_ip;
-use crate::builtin::common::value::{is_empty, list, set, text};
+use crate::builtin::common::value::{is_empty, list_field, set_field, str_field};
 use crate::status::FieldError;
 use serde_json::Value;
 use std::net::IpAddr;
 
-const SINGLE: &str = "SingleStack";
-const REQUIRED: &str = "RequireDualStack";
+const SINGLE_STACK: &str = "SingleStack";
+const REQUIRE_DUAL_STACK: &str = "RequireDualStack";
 /// Maximum number of `ipFamilies` entries to validate.
 const MAX_FAMILIES_CHECKED: usize = 10;
 const FAMILIES: [&str; 2] = ["IPv4", "IPv6"];
 
 /// Such a Service may use IP families that the cluster does not support.
 fn is_headless_without_selector(spec: &Value) -> bool {
-    text(spec, "clusterIP") == HEADLESS && is_empty(spec, "selector")
+    str_field(spec, "clusterIP") == HEADLESS && is_empty(spec, "selector")
 }
 
 fn is_ipv6(ip: &Value) -> bool {
@@ -27,53 +27,54 @@ fn is_ipv6(ip: &Value) -> bool {
 /// Sets missing family fields. This runs after defaulting so that the client does not become their field manager.
 pub(super) fn initialize(spec: &mut Value, old: Option<&Value>) {
     if is_empty(spec, "ipFamilyPolicy") {
-        let before = old.map(|old| text(old, "ipFamilyPolicy")).filter(|policy| !policy.is_empty());
-        let policy = before.unwrap_or(if is_headless_without_selector(spec) { REQUIRED } else { SINGLE });
-        set(spec, "ipFamilyPolicy", policy);
+        let old_policy = old.map(|old| str_field(old, "ipFamilyPolicy")).filter(|policy| !policy.is_empty());
+        let policy =
+            old_policy.unwrap_or(if is_headless_without_selector(spec) { REQUIRE_DUAL_STACK } else { SINGLE_STACK });
+        set_field(spec, "ipFamilyPolicy", policy);
     }
-    let single = text(spec, "ipFamilyPolicy") == SINGLE;
-    let mut families = list(spec, "ipFamilies").to_vec();
-    if single && old.is_some_and(|old| list(old, "ipFamilies") == families) {
+    let is_single_stack = str_field(spec, "ipFamilyPolicy") == SINGLE_STACK;
+    let mut families = list_field(spec, "ipFamilies").to_vec();
+    if is_single_stack && old.is_some_and(|old| list_field(old, "ipFamilies") == families) {
         families.truncate(1);
     }
-    if families.is_empty() && !list(spec, "clusterIPs").first().is_some_and(is_ipv6) {
+    if families.is_empty() && !list_field(spec, "clusterIPs").first().is_some_and(is_ipv6) {
         families.push("IPv4".into());
     }
     if let [primary] = families.as_slice()
         && is_headless_without_selector(spec)
-        && !single
+        && !is_single_stack
     {
         // Unlike upstream, also do this on update, so that reapplying a manifest is a no-op.
         families.push(if *primary == "IPv4" { "IPv6" } else { "IPv4" }.into());
     }
-    set(spec, "ipFamilies", families);
+    set_field(spec, "ipFamilies", families);
 }
 
 /// Returns the errors of the first failing stage: field syntax, consistency, then cluster support.
-pub(super) fn violations(spec: &Value) -> Vec<FieldError> {
-    let checks = [malformed, contradictory, unavailable].into_iter();
+pub(super) fn validate(spec: &Value) -> Vec<FieldError> {
+    let checks = [syntax_errors, consistency_errors, cluster_support_errors].into_iter();
     checks.map(|check| check(spec)).find(|errors| !errors.is_empty()).unwrap_or_default()
 }
 
-fn malformed(spec: &Value) -> Vec<FieldError> {
+fn syntax_errors(spec: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let (address, addresses) = (text(spec, "clusterIP"), list(spec, "clusterIPs"));
-    let families = list(spec, "ipFamilies");
-    let mut report = |detail: &str| errors.invalid("spec.clusterIPs", addresses, detail);
-    match addresses.first() {
-        Some(_) if address.is_empty() => report("must be empty when `clusterIP` is not specified"),
-        Some(first) if first != address => report("first value must match `clusterIP`"),
+    let (cluster_ip, cluster_ips) = (str_field(spec, "clusterIP"), list_field(spec, "clusterIPs"));
+    let families = list_field(spec, "ipFamilies");
+    let mut report = |detail: &str| errors.invalid("spec.clusterIPs", cluster_ips, detail);
+    match cluster_ips.first() {
+        Some(_) if cluster_ip.is_empty() => report("must be empty when `clusterIP` is not specified"),
+        Some(first) if first != cluster_ip => report("first value must match `clusterIP`"),
         _ => {}
     }
-    let headless = addresses.first().is_some_and(|first| first == HEADLESS);
-    if headless && addresses.len() > 1 {
+    let is_headless = cluster_ips.first().is_some_and(|first| first == HEADLESS);
+    if is_headless && cluster_ips.len() > 1 {
         report("'None' must be the first and only value");
     }
-    if addresses.len() > 2 {
+    if cluster_ips.len() > 2 {
         report("may only hold up to 2 values");
     }
-    let all_valid = addresses.iter().all(|ip| ip.as_str().is_some_and(is_ip));
-    if all_valid && addresses.len() > 1 && (addresses.iter().all(is_ipv6) || !addresses.iter().any(is_ipv6)) {
+    let all_valid = cluster_ips.iter().all(|ip| ip.as_str().is_some_and(is_ip));
+    if all_valid && cluster_ips.len() > 1 && (cluster_ips.iter().all(is_ipv6) || !cluster_ips.iter().any(is_ipv6)) {
         report("may specify no more than one IP for each IP family");
     }
     for (i, family) in families.iter().enumerate().take(MAX_FAMILIES_CHECKED) {
@@ -81,13 +82,13 @@ fn malformed(spec: &Value) -> Vec<FieldError> {
         if !FAMILIES.contains(&family) {
             errors.unsupported(&field, family, &FAMILIES);
         }
-        if families[..i].iter().any(|before| before == family) {
+        if families[..i].iter().any(|earlier| earlier == family) {
             errors.duplicate(&field, family);
         }
     }
-    for (i, ip) in addresses.iter().enumerate().skip(usize::from(headless)) {
+    for (i, ip) in cluster_ips.iter().enumerate().skip(usize::from(is_headless)) {
         let field = format!("spec.clusterIPs[{i}]");
-        errors.ip(&field, ip.as_str().unwrap_or_default());
+        errors.check_ip(&field, ip.as_str().unwrap_or_default());
         if let Some(family) = families.get(i).filter(|family| all_valid && is_ipv6(ip) != (**family == "IPv6")) {
             let family = family.as_str().unwrap_or_default();
             errors.invalid(&field, ip.clone(), format!("expected an {family} value as indicated by `ipFamilies[{i}]`"));
@@ -96,32 +97,32 @@ fn malformed(spec: &Value) -> Vec<FieldError> {
     errors.finish()
 }
 
-fn contradictory(spec: &Value) -> Vec<FieldError> {
+fn consistency_errors(spec: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let (addresses, families) = (list(spec, "clusterIPs"), list(spec, "ipFamilies"));
-    let policy = text(spec, "ipFamilyPolicy");
+    let (cluster_ips, families) = (list_field(spec, "clusterIPs"), list_field(spec, "ipFamilies"));
+    let policy = str_field(spec, "ipFamilyPolicy");
     let mut report = |detail: &str| errors.invalid("spec.ipFamilyPolicy", policy, detail);
-    for (values, label) in [(addresses, "cluster IPs"), (families, "IP families")] {
-        if policy == SINGLE && values.len() > 1 {
+    for (values, label) in [(cluster_ips, "cluster IPs"), (families, "IP families")] {
+        if policy == SINGLE_STACK && values.len() > 1 {
             report(&format!("must be 'RequireDualStack' or 'PreferDualStack' when multiple {label} are specified"));
         }
     }
-    for (i, _) in addresses.iter().enumerate().skip(families.len()).filter(|(_, ip)| is_ipv6(ip)) {
-        errors.invalid(&format!("spec.clusterIPs[{i}]"), addresses, "IPv6 is not configured on this cluster");
+    for (i, _) in cluster_ips.iter().enumerate().skip(families.len()).filter(|(_, ip)| is_ipv6(ip)) {
+        errors.invalid(&format!("spec.clusterIPs[{i}]"), cluster_ips, "IPv6 is not configured on this cluster");
     }
     errors.finish()
 }
 
-fn unavailable(spec: &Value) -> Vec<FieldError> {
+fn cluster_support_errors(spec: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     if is_headless_without_selector(spec) {
         return Vec::new();
     }
-    if text(spec, "ipFamilyPolicy") == REQUIRED {
+    if str_field(spec, "ipFamilyPolicy") == REQUIRE_DUAL_STACK {
         let detail = "this cluster is not configured for dual-stack services";
-        errors.invalid("spec.ipFamilyPolicy", REQUIRED, detail);
+        errors.invalid("spec.ipFamilyPolicy", REQUIRE_DUAL_STACK, detail);
     }
-    for (i, _) in list(spec, "ipFamilies").iter().enumerate().filter(|(_, family)| **family == "IPv6") {
+    for (i, _) in list_field(spec, "ipFamilies").iter().enumerate().filter(|(_, family)| **family == "IPv6") {
         errors.invalid(&format!("spec.ipFamilies[{i}]"), "IPv6", "not configured on this cluster");
     }
     errors.finish()

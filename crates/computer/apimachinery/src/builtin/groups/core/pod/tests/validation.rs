@@ -1,6 +1,6 @@
 //! Checks that Pod validation errors match upstream.
 
-use super::{create, spec_with_container};
+use super::{create_pod, spec_with_container};
 use serde_json::{Value, json};
 
 /// A minimal Pod spec with extra fields.
@@ -10,14 +10,14 @@ fn spec_with(extra: Value) -> Value {
     spec
 }
 
-fn check(table: Vec<(Value, &[&str])>) {
+fn assert_errors(table: Vec<(Value, &[&str])>) {
     for (spec, expected) in table {
-        let (_, errors) = create(spec.clone());
+        let (_, errors) = create_pod(spec.clone());
         assert_eq!(errors, expected, "{spec}");
     }
 }
 
-const RESOURCES: &str = "spec.containers[0].resources";
+const RESOURCES_PATH: &str = "spec.containers[0].resources";
 
 #[test]
 fn validates_container_resources() {
@@ -25,7 +25,7 @@ fn validates_container_resources() {
     let errors_for = |resources: Value, spec: Value| {
         let mut spec = spec;
         spec["containers"][0]["resources"] = resources;
-        create(spec).1.iter().map(|error| error.replace(RESOURCES, "")).collect::<Vec<_>>()
+        create_pod(spec).1.iter().map(|error| error.replace(RESOURCES_PATH, "")).collect::<Vec<_>>()
     };
     for (requested, expected) in [
         (
@@ -61,15 +61,15 @@ fn validates_container_resources() {
 
 #[test]
 fn validates_probes_hooks_env_and_resize_policy() {
-    let tcp = |grace: i64| json!({"tcpSocket": {"port": 1}, "terminationGracePeriodSeconds": grace});
+    let probe_with_grace = |grace: i64| json!({"tcpSocket": {"port": 1}, "terminationGracePeriodSeconds": grace});
     let resize =
         |resource: &str, action: &str| json!({"resizePolicy": [{"resourceName": resource, "restartPolicy": action}]});
-    let from = |resource: &str| {
+    let env_from_resource = |resource: &str| {
         spec_with_container(json!({"env": [{"name": "A", "valueFrom": {"resourceFieldRef": {"resource": resource}}}]}))
     };
-    let mut never = spec_with_container(resize("cpu", "RestartContainer"));
-    never["restartPolicy"] = "Never".into();
-    check(vec![
+    let mut never_restarting = spec_with_container(resize("cpu", "RestartContainer"));
+    never_restarting["restartPolicy"] = "Never".into();
+    assert_errors(vec![
         (
             spec_with_container(resize("foo", "X")),
             &[
@@ -78,20 +78,20 @@ fn validates_probes_hooks_env_and_resize_policy() {
             ],
         ),
         (
-            never,
+            never_restarting,
             &[
                 "spec.containers[0].resizePolicy: Invalid value: \"RestartContainer\": must be 'NotRequired' when `restartPolicy` is 'Never'",
             ],
         ),
         (
-            spec_with_container(json!({"livenessProbe": tcp(0)})),
+            spec_with_container(json!({"livenessProbe": probe_with_grace(0)})),
             &[
                 "spec.containers[0].livenessProbe.terminationGracePeriodSeconds: Invalid value: 0: must be greater than 0",
             ],
         ),
-        (spec_with_container(json!({"livenessProbe": tcp(5)})), &[]),
+        (spec_with_container(json!({"livenessProbe": probe_with_grace(5)})), &[]),
         (
-            spec_with_container(json!({"readinessProbe": tcp(5)})),
+            spec_with_container(json!({"readinessProbe": probe_with_grace(5)})),
             &[
                 "spec.containers[0].readinessProbe.terminationGracePeriodSeconds: Invalid value: 5: must not be set for readinessProbes",
             ],
@@ -103,9 +103,9 @@ fn validates_probes_hooks_env_and_resize_policy() {
                 "spec.containers[0].lifecycle.preStop.sleep: Invalid value: 31: must be non-negative and less than terminationGracePeriodSeconds (30)",
             ],
         ),
-        (from("limits.hugepages-2Mi"), &[]),
+        (env_from_resource("limits.hugepages-2Mi"), &[]),
         (
-            from("limits.foo"),
+            env_from_resource("limits.foo"),
             &[
                 "spec.containers[0].env[0].valueFrom.resourceFieldRef.resource: Unsupported value: \"limits.foo\": supported values: \"limits.cpu\", \"limits.ephemeral-storage\", \"limits.memory\", \"requests.cpu\", \"requests.ephemeral-storage\", \"requests.memory\"",
             ],
@@ -129,7 +129,7 @@ fn validates_mounts_and_devices() {
             "volumeMounts": [{"name": "v", "mountPath": "/v", "mountPropagation": "Bidirectional"}],
         })
     };
-    check(vec![
+    assert_errors(vec![
         (spec_with_container(device.clone()), &["spec.containers[0].volumeDevices[0].name: Not found: \"v\""]),
         (spec(device.clone(), json!({"persistentVolumeClaim": {"claimName": "c"}})), &[]),
         (
@@ -156,8 +156,8 @@ fn validates_volumes() {
         spec_with(json!({"volumes": [volume]}))
     };
     let claim = |spec: Value| volume(json!({"ephemeral": {"volumeClaimTemplate": {"spec": spec}}}));
-    let item = |item: Value| volume(json!({"downwardAPI": {"items": [item]}}));
-    check(vec![
+    let downward_item = |downward_item: Value| volume(json!({"downwardAPI": {"items": [downward_item]}}));
+    assert_errors(vec![
         (
             volume(json!({"nfs": {"server": "s", "path": "a"}})),
             &["spec.volumes[0].nfs.path: Invalid value: \"a\": must be an absolute path"],
@@ -175,16 +175,16 @@ fn validates_volumes() {
             ],
         ),
         (claim(json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}})), &[]),
-        (item(json!({"path": "a/b", "fieldRef": {"fieldPath": "metadata.labels"}})), &[]),
+        (downward_item(json!({"path": "a/b", "fieldRef": {"fieldPath": "metadata.labels"}})), &[]),
         (
-            item(json!({"path": "../a"})),
+            downward_item(json!({"path": "../a"})),
             &[
                 "spec.volumes[0].downwardAPI.path: Invalid value: \"../a\": must not contain '..'",
                 "spec.volumes[0].downwardAPI: Required value: one of fieldRef and resourceFieldRef is required",
             ],
         ),
         (
-            item(json!({"path": "..a", "resourceFieldRef": {"resource": "limits.cpu"}})),
+            downward_item(json!({"path": "..a", "resourceFieldRef": {"resource": "limits.cpu"}})),
             &[
                 "spec.volumes[0].downwardAPI.path: Invalid value: \"..a\": must not start with '..'",
                 "spec.volumes[0].downwardAPI.resourceFieldRef.containerName: Required value",
@@ -200,7 +200,7 @@ fn validates_affinity() {
     };
     let expression =
         |operator: &str| json!({"matchExpressions": [{"key": "a", "operator": operator, "values": ["b"]}]});
-    check(vec![
+    assert_errors(vec![
         (
             affinity("nodeAffinity", "required", json!({"nodeSelectorTerms": []})),
             &[
@@ -243,7 +243,7 @@ fn validates_topology_spread() {
         constraint.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
         spec_with(json!({"topologySpreadConstraints": [constraint]}))
     };
-    check(vec![
+    assert_errors(vec![
         (spread(json!({})), &[]),
         (
             spread(json!({"maxSkew": 0, "topologyKey": ""})),
@@ -267,7 +267,7 @@ fn validates_os_and_security_context() {
     windows["os"] = json!({"name": "windows"});
     windows["hostPID"] = true.into();
     windows["securityContext"] = json!({"runAsUser": 1});
-    check(vec![
+    assert_errors(vec![
         (spec_with(json!({"os": {"name": "linux"}, "securityContext": {"runAsUser": 1}})), &[]),
         (
             spec_with(json!({"os": {"name": "foo"}})),
@@ -306,7 +306,7 @@ fn validates_os_and_security_context() {
 fn validates_pod_level_resources() {
     let mut oversized = spec_with_container(json!({"resources": {"requests": {"cpu": "2"}}}));
     oversized["resources"] = json!({"requests": {"cpu": "1"}});
-    check(vec![
+    assert_errors(vec![
         (
             spec_with(json!({"resources": {"requests": {"cpu": "3"}, "limits": {"cpu": "2"}}})),
             &["spec.resources.requests: Invalid value: \"3\": must be less than or equal to cpu limit of 2"],
@@ -328,12 +328,12 @@ fn validates_pod_level_resources() {
 
 #[test]
 fn validates_gate_names() {
-    const NAME: &str = "Invalid value: \"a b\": name part must consist of";
+    const INVALID_NAME: &str = "Invalid value: \"a b\": name part must consist of";
     for (field, name, path) in [
         ("schedulingGates", "name", "spec.schedulingGates[0]"),
         ("readinessGates", "conditionType", "spec.readinessGates[0].conditionType"),
     ] {
-        let errors = create(spec_with(json!({field: [{name: "a b"}]}))).1;
-        assert!(errors.len() == 1 && errors[0].starts_with(&format!("{path}: {NAME}")), "{errors:?}");
+        let errors = create_pod(spec_with(json!({field: [{name: "a b"}]}))).1;
+        assert!(errors.len() == 1 && errors[0].starts_with(&format!("{path}: {INVALID_NAME}")), "{errors:?}");
     }
 }
