@@ -7,6 +7,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 /// The largest payload of one frame, in bytes.
 pub const MAX_PAYLOAD: usize = 64 * 1024;
 
+/// The size of the channel and length fields.
+const HEADER_BYTES: usize = 5;
+
 /// The stream a frame belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Channel {
@@ -39,7 +42,7 @@ pub enum Error {
     /// No such channel.
     #[error("unknown channel {0}")]
     UnknownChannel(u8),
-    /// Over [`MAX_PAYLOAD`].
+    /// The payload is larger than [`MAX_PAYLOAD`].
     #[error("frame of {0} bytes is over the limit of {MAX_PAYLOAD}")]
     TooLarge(usize),
 }
@@ -49,10 +52,10 @@ impl Frame {
     pub fn encode(&self, out: &mut BytesMut) {
         let mut rest = self.payload.clone();
         loop {
-            let part = rest.split_to(rest.len().min(MAX_PAYLOAD));
+            let chunk = rest.split_to(rest.len().min(MAX_PAYLOAD));
             out.put_u8(self.channel as u8);
-            out.put_u32(u32::try_from(part.len()).expect("split below MAX_PAYLOAD"));
-            out.put_slice(&part);
+            out.put_u32(u32::try_from(chunk.len()).expect("split below MAX_PAYLOAD"));
+            out.put_slice(&chunk);
             if rest.is_empty() {
                 return;
             }
@@ -64,7 +67,7 @@ impl Frame {
     /// # Errors
     /// When the bytes are not a frame; the stream cannot be resynchronised.
     pub fn decode(input: &mut BytesMut) -> Result<Option<Self>, Error> {
-        let Some((&[channel, a, b, c, d], _)) = input.split_first_chunk::<5>() else {
+        let Some((&[channel, a, b, c, d], _)) = input.split_first_chunk::<HEADER_BYTES>() else {
             return Ok(None);
         };
         let length = u32::from_be_bytes([a, b, c, d]) as usize;
@@ -80,10 +83,10 @@ impl Frame {
             255 => Channel::Close,
             other => return Err(Error::UnknownChannel(other)),
         };
-        if input.len() < 5 + length {
+        if input.len() < HEADER_BYTES + length {
             return Ok(None);
         }
-        input.advance(5);
+        input.advance(HEADER_BYTES);
         let payload = input.split_to(length).freeze();
         Ok(Some(Self { channel, payload }))
     }

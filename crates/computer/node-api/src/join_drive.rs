@@ -15,7 +15,7 @@ pub const ENTROPY: usize = 32;
 #[error("the join drive holds no join secret")]
 pub struct NoSecret;
 
-/// The drive's content.
+/// Encodes the drive's content.
 ///
 /// # Errors
 /// When the secret is too long for the drive.

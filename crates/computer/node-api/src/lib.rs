@@ -25,21 +25,21 @@ pub const USER_DATA_HEADER: &str = "#socialweb-node";
 pub struct BootConfig {
     /// The API server as the node reaches it, `https://host:port`, without a path.
     pub server: String,
-    /// Logical cluster.
+    /// The name of the logical cluster that the node joins.
     pub cluster: String,
     /// Name of the Node object.
     pub node_name: String,
-    /// The API server's certificate authority, PEM.
+    /// The API server's CA certificate, in PEM format.
     pub certificate_authority: String,
-    /// Addresses for Pods of this node, CIDR.
+    /// The CIDR range for this node's Pods.
     pub pod_cidr: String,
-    /// Addresses for Pods of all nodes, CIDR.
+    /// The CIDR range for the Pods of all nodes.
     pub cluster_cidr: String,
-    /// Addresses of Services, CIDR.
+    /// The CIDR range for Services.
     pub service_cidr: String,
     /// The Service address on which the node answers cluster DNS.
     pub cluster_dns: String,
-    /// Usually `cluster.local`.
+    /// The cluster's DNS domain, usually `cluster.local`.
     pub cluster_domain: String,
     /// Labels of the Node object.
     #[serde(default)]
@@ -80,7 +80,8 @@ impl std::fmt::Debug for JoinSecret {
     }
 }
 
-/// Body of a join: `POST` with the join token, or with the node's current certificate to renew.
+/// The body of a join request. The node authenticates with the join token, or with its current certificate when
+/// renewing.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct JoinRequest {

@@ -23,9 +23,9 @@ const ALLOCATABLE_DISK_PERCENT: u64 = 85;
 pub struct NodeSize {
     /// Virtual CPUs.
     pub cpus: u32,
-    /// Memory, MiB.
+    /// Memory size, in MiB.
     pub memory_mib: u32,
-    /// Disk, MiB.
+    /// Disk size, in MiB.
     pub disk_mib: u32,
 }
 
@@ -33,15 +33,15 @@ impl NodeSize {
     /// The Node's `status.allocatable`.
     #[must_use]
     pub fn allocatable(self) -> BTreeMap<&'static str, String> {
-        let memory = u64::from(self.memory_mib);
+        let memory_mib = u64::from(self.memory_mib);
         // The kernel needs 64 bytes per 4 KiB page, and about 1 MiB per further CPU.
-        let mut reserved = BASE_RESERVED_MIB + memory / 64 + u64::from(self.cpus.saturating_sub(4));
-        if memory >= HIGH_MEMORY_MIB {
-            reserved += BOUNCE_BUFFER_MIB + memory / 256;
+        let mut reserved_mib = BASE_RESERVED_MIB + memory_mib / 64 + u64::from(self.cpus.saturating_sub(4));
+        if memory_mib >= HIGH_MEMORY_MIB {
+            reserved_mib += BOUNCE_BUFFER_MIB + memory_mib / 256;
         }
         BTreeMap::from([
             ("cpu", self.cpus.to_string()),
-            ("memory", format!("{}Mi", memory.saturating_sub(reserved))),
+            ("memory", format!("{}Mi", memory_mib.saturating_sub(reserved_mib))),
             ("ephemeral-storage", format!("{}Mi", u64::from(self.disk_mib) * ALLOCATABLE_DISK_PERCENT / 100)),
             ("pods", MAX_PODS.to_string()),
         ])
@@ -57,8 +57,8 @@ impl NodeSize {
     #[must_use]
     pub fn from_label(value: &str) -> Option<Self> {
         let (cpus, rest) = value.split_once("cpu-")?;
-        let (memory, disk) = rest.strip_suffix("Mi")?.split_once("Mi-")?;
-        Some(Self { cpus: cpus.parse().ok()?, memory_mib: memory.parse().ok()?, disk_mib: disk.parse().ok()? })
+        let (memory_mib, disk_mib) = rest.strip_suffix("Mi")?.split_once("Mi-")?;
+        Some(Self { cpus: cpus.parse().ok()?, memory_mib: memory_mib.parse().ok()?, disk_mib: disk_mib.parse().ok()? })
     }
 }
 

@@ -26,11 +26,11 @@ pub const PROTOCOL: &str = "socialweb-node-tunnel/1";
 pub struct LogOptions {
     /// Keep streaming.
     pub follow: bool,
-    /// The previous instance of the container.
+    /// Return the log of the container's previous instance.
     pub previous: bool,
     /// Prefix each line with its RFC 3339 time.
     pub timestamps: bool,
-    /// Only the newest lines.
+    /// Number of lines to return from the end of the log.
     pub tail_lines: Option<u64>,
     /// Maximum age of the lines, in seconds.
     pub since_seconds: Option<u64>,
@@ -48,9 +48,9 @@ pub struct ExecOptions {
     pub command: Vec<String>,
     /// Whether the client sends standard input.
     pub stdin: bool,
-    /// Whether it wants standard output.
+    /// Whether the client receives standard output.
     pub stdout: bool,
-    /// Whether it wants standard error.
+    /// Whether the client receives standard error.
     pub stderr: bool,
     /// Whether to allocate a terminal.
     pub tty: bool,

@@ -13,7 +13,8 @@ pub const DRIVER: &str = "disk.socialweb.computer";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Request {
-    /// Attaches a volume, or shows its new size to the node. The response is an [`Attachment`].
+    /// Attaches a volume. If it is already attached, makes its current size visible to the node. The response is an
+    /// [`Attachment`].
     Attach {
         /// The volume.
         handle: String,

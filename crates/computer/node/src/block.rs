@@ -13,14 +13,15 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(30);
 const SCAN_POLL_INTERVAL: Duration = Duration::from_millis(3);
 /// A command that times out fails with an I/O error, and a busy host can take long to fsync.
 const COMMAND_TIMEOUT_SECONDS: &str = "3600";
+/// Size of the header that precedes the serial number in SCSI vital product data (VPD) page 0x80.
 const VPD_HEADER_BYTES: usize = 4;
 
 /// Registers an attached disk with the kernel and returns its device file.
 pub(crate) fn open(address: &DiskAddress) -> io::Result<PathBuf> {
-    let unit = Unit::at(address)?;
+    let unit = ScsiUnit::at(address)?;
     Modules::system().load("disk")?;
-    if unit.sysfs.exists() && !unit.has_expected_serial() {
-        fs::write(unit.sysfs.join("delete"), "1")?;
+    if unit.sysfs_dir.exists() && !unit.has_expected_serial() {
+        fs::write(unit.sysfs_dir.join("delete"), "1")?;
     }
     fs::write("/sys/class/scsi_host/host0/scan", format!("0 {} 0", unit.target))?;
     if !unit.has_expected_serial() {
@@ -28,8 +29,8 @@ pub(crate) fn open(address: &DiskAddress) -> io::Result<PathBuf> {
     }
     let deadline = Instant::now() + SCAN_TIMEOUT;
     loop {
-        if let Some(device) = unit.device() {
-            fs::write(unit.sysfs.join("timeout"), COMMAND_TIMEOUT_SECONDS)?;
+        if let Some(device) = unit.device_file() {
+            fs::write(unit.sysfs_dir.join("timeout"), COMMAND_TIMEOUT_SECONDS)?;
             return Ok(device);
         }
         if Instant::now() > deadline {
@@ -41,38 +42,38 @@ pub(crate) fn open(address: &DiskAddress) -> io::Result<PathBuf> {
 
 /// Makes the kernel read the size of a disk again.
 pub(crate) fn rescan(address: &DiskAddress) -> io::Result<()> {
-    fs::write(Unit::at(address)?.sysfs.join("rescan"), "1")
+    fs::write(ScsiUnit::at(address)?.sysfs_dir.join("rescan"), "1")
 }
 
 /// Flushes an unmounted disk and removes it from the kernel. The host may detach it afterwards.
 pub(crate) fn close(address: &DiskAddress) -> io::Result<()> {
-    let unit = Unit::at(address)?;
-    if unit.has_expected_serial() { fs::write(unit.sysfs.join("delete"), "1") } else { Ok(()) }
+    let unit = ScsiUnit::at(address)?;
+    if unit.has_expected_serial() { fs::write(unit.sysfs_dir.join("delete"), "1") } else { Ok(()) }
 }
 
 /// A SCSI logical unit.
-struct Unit<'a> {
+struct ScsiUnit<'a> {
     target: u8,
     serial: &'a str,
-    sysfs: PathBuf,
+    sysfs_dir: PathBuf,
 }
 
-impl<'a> Unit<'a> {
+impl<'a> ScsiUnit<'a> {
     fn at(address: &'a DiskAddress) -> io::Result<Self> {
         let DiskAddress::Scsi { target, serial } = address else {
             return Err(io::Error::other(format!("this node does not support the disk address {address:?}")));
         };
-        Ok(Self { target: *target, serial, sysfs: format!("/sys/bus/scsi/devices/0:0:{target}:0").into() })
+        Ok(Self { target: *target, serial, sysfs_dir: format!("/sys/bus/scsi/devices/0:0:{target}:0").into() })
     }
 
     fn has_expected_serial(&self) -> bool {
-        let page = fs::read(self.sysfs.join("vpd_pg80")).unwrap_or_default();
+        let page = fs::read(self.sysfs_dir.join("vpd_pg80")).unwrap_or_default();
         page.get(VPD_HEADER_BYTES..) == Some(self.serial.as_bytes())
     }
 
     /// The device file, once it can be opened. The kernel probes disks asynchronously.
-    fn device(&self) -> Option<PathBuf> {
-        let name = fs::read_dir(self.sysfs.join("block")).ok()?.next()?.ok()?.file_name();
+    fn device_file(&self) -> Option<PathBuf> {
+        let name = fs::read_dir(self.sysfs_dir.join("block")).ok()?.next()?.ok()?.file_name();
         let device = Path::new("/dev").join(name);
         fs::File::open(&device).is_ok().then_some(device)
     }

@@ -8,12 +8,12 @@ use serde::de::DeserializeOwned;
 #[derive(Clone)]
 pub(crate) struct ControlPlane {
     client: Client,
-    node: String,
+    node_name: String,
 }
 
 impl ControlPlane {
-    pub(crate) fn new(client: Client, node: &str) -> Self {
-        Self { client, node: node.to_owned() }
+    pub(crate) fn new(client: Client, node_name: &str) -> Self {
+        Self { client, node_name: node_name.to_owned() }
     }
 
     /// Sends one request. The error is "not found" if the control plane does not have the service.
@@ -22,6 +22,6 @@ impl ControlPlane {
         service: &str,
         request: &(impl Serialize + Sync),
     ) -> Result<T, ClientError> {
-        self.client.post_json(&format!("/nodes/{}/{service}", self.node), request).await
+        self.client.post_json(&format!("/nodes/{}/{service}", self.node_name), request).await
     }
 }

@@ -45,7 +45,7 @@ impl IdentityError {
     }
 }
 
-/// A certificate and its key, PEM.
+/// A client certificate and its private key, both in PEM format.
 #[derive(Clone)]
 pub(crate) struct Identity {
     pub(crate) certificate: String,
@@ -59,11 +59,11 @@ impl std::fmt::Debug for Identity {
 }
 
 /// Generates a private key and a CSR, both in PEM.
-pub(crate) fn request(node: &str) -> Result<(String, JoinRequest), IdentityError> {
+pub(crate) fn generate_key_and_csr(node_name: &str) -> Result<(String, JoinRequest), IdentityError> {
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(IdentityError::Key)?;
     let mut parameters = rcgen::CertificateParams::default();
     parameters.distinguished_name = rcgen::DistinguishedName::new();
-    parameters.distinguished_name.push(rcgen::DnType::CommonName, format!("system:node:{node}"));
+    parameters.distinguished_name.push(rcgen::DnType::CommonName, format!("system:node:{node_name}"));
     let certificate_request =
         parameters.serialize_request(&key).and_then(|request| request.pem()).map_err(IdentityError::Key)?;
     Ok((key.serialize_pem(), JoinRequest { certificate_request }))
@@ -73,12 +73,12 @@ pub(crate) fn request(node: &str) -> Result<(String, JoinRequest), IdentityError
 pub(crate) async fn join(config: &BootConfig, secret: &JoinSecret) -> Result<Identity, IdentityError> {
     let mut options = HttpOptions::new(&config.server, &config.certificate_authority);
     options.token = Some(secret.token.clone());
-    exchange(config, HttpTransport::new(options)?.into()).await
+    request_certificate(config, HttpTransport::new(options)?.into()).await
 }
 
 /// Requests a certificate, authenticating with the transport's credential.
-async fn exchange(config: &BootConfig, transport: Arc<HttpTransport>) -> Result<Identity, IdentityError> {
-    let (key, request) = request(&config.node_name)?;
+async fn request_certificate(config: &BootConfig, transport: Arc<HttpTransport>) -> Result<Identity, IdentityError> {
+    let (key, request) = generate_key_and_csr(&config.node_name)?;
     let body = serde_json::to_vec(&request).map_err(|error| IdentityError::InvalidResponse(error.to_string()))?;
     let request = http::Request::post(join_path(&config.cluster, &config.node_name))
         .header(http::header::CONTENT_TYPE, "application/json")
@@ -87,29 +87,29 @@ async fn exchange(config: &BootConfig, transport: Arc<HttpTransport>) -> Result<
     let unreachable = |source: BoxError| IdentityError::Unreachable { server: config.server.clone(), source };
     let response = transport.send(request).await.map_err(unreachable)?;
     let status = response.status();
-    let body = read(response.into_body()).await.map_err(unreachable)?;
+    let body = read_body(response.into_body()).await.map_err(unreachable)?;
     if !status.is_success() {
         let value: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
         let message = value["message"].as_str().unwrap_or("no reason given").to_owned();
         return Err(IdentityError::Refused { server: config.server.clone(), status: status.as_u16(), message });
     }
     let issued: JoinResponse =
-        serde_json::from_slice(&body).map_err(|e| IdentityError::InvalidResponse(e.to_string()))?;
+        serde_json::from_slice(&body).map_err(|error| IdentityError::InvalidResponse(error.to_string()))?;
     Ok(Identity { certificate: issued.certificate, key })
 }
 
 /// Reads a response body of at most [`MAX_RESPONSE_BYTES`].
-async fn read(mut body: Body) -> Result<bytes::Bytes, BoxError> {
-    let mut read = bytes::BytesMut::new();
+async fn read_body(mut body: Body) -> Result<bytes::Bytes, BoxError> {
+    let mut buffer = bytes::BytesMut::new();
     while let Some(frame) = body.frame().await {
         if let Ok(data) = frame?.into_data() {
-            if read.len() + data.len() > MAX_RESPONSE_BYTES {
+            if buffer.len() + data.len() > MAX_RESPONSE_BYTES {
                 return Err("the response is too large".into());
             }
-            read.extend_from_slice(&data);
+            buffer.extend_from_slice(&data);
         }
     }
-    Ok(read.freeze())
+    Ok(buffer.freeze())
 }
 
 /// A transport that authenticates with the node's current certificate.
@@ -126,7 +126,7 @@ impl std::fmt::Debug for NodeTransport {
 
 impl NodeTransport {
     pub(crate) fn new(config: BootConfig, identity: Identity) -> Result<Self, IdentityError> {
-        let current = RwLock::new((Arc::new(transport(&config, &identity)?), identity));
+        let current = RwLock::new((Arc::new(build_transport(&config, &identity)?), identity));
         Ok(Self { config, current })
     }
 
@@ -134,24 +134,27 @@ impl NodeTransport {
         self.current.read().unwrap_or_else(PoisonError::into_inner).1.clone()
     }
 
-    fn current(&self) -> Arc<HttpTransport> {
+    fn current_transport(&self) -> Arc<HttpTransport> {
         self.current.read().unwrap_or_else(PoisonError::into_inner).0.clone()
     }
 
     /// Obtains a new certificate and switches to it.
     async fn renew(&self) -> Result<(), IdentityError> {
-        let identity = exchange(&self.config, self.current()).await?;
-        let transport = Arc::new(transport(&self.config, &identity)?);
+        let identity = request_certificate(&self.config, self.current_transport()).await?;
+        let transport = Arc::new(build_transport(&self.config, &identity)?);
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = (transport, identity);
         Ok(())
     }
 
     /// Renews whenever a third of the certificate's lifetime is left.
-    pub(crate) async fn keep_valid(&self, retry: Duration) {
+    pub(crate) async fn renew_periodically(&self, min_interval: Duration) {
         loop {
-            let (from, until) = validity(&self.identity().certificate).unwrap_or((0, 0));
+            let (not_before, not_after) = validity_period(&self.identity().certificate).unwrap_or((0, 0));
             let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
-            tokio::time::sleep(Duration::from_secs(renewal_time(from, until).saturating_sub(now)).max(retry)).await;
+            tokio::time::sleep(
+                Duration::from_secs(renewal_time(not_before, not_after).saturating_sub(now)).max(min_interval),
+            )
+            .await;
             if let Err(error) = self.renew().await {
                 tracing::warn!(error = runtime::error_chain(&error), "cannot renew the certificate");
             }
@@ -159,13 +162,13 @@ impl NodeTransport {
     }
 }
 
-/// When a certificate with this validity is renewed.
-pub(crate) fn renewal_time(from: u64, until: u64) -> u64 {
-    until - until.saturating_sub(from) / 3
+/// Returns the time at which a third of the validity period is left, in Unix seconds.
+pub(crate) fn renewal_time(not_before: u64, not_after: u64) -> u64 {
+    not_after - not_after.saturating_sub(not_before) / 3
 }
 
 /// Returns `notBefore` and `notAfter` of a PEM certificate, in Unix seconds.
-pub(crate) fn validity(pem: &str) -> Option<(u64, u64)> {
+pub(crate) fn validity_period(pem: &str) -> Option<(u64, u64)> {
     let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
     let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
     let validity = certificate.validity();
@@ -173,7 +176,7 @@ pub(crate) fn validity(pem: &str) -> Option<(u64, u64)> {
     Some((seconds(validity.not_before)?, seconds(validity.not_after)?))
 }
 
-fn transport(config: &BootConfig, identity: &Identity) -> Result<HttpTransport, IdentityError> {
+fn build_transport(config: &BootConfig, identity: &Identity) -> Result<HttpTransport, IdentityError> {
     let mut options = HttpOptions::new(&config.server, &config.certificate_authority);
     options.client_certificate = Some((identity.certificate.clone(), identity.key.clone()));
     Ok(HttpTransport::new(options)?)
@@ -182,21 +185,21 @@ fn transport(config: &BootConfig, identity: &Identity) -> Result<HttpTransport, 
 #[async_trait]
 impl Transport for NodeTransport {
     async fn send(&self, request: http::Request<bytes::Bytes>) -> Result<http::Response<Body>, BoxError> {
-        self.current().send(request).await
+        self.current_transport().send(request).await
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{renewal_time, request, validity};
+    use super::{generate_key_and_csr, renewal_time, validity_period};
 
     #[test]
     fn each_request_has_its_own_key() {
-        let (first, one) = request("n").unwrap();
-        let (second, two) = request("n").unwrap();
-        assert_ne!(first, second);
-        assert_ne!(one.certificate_request, two.certificate_request);
-        assert!(one.certificate_request.contains("CERTIFICATE REQUEST"));
+        let (first_key, first_request) = generate_key_and_csr("n").unwrap();
+        let (second_key, second_request) = generate_key_and_csr("n").unwrap();
+        assert_ne!(first_key, second_key);
+        assert_ne!(first_request.certificate_request, second_request.certificate_request);
+        assert!(first_request.certificate_request.contains("CERTIFICATE REQUEST"));
     }
 
     #[test]
@@ -212,8 +215,8 @@ mod tests {
         let mut parameters = rcgen::CertificateParams::default();
         parameters.not_before = rcgen::date_time_ymd(2026, 1, 1);
         parameters.not_after = rcgen::date_time_ymd(2026, 1, 2);
-        let (from, until) = validity(&parameters.self_signed(&key).unwrap().pem()).unwrap();
-        assert_eq!(until - from, 86_400);
-        assert!(validity("no certificate").is_none());
+        let (not_before, not_after) = validity_period(&parameters.self_signed(&key).unwrap().pem()).unwrap();
+        assert_eq!(not_after - not_before, 86_400);
+        assert!(validity_period("no certificate").is_none());
     }
 }

@@ -5,6 +5,7 @@ mod block;
 mod boot;
 pub mod container;
 mod control_plane;
+mod deprecated;
 mod events;
 mod identity;
 pub mod image;
@@ -32,12 +33,12 @@ pub fn main() -> ExitCode {
             // The node can run without logging.
             let _ = runtime::logging::init(runtime::logging::Format::Human, &runtime::logging::filter_from_env(None));
             let error = agent::run();
-            boot::console::fatal(&runtime::error_chain(&*error).to_string());
+            boot::console::report_fatal(&runtime::error_chain(&*error).to_string());
             ExitCode::from(u8::try_from(EXIT_FATAL).unwrap_or(1))
         }
         _ if std::process::id() == 1 => {
             let error = boot::init::run();
-            boot::console::fatal(&format!("cannot power off: {error}"));
+            boot::console::report_fatal(&format!("cannot power off: {error}"));
             ExitCode::FAILURE
         }
         _ => {

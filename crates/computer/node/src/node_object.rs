@@ -16,36 +16,37 @@ pub(crate) const KUBERNETES_VERSION: &str = "v1.36.0";
 
 /// The machine's capacity and system information.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Machine {
+pub(crate) struct MachineInfo {
     pub(crate) cpus: usize,
     pub(crate) memory_kib: u64,
     pub(crate) storage_bytes: u64,
-    /// Whether the disk of its Pods is nearly full.
-    pub(crate) storage_is_low: bool,
-    pub(crate) kernel: String,
+    /// Whether the disk that holds Pod data is nearly full.
+    pub(crate) has_disk_pressure: bool,
+    pub(crate) kernel_version: String,
     pub(crate) boot_id: String,
     pub(crate) machine_id: String,
-    pub(crate) address: String,
+    pub(crate) internal_ip: String,
 }
 
-impl Machine {
+impl MachineInfo {
     /// Reads the values from the kernel.
-    pub(crate) fn observe(address: String, storage: &str) -> Self {
+    pub(crate) fn observe(internal_ip: String, storage_dir: &str) -> Self {
         let read = |path: &str| fs::read_to_string(path).map(|text| text.trim().to_owned()).unwrap_or_default();
         Self {
             cpus: std::thread::available_parallelism().map_or(1, usize::from),
-            memory_kib: memory_kib(&read("/proc/meminfo")),
-            storage_bytes: rustix::fs::statvfs(storage).map_or(0, |stat| stat.f_frsize.saturating_mul(stat.f_blocks)),
-            storage_is_low: false,
-            kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
+            memory_kib: parse_total_memory_kib(&read("/proc/meminfo")),
+            storage_bytes: rustix::fs::statvfs(storage_dir)
+                .map_or(0, |stat| stat.f_frsize.saturating_mul(stat.f_blocks)),
+            has_disk_pressure: false,
+            kernel_version: rustix::system::uname().release().to_string_lossy().into_owned(),
             boot_id: read("/proc/sys/kernel/random/boot_id"),
             machine_id: read("/sys/class/dmi/id/product_uuid").replace('-', ""),
-            address,
+            internal_ip,
         }
     }
 }
 
-fn memory_kib(meminfo: &str) -> u64 {
+fn parse_total_memory_kib(meminfo: &str) -> u64 {
     meminfo
         .lines()
         .find_map(|line| line.strip_prefix("MemTotal:"))
@@ -78,22 +79,22 @@ impl Default for NodeOptions {
 }
 
 /// Builds the Node to register.
-pub(crate) fn node(config: &BootConfig, machine: &Machine, options: &NodeOptions, now: &str) -> Value {
+pub(crate) fn build_node(config: &BootConfig, machine: &MachineInfo, options: &NodeOptions, now: &str) -> Value {
     let mut labels = node_api::node_labels(&config.node_name);
     labels.extend(config.labels.clone());
     json!({
         "apiVersion": "v1", "kind": "Node",
         "metadata": {"name": config.node_name, "labels": labels},
         "spec": {"podCIDR": config.pod_cidr, "podCIDRs": [config.pod_cidr]},
-        "status": status(config, machine, options, now),
+        "status": build_status(config, machine, options, now),
     })
 }
 
 /// The Node's status.
-pub(crate) fn status(config: &BootConfig, machine: &Machine, options: &NodeOptions, now: &str) -> Value {
-    let resources = |memory: u64| {
+pub(crate) fn build_status(config: &BootConfig, machine: &MachineInfo, options: &NodeOptions, now: &str) -> Value {
+    let resources = |memory_kib: u64| {
         json!({
-            "cpu": machine.cpus.to_string(), "memory": format!("{memory}Ki"),
+            "cpu": machine.cpus.to_string(), "memory": format!("{memory_kib}Ki"),
             "ephemeral-storage": format!("{}Ki", machine.storage_bytes / 1024), "pods": options.max_pods.to_string(),
         })
     };
@@ -111,12 +112,12 @@ pub(crate) fn status(config: &BootConfig, machine: &Machine, options: &NodeOptio
         "capacity": resources(machine.memory_kib),
         "allocatable": allocatable,
         "addresses": [
-            {"type": "InternalIP", "address": machine.address},
+            {"type": "InternalIP", "address": machine.internal_ip},
             {"type": "Hostname", "address": config.node_name},
         ],
         "conditions": [
             condition("MemoryPressure", "False", "KubeletHasSufficientMemory", "kubelet has sufficient memory available"),
-            if machine.storage_is_low {
+            if machine.has_disk_pressure {
                 condition("DiskPressure", "True", "KubeletHasDiskPressure", "kubelet has disk pressure")
             } else {
                 condition("DiskPressure", "False", "KubeletHasNoDiskPressure", "kubelet has no disk pressure")
@@ -126,7 +127,7 @@ pub(crate) fn status(config: &BootConfig, machine: &Machine, options: &NodeOptio
         ],
         "nodeInfo": {
             "architecture": "amd64", "operatingSystem": "linux", "bootID": machine.boot_id,
-            "machineID": machine.machine_id, "systemUUID": machine.machine_id, "kernelVersion": machine.kernel,
+            "machineID": machine.machine_id, "systemUUID": machine.machine_id, "kernelVersion": machine.kernel_version,
             "osImage": "socialweb-computer node",
             "containerRuntimeVersion": concat!("socialweb-node://", env!("CARGO_PKG_VERSION")),
             "kubeletVersion": KUBERNETES_VERSION, "kubeProxyVersion": KUBERNETES_VERSION,
@@ -135,22 +136,22 @@ pub(crate) fn status(config: &BootConfig, machine: &Machine, options: &NodeOptio
 }
 
 /// Preserves `lastTransitionTime` of the conditions whose status is unchanged.
-pub(crate) fn keep_transitions(new: &mut Value, old: &Value) {
+pub(crate) fn preserve_transition_times(new: &mut Value, old: &Value) {
     let Some(conditions) = new["conditions"].as_array_mut() else { return };
     for condition in conditions {
-        let same = old["conditions"]
+        let unchanged = old["conditions"]
             .as_array()
             .into_iter()
             .flatten()
             .find(|other| other["type"] == condition["type"] && other["status"] == condition["status"]);
-        if let Some(time) = same.map(|other| &other["lastTransitionTime"]).filter(|time| time.is_string()) {
+        if let Some(time) = unchanged.map(|other| &other["lastTransitionTime"]).filter(|time| time.is_string()) {
             condition["lastTransitionTime"] = time.clone();
         }
     }
 }
 
 /// Returns the current time in RFC 3339 format, in whole seconds.
-pub(crate) fn now() -> String {
+pub(crate) fn now_rfc3339() -> String {
     let now = jiff::Timestamp::now();
     jiff::Timestamp::from_second(now.as_second()).unwrap_or(now).to_string()
 }
@@ -159,15 +160,15 @@ pub(crate) fn now() -> String {
 pub(crate) async fn register(
     client: &Client,
     config: &BootConfig,
-    machine: &Machine,
+    machine: &MachineInfo,
     options: &NodeOptions,
 ) -> Result<String, ClientError> {
     let nodes = client.dynamic(ApiKind::of::<Node>());
-    let desired = node(config, machine, options, &now());
+    let desired = build_node(config, machine, options, &now_rfc3339());
     let stored = match nodes.create("", &desired).await {
         Err(error) if error.is_already_exists() => {
-            let change = json!({"metadata": {"labels": desired["metadata"]["labels"]}, "spec": desired["spec"]});
-            nodes.patch("", &config.node_name, &Patch::Strategic(change)).await?
+            let patch = json!({"metadata": {"labels": desired["metadata"]["labels"]}, "spec": desired["spec"]});
+            nodes.patch("", &config.node_name, &Patch::Strategic(patch)).await?
         }
         other => other?,
     };
@@ -186,25 +187,25 @@ pub(crate) fn is_rejected(error: &ClientError) -> bool {
 pub(crate) async fn write_status(
     client: &Client,
     config: &BootConfig,
-    machine: &Machine,
+    machine: &MachineInfo,
     options: &NodeOptions,
 ) -> Result<(), ClientError> {
     let nodes = client.dynamic(ApiKind::of::<Node>());
-    let mut status = status(config, machine, options, &now());
+    let mut status = build_status(config, machine, options, &now_rfc3339());
     if let Some(old) = nodes.get("", &config.node_name).await? {
-        keep_transitions(&mut status, &old["status"]);
+        preserve_transition_times(&mut status, &old["status"]);
     }
     let patch = Patch::Strategic(json!({"status": status}));
     nodes.patch_subresource("", &config.node_name, "status", &patch).await.map(drop)
 }
 
 /// Builds the node's Lease with `now` as its renew time.
-pub(crate) fn lease(config: &BootConfig, uid: &str, options: &NodeOptions, now: &str) -> Value {
+pub(crate) fn build_lease(config: &BootConfig, node_uid: &str, options: &NodeOptions, now: &str) -> Value {
     json!({
         "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
         "metadata": {
             "name": config.node_name, "namespace": "kube-node-lease",
-            "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": config.node_name, "uid": uid}],
+            "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": config.node_name, "uid": node_uid}],
         },
         "spec": {
             "holderIdentity": config.node_name, "leaseDurationSeconds": options.lease_duration.as_secs(),
@@ -214,11 +215,16 @@ pub(crate) fn lease(config: &BootConfig, uid: &str, options: &NodeOptions, now: 
 }
 
 /// Renews the Lease, creating it if necessary.
-async fn renew(client: &Client, config: &BootConfig, uid: &str, options: &NodeOptions) -> Result<(), ClientError> {
+async fn renew_lease(
+    client: &Client,
+    config: &BootConfig,
+    node_uid: &str,
+    options: &NodeOptions,
+) -> Result<(), ClientError> {
     const NAMESPACE: &str = "kube-node-lease";
     let leases = client.dynamic(ApiKind::of::<Lease>());
     let now = jiff::Timestamp::now();
-    let lease = lease(config, uid, options, &format!("{now:.6}"));
+    let lease = build_lease(config, node_uid, options, &format!("{now:.6}"));
     let patch = Patch::Merge(json!({"spec": lease["spec"]}));
     match leases.patch(NAMESPACE, &config.node_name, &patch).await {
         Err(error) if error.is_not_found() => leases.create(NAMESPACE, &lease).await.map(drop),
@@ -231,43 +237,43 @@ async fn renew(client: &Client, config: &BootConfig, uid: &str, options: &NodeOp
 const RECOVERY_WRITES: i32 = 3;
 
 /// Renews the Lease and updates the status until cancelled.
-pub(crate) async fn keep_alive(
+pub(crate) async fn send_heartbeats(
     client: Client,
     config: BootConfig,
-    mut machine: Machine,
-    storage: &'static str,
-    uid: String,
+    mut machine: MachineInfo,
+    storage_dir: &'static str,
+    node_uid: String,
     options: NodeOptions,
 ) {
-    let mut tick = tokio::time::interval(options.lease_interval);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut written, mut renewed) = (Instant::now(), Instant::now());
+    let mut ticker = tokio::time::interval(options.lease_interval);
+    ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let (mut status_written_at, mut lease_renewed_at) = (Instant::now(), Instant::now());
     let mut pending_writes = 0;
     loop {
-        tick.tick().await;
+        ticker.tick().await;
         // The monotonic clock does not show that the host has paused the VM.
         if crate::boot::clock::catch_up().unwrap_or_default() {
             pending_writes = RECOVERY_WRITES;
         }
-        match renew(&client, &config, &uid, &options).await {
+        match renew_lease(&client, &config, &node_uid, &options).await {
             Ok(()) => {
-                if renewed.elapsed() >= options.lease_duration / 2 {
+                if lease_renewed_at.elapsed() >= options.lease_duration / 2 {
                     pending_writes = RECOVERY_WRITES;
                 }
-                renewed = Instant::now();
+                lease_renewed_at = Instant::now();
             }
             Err(error) => tracing::warn!(error = runtime::error_chain(&error), "cannot renew the lease"),
         }
-        let is_low = Disk::of(storage.as_ref()).is_ok_and(Disk::is_low);
-        let changed = std::mem::replace(&mut machine.storage_is_low, is_low) != is_low;
+        let is_low = Disk::of(storage_dir.as_ref()).is_ok_and(Disk::is_low);
+        let changed = std::mem::replace(&mut machine.has_disk_pressure, is_low) != is_low;
         if changed {
             // Retry until the change has been written.
             pending_writes = pending_writes.max(1);
         }
-        if pending_writes > 0 || written.elapsed() >= options.status_interval {
+        if pending_writes > 0 || status_written_at.elapsed() >= options.status_interval {
             match write_status(&client, &config, &machine, &options).await {
                 Ok(()) => {
-                    written = Instant::now();
+                    status_written_at = Instant::now();
                     pending_writes -= i32::from(pending_writes > 0);
                 }
                 Err(error) => tracing::warn!(error = runtime::error_chain(&error), "cannot write the node's status"),
@@ -278,13 +284,13 @@ pub(crate) async fn keep_alive(
 
 #[cfg(test)]
 mod tests {
-    use super::{keep_transitions, memory_kib};
+    use super::{parse_total_memory_kib, preserve_transition_times};
     use serde_json::json;
 
     #[test]
     fn memory_is_read_in_kib() {
-        assert_eq!(memory_kib("MemFree: 1 kB\nMemTotal:         239480 kB\n"), 239_480);
-        assert_eq!(memory_kib(""), 0);
+        assert_eq!(parse_total_memory_kib("MemFree: 1 kB\nMemTotal:         239480 kB\n"), 239_480);
+        assert_eq!(parse_total_memory_kib(""), 0);
     }
 
     #[test]
@@ -297,7 +303,7 @@ mod tests {
             {"type": "Ready", "status": "Unknown", "lastTransitionTime": "1"},
             {"type": "DiskPressure", "status": "False", "lastTransitionTime": "1"},
         ]});
-        keep_transitions(&mut new, &old);
+        preserve_transition_times(&mut new, &old);
         assert_eq!(new["conditions"][0]["lastTransitionTime"], "2");
         assert_eq!(new["conditions"][1]["lastTransitionTime"], "1");
     }

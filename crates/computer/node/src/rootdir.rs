@@ -12,7 +12,7 @@ use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, 
 use rustix::io::Errno;
 
 /// Maximum number of symlinks to follow in one path.
-const MAX_LINKS: u32 = 40;
+const MAX_SYMLINKS: u32 = 40;
 
 /// An open root directory.
 pub(crate) struct RootDir(OwnedFd);
@@ -44,7 +44,7 @@ impl RootDir {
     fn open_with(&self, path: &Path, flags: OFlags, resolve: ResolveFlags) -> Result<OwnedFd, Errno> {
         let (flags, resolve) = (flags | OFlags::CLOEXEC, resolve | ResolveFlags::IN_ROOT);
         loop {
-            match rustix::fs::openat2(&self.0, relative(path), flags, Mode::empty(), resolve) {
+            match rustix::fs::openat2(&self.0, to_relative(path), flags, Mode::empty(), resolve) {
                 // openat2(2) requests a retry after a concurrent rename.
                 Err(Errno::AGAIN) => continue,
                 result => return result,
@@ -58,30 +58,32 @@ impl RootDir {
         rustix::fs::fstat(file)
     }
 
-    /// Opens a directory, creating it and its parents if necessary. For each missing one, `describe` may supply its
-    /// owner and mode, or a symlink to create instead.
+    /// Opens a directory, creating it and its parents if necessary. For each missing one, `entry_for_missing` may
+    /// supply its owner and mode, or a symlink to create instead.
     pub(crate) fn create_directory(
         &self,
         path: &Path,
-        describe: &dyn Fn(&Path) -> Option<NewEntry>,
+        entry_for_missing: &dyn Fn(&Path) -> Option<NewEntry>,
     ) -> io::Result<OwnedFd> {
-        self.create_components(path, describe, MAX_LINKS)
+        self.create_components(path, entry_for_missing, MAX_SYMLINKS)
     }
 
     fn create_components(
         &self,
         path: &Path,
-        describe: &dyn Fn(&Path) -> Option<NewEntry>,
-        links_left: u32,
+        entry_for_missing: &dyn Fn(&Path) -> Option<NewEntry>,
+        symlinks_left: u32,
     ) -> io::Result<OwnedFd> {
         let mut current = PathBuf::from("/");
-        let mut directory = self.directory(&current)?;
-        for component in clean(path)?.components() {
+        let mut directory = self.open_directory(&current)?;
+        for component in normalize(path)?.components() {
             let Component::Normal(name) = component else { continue };
             current.push(name);
-            directory = match self.directory(&current) {
-                Ok(found) => found,
-                Err(Errno::NOENT) => self.create_component(&directory, name, &current, describe, links_left)?,
+            directory = match self.open_directory(&current) {
+                Ok(opened) => opened,
+                Err(Errno::NOENT) => {
+                    self.create_component(&directory, name, &current, entry_for_missing, symlinks_left)?
+                }
                 Err(error) => return Err(error.into()),
             };
         }
@@ -93,13 +95,13 @@ impl RootDir {
         parent: &OwnedFd,
         name: &OsStr,
         path: &Path,
-        describe: &dyn Fn(&Path) -> Option<NewEntry>,
-        links_left: u32,
+        entry_for_missing: &dyn Fn(&Path) -> Option<NewEntry>,
+        symlinks_left: u32,
     ) -> io::Result<OwnedFd> {
-        let links_left = links_left.checked_sub(1).ok_or(Errno::LOOP)?;
-        let existing = match rustix::fs::readlinkat(parent, name, Vec::new()) {
+        let symlinks_left = symlinks_left.checked_sub(1).ok_or(Errno::LOOP)?;
+        let symlink_target = match rustix::fs::readlinkat(parent, name, Vec::new()) {
             Ok(target) => Some(PathBuf::from(OsString::from_vec(target.into_bytes()))),
-            Err(Errno::NOENT) => match describe(path) {
+            Err(Errno::NOENT) => match entry_for_missing(path) {
                 Some(NewEntry::Link(target)) => {
                     rustix::fs::symlinkat(&target, parent, name)?;
                     Some(target)
@@ -107,7 +109,7 @@ impl RootDir {
                 entry => {
                     match rustix::fs::mkdirat(parent, name, Mode::from_raw_mode(0o700)) {
                         // Another process created it concurrently.
-                        Err(Errno::EXIST) => return Ok(self.directory(path)?),
+                        Err(Errno::EXIST) => return Ok(self.open_directory(path)?),
                         result => result?,
                     }
                     let directory = open_no_follow(parent, name, OFlags::RDONLY | OFlags::DIRECTORY)?;
@@ -125,13 +127,17 @@ impl RootDir {
             Err(error) => return Err(error.into()),
         };
         // Create the target of a dangling symlink.
-        self.create_components(&link_target(path, &existing.unwrap_or_default()), describe, links_left)
+        self.create_components(
+            &link_target(path, &symlink_target.unwrap_or_default()),
+            entry_for_missing,
+            symlinks_left,
+        )
     }
 
     /// Opens a file, creating it and its parents if necessary.
     pub(crate) fn create_file(&self, path: &Path) -> io::Result<OwnedFd> {
-        let mut path = clean(path)?;
-        for _ in 0..MAX_LINKS {
+        let mut path = normalize(path)?;
+        for _ in 0..MAX_SYMLINKS {
             match self.open_at(&path, OFlags::PATH) {
                 Err(Errno::NOENT) => {}
                 result => return Ok(result?),
@@ -140,7 +146,7 @@ impl RootDir {
             let parent = self.create_directory(path.parent().unwrap_or(Path::new("/")), &|_| None)?;
             match rustix::fs::readlinkat(&parent, &name, Vec::new()) {
                 // Create the target of a dangling symlink.
-                Ok(target) => path = clean(&link_target(&path, Path::new(OsStr::from_bytes(target.to_bytes()))))?,
+                Ok(target) => path = normalize(&link_target(&path, Path::new(OsStr::from_bytes(target.to_bytes()))))?,
                 Err(Errno::NOENT) => {
                     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
                     return Ok(rustix::fs::openat(&parent, &name, flags, Mode::from_raw_mode(0o644))?);
@@ -151,12 +157,12 @@ impl RootDir {
         Err(Errno::LOOP.into())
     }
 
-    fn directory(&self, path: &Path) -> Result<OwnedFd, Errno> {
+    fn open_directory(&self, path: &Path) -> Result<OwnedFd, Errno> {
         self.open_at(path, OFlags::PATH | OFlags::DIRECTORY)
     }
 
-    /// The content of a file up to a limit; `None` if there is no such file.
-    pub(crate) fn read(&self, path: &Path, limit: u64) -> io::Result<Option<Vec<u8>>> {
+    /// Reads up to `max_bytes` of a file. Returns `None` if the path is not a regular file.
+    pub(crate) fn read(&self, path: &Path, max_bytes: u64) -> io::Result<Option<Vec<u8>>> {
         let file = match self.open_at(path, OFlags::RDONLY | OFlags::NONBLOCK) {
             Ok(file) => file,
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(None),
@@ -166,7 +172,7 @@ impl RootDir {
             return Ok(None);
         }
         let mut content = Vec::new();
-        File::from(file).take(limit).read_to_end(&mut content)?;
+        File::from(file).take(max_bytes).read_to_end(&mut content)?;
         Ok(Some(content))
     }
 }
@@ -188,7 +194,7 @@ pub(crate) enum NewEntry {
     Link(PathBuf),
 }
 
-/// Opens an entry of a directory that is not a link.
+/// Opens a directory entry without following a symlink.
 pub(crate) fn open_no_follow(directory: impl AsFd, name: &OsStr, flags: OFlags) -> Result<OwnedFd, Errno> {
     rustix::fs::openat(directory, name, flags | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
 }
@@ -200,12 +206,12 @@ pub(crate) fn remove_entry(directory: impl AsFd, name: &OsStr) -> io::Result<()>
         Err(Errno::NOENT) => return Ok(()),
         result => return Ok(result?),
     }
-    clear(&open_no_follow(&directory, name, OFlags::RDONLY | OFlags::DIRECTORY)?)?;
+    remove_contents(&open_no_follow(&directory, name, OFlags::RDONLY | OFlags::DIRECTORY)?)?;
     Ok(rustix::fs::unlinkat(&directory, name, AtFlags::REMOVEDIR)?)
 }
 
 /// Removes everything in a directory.
-pub(crate) fn clear(directory: &OwnedFd) -> io::Result<()> {
+pub(crate) fn remove_contents(directory: &OwnedFd) -> io::Result<()> {
     for entry in rustix::fs::Dir::read_from(directory)? {
         let entry = entry?;
         let name = entry.file_name();
@@ -218,19 +224,19 @@ pub(crate) fn clear(directory: &OwnedFd) -> io::Result<()> {
 }
 
 /// Resolves `.` and `..` lexically, stopping at the root.
-pub(crate) fn clean(path: &Path) -> io::Result<PathBuf> {
-    let mut clean = PathBuf::new();
+pub(crate) fn normalize(path: &Path) -> io::Result<PathBuf> {
+    let mut normalized = PathBuf::new();
     for component in path.components() {
         match component {
-            Component::Normal(name) => clean.push(name),
+            Component::Normal(name) => normalized.push(name),
             Component::ParentDir => {
-                clean.pop();
+                normalized.pop();
             }
             Component::CurDir | Component::RootDir => {}
             Component::Prefix(_) => return Err(io::ErrorKind::InvalidInput.into()),
         }
     }
-    Ok(clean)
+    Ok(normalized)
 }
 
 /// Returns the target path of the symlink at `path`. Symlinks in the parent are rare, so they are resolved again
@@ -240,7 +246,7 @@ fn link_target(path: &Path, target: &Path) -> PathBuf {
 }
 
 /// Makes a path relative and non-empty, as `openat2` requires.
-fn relative(path: &Path) -> &Path {
+fn to_relative(path: &Path) -> &Path {
     let relative = path.strip_prefix("/").unwrap_or(path);
     if relative.as_os_str().is_empty() { Path::new(".") } else { relative }
 }

@@ -9,7 +9,7 @@ mod service;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use service::Streams;
+pub(crate) use service::TunnelHandler;
 
 use crate::identity::NodeTransport;
 use http::header;
@@ -30,7 +30,7 @@ pub(crate) struct TunnelOptions {
     pub(crate) backoff: BackoffOptions,
     pub(crate) open_timeout: Duration,
     /// The interval and timeout of HTTP/2 pings.
-    pub(crate) keep_alive: Duration,
+    pub(crate) ping_interval: Duration,
     /// Maximum number of concurrent requests.
     pub(crate) max_streams: u32,
 }
@@ -44,20 +44,25 @@ impl Default for TunnelOptions {
                 ..BackoffOptions::default()
             },
             open_timeout: Duration::from_secs(15),
-            keep_alive: Duration::from_secs(15),
+            ping_interval: Duration::from_secs(15),
             max_streams: 128,
         }
     }
 }
 
 /// Serves the tunnel and reconnects whenever it closes.
-pub(crate) async fn run(config: BootConfig, transport: Arc<NodeTransport>, streams: Streams, options: TunnelOptions) {
+pub(crate) async fn run(
+    config: BootConfig,
+    transport: Arc<NodeTransport>,
+    handler: TunnelHandler,
+    options: TunnelOptions,
+) {
     let mut backoff = Backoff::new(options.backoff);
     loop {
         match tokio::time::timeout(options.open_timeout, open(&config, &transport)).await {
             Ok(Ok(upgraded)) => {
                 backoff.reset();
-                if let Err(error) = serve(upgraded, streams.clone(), &options).await {
+                if let Err(error) = serve(upgraded, handler.clone(), &options).await {
                     tracing::info!(error = runtime::error_chain(&error), "the tunnel ended");
                 }
             }
@@ -104,20 +109,20 @@ async fn open(config: &BootConfig, transport: &NodeTransport) -> Result<hyper::u
 }
 
 /// Serves the API server's requests until the connection closes.
-pub(crate) async fn serve<I>(io: I, streams: Streams, options: &TunnelOptions) -> hyper::Result<()>
+pub(crate) async fn serve<I>(io: I, handler: TunnelHandler, options: &TunnelOptions) -> hyper::Result<()>
 where
     I: hyper::rt::Read + hyper::rt::Write + Unpin + 'static,
 {
     hyper::server::conn::http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
-        .keep_alive_interval(options.keep_alive)
-        .keep_alive_timeout(options.keep_alive)
+        .keep_alive_interval(options.ping_interval)
+        .keep_alive_timeout(options.ping_interval)
         .max_concurrent_streams(options.max_streams)
         .serve_connection(
             io,
             hyper::service::service_fn(move |request| {
-                let streams = streams.clone();
-                async move { Ok::<_, std::convert::Infallible>(streams.handle(request).await) }
+                let handler = handler.clone();
+                async move { Ok::<_, std::convert::Infallible>(handler.handle(request).await) }
             }),
         )
         .await

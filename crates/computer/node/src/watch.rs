@@ -23,9 +23,9 @@ pub(crate) enum Change<K> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WatchOptions {
     /// The `timeoutSeconds` of a watch request.
-    pub(crate) duration: Duration,
+    pub(crate) request_timeout: Duration,
     /// Maximum size of an event, in bytes.
-    pub(crate) max_event: usize,
+    pub(crate) max_event_bytes: usize,
     /// Delays after failures.
     pub(crate) backoff: BackoffOptions,
 }
@@ -33,8 +33,8 @@ pub(crate) struct WatchOptions {
 impl Default for WatchOptions {
     fn default() -> Self {
         Self {
-            duration: Duration::from_secs(300),
-            max_event: 8 << 20,
+            request_timeout: Duration::from_secs(300),
+            max_event_bytes: 8 << 20,
             backoff: BackoffOptions {
                 initial: Duration::from_millis(100),
                 max: Duration::from_secs(5),
@@ -64,23 +64,23 @@ enum WatchOutcome {
 
 /// Sends changes until the receiver is dropped. Retries failures indefinitely; the node's Lease already shows when the
 /// API server is unreachable.
-pub(crate) async fn follow<K: ApiResource>(
+pub(crate) async fn list_and_watch<K: ApiResource>(
     client: Client,
     selector: ListOptions,
     options: WatchOptions,
     changes: mpsc::Sender<Change<K>>,
 ) {
     let mut backoff = Backoff::new(options.backoff);
-    let mut version: Option<String> = None;
+    let mut resource_version: Option<String> = None;
     loop {
-        let from = match version.take() {
-            Some(version) => version,
+        let start_version = match resource_version.take() {
+            Some(resource_version) => resource_version,
             None => match client.resource::<K>().list_versioned("", &selector).await {
-                Ok((objects, version)) => {
+                Ok((objects, resource_version)) => {
                     if changes.send(Change::Listed(objects)).await.is_err() {
                         return;
                     }
-                    version
+                    resource_version
                 }
                 Err(error) => {
                     tracing::warn!(kind = K::KIND, error = runtime::error_chain(&error), "cannot list");
@@ -89,22 +89,22 @@ pub(crate) async fn follow<K: ApiResource>(
                 }
             },
         };
-        match watch_once(&client, &selector, &options, &from, &changes).await {
+        match watch_once(&client, &selector, &options, &start_version, &changes).await {
             Ok(WatchOutcome::Stop) => return,
-            Ok(WatchOutcome::Resume(next)) => {
-                if next == from {
+            Ok(WatchOutcome::Resume(next_version)) => {
+                if next_version == start_version {
                     // Back off, in case the server closes every watch immediately.
                     tokio::time::sleep(backoff.next_delay()).await;
                 } else {
                     backoff.reset();
                 }
-                version = Some(next);
+                resource_version = Some(next_version);
             }
             Ok(WatchOutcome::Relist) => tokio::time::sleep(backoff.next_delay()).await,
             Err(error) => {
                 tracing::warn!(kind = K::KIND, error = runtime::error_chain(&error), "cannot watch");
                 tokio::time::sleep(backoff.next_delay()).await;
-                version = if error.api().is_some() { None } else { Some(from) };
+                resource_version = if error.api().is_some() { None } else { Some(start_version) };
             }
         }
     }
@@ -114,13 +114,13 @@ async fn watch_once<K: ApiResource>(
     client: &Client,
     selector: &ListOptions,
     options: &WatchOptions,
-    from: &str,
+    start_version: &str,
     changes: &mpsc::Sender<Change<K>>,
 ) -> Result<WatchOutcome, ClientError> {
     let mut path = format!(
-        "{}?watch=true&allowWatchBookmarks=true&timeoutSeconds={}&resourceVersion={from}",
+        "{}?watch=true&allowWatchBookmarks=true&timeoutSeconds={}&resourceVersion={start_version}",
         ApiKind::of::<K>().path(""),
-        options.duration.as_secs()
+        options.request_timeout.as_secs()
     );
     if !selector.field_selector.is_empty() {
         path.push_str("&fieldSelector=");
@@ -136,16 +136,16 @@ async fn watch_once<K: ApiResource>(
             "the server refused the watch",
         )));
     }
-    let mut version = from.to_owned();
+    let mut resource_version = start_version.to_owned();
     let mut buffer = Vec::new();
     // The server normally ends the watch. This later deadline detects a dead connection.
-    let deadline = tokio::time::Instant::now() + options.duration + Duration::from_secs(30);
+    let deadline = tokio::time::Instant::now() + options.request_timeout + Duration::from_secs(30);
     loop {
         let frame = tokio::select! {
             frame = tokio::time::timeout_at(deadline, body.frame()) => frame,
             () = changes.closed() => return Ok(WatchOutcome::Stop),
         };
-        let Ok(Some(Ok(frame))) = frame else { return Ok(WatchOutcome::Resume(version)) };
+        let Ok(Some(Ok(frame))) = frame else { return Ok(WatchOutcome::Resume(resource_version)) };
         let Ok(data) = frame.into_data() else { continue };
         buffer.extend_from_slice(&data);
         let mut start = 0;
@@ -156,21 +156,21 @@ async fn watch_once<K: ApiResource>(
                 continue;
             }
             match parse_event::<K>(line) {
-                Some((change, next)) => {
+                Some((change, next_version)) => {
                     if let Some(change) = change
                         && changes.send(change).await.is_err()
                     {
                         return Ok(WatchOutcome::Stop);
                     }
-                    if let Some(next) = next {
-                        version = next;
+                    if let Some(next_version) = next_version {
+                        resource_version = next_version;
                     }
                 }
                 None => return Ok(WatchOutcome::Relist),
             }
         }
         buffer.drain(..start);
-        if buffer.len() > options.max_event {
+        if buffer.len() > options.max_event_bytes {
             return Ok(WatchOutcome::Relist);
         }
     }
@@ -179,17 +179,20 @@ async fn watch_once<K: ApiResource>(
 /// Parses an event into its change and resource version. Returns `None` for errors and malformed events.
 fn parse_event<K: ApiResource>(line: &[u8]) -> Option<(Option<Change<K>>, Option<String>)> {
     let event: Event<'_> = serde_json::from_slice(line).ok()?;
-    let text = event.object.get();
+    let object_json = event.object.get();
     if event.kind == "BOOKMARK" {
-        let object: serde_json::Value = serde_json::from_str(text).ok()?;
+        let object: serde_json::Value = serde_json::from_str(object_json).ok()?;
         return Some((None, object["metadata"]["resourceVersion"].as_str().map(str::to_owned)));
     }
     let object: K = match event.kind {
-        "ADDED" | "MODIFIED" | "DELETED" => serde_json::from_str(text).ok()?,
+        "ADDED" | "MODIFIED" | "DELETED" => serde_json::from_str(object_json).ok()?,
         _ => return None,
     };
-    let version = object.metadata().resource_version.clone();
-    Some((Some(if event.kind == "DELETED" { Change::Deleted(object) } else { Change::Applied(object) }), version))
+    let resource_version = object.metadata().resource_version.clone();
+    Some((
+        Some(if event.kind == "DELETED" { Change::Deleted(object) } else { Change::Applied(object) }),
+        resource_version,
+    ))
 }
 
 #[cfg(test)]

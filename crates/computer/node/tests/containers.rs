@@ -21,7 +21,7 @@ use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const CGROUP: &str = "/sys/fs/cgroup";
+const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 /// Set in the re-executed process to prevent endless recursion.
 const REEXEC_ENV: &str = "CONTAINERS_TEST_INSIDE";
 
@@ -38,42 +38,43 @@ fn main() -> ExitCode {
         println!("containers: not root, so there are no containers to test");
         return ExitCode::SUCCESS;
     }
-    if !Path::new(CGROUP).join("cgroup.controllers").exists() {
+    if !Path::new(CGROUP_MOUNT).join("cgroup.controllers").exists() {
         assert!(std::env::var_os(REEXEC_ENV).is_none(), "no cgroup v2 after mounting it");
         return reexec_with_cgroup_v2();
     }
-    let threads = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    threads.block_on(run_all());
+    let tokio_runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    tokio_runtime.block_on(run_all());
     ExitCode::SUCCESS
 }
 
 /// Runs this program again where cgroup v2 is mounted.
 fn reexec_with_cgroup_v2() -> ExitCode {
-    let script = format!("mount -t cgroup2 cgroup2 {CGROUP} && exec \"$0\"");
-    let this = std::env::current_exe().unwrap();
-    let status = Command::new("unshare").args(["--mount", "sh", "-c", &script]).arg(this).env(REEXEC_ENV, "1").status();
+    let script = format!("mount -t cgroup2 cgroup2 {CGROUP_MOUNT} && exec \"$0\"");
+    let executable = std::env::current_exe().unwrap();
+    let status =
+        Command::new("unshare").args(["--mount", "sh", "-c", &script]).arg(executable).env(REEXEC_ENV, "1").status();
     ExitCode::from(if status.unwrap().success() { 0 } else { 1 })
 }
 
 async fn run_all() {
     let directory = tempfile::tempdir().unwrap();
-    let node = Node::new(directory.path()).await;
+    let node = TestNode::new(directory.path()).await;
     let finished = tokio::time::timeout(Duration::from_secs(300), async {
-        cgroup_of_a_pod(&node).await;
-        output_and_exit_code(&node).await;
-        isolation(&node).await;
-        users(&node).await;
-        exec(&node).await;
-        terminal(&node).await;
-        attach(&node).await;
-        signals(&node).await;
-        shared_processes(&node).await;
-        file_systems(&node).await;
-        confinement(&node).await;
-        volumes(&node).await;
-        system_call_filter(&node).await;
-        failures(&node).await;
-        memory_limit(&node).await;
+        pod_cgroup_exists_before_the_shim_runs(&node).await;
+        output_and_exit_code_are_reported(&node).await;
+        container_is_isolated_from_the_node(&node).await;
+        user_and_groups_are_applied(&node).await;
+        exec_runs_inside_the_container(&node).await;
+        terminals_carry_input_output_and_size(&node).await;
+        attached_clients_share_the_output(&node).await;
+        signals_reach_the_container(&node).await;
+        containers_share_the_pause_pid_namespace(&node).await;
+        read_only_mounts_reject_writes(&node).await;
+        container_is_confined_to_its_root(&node).await;
+        volumes_and_devices_are_confined(&node).await;
+        seccomp_profile_is_applied(&node).await;
+        unusable_commands_fail_to_start(&node).await;
+        exceeding_the_memory_limit_is_an_oom_kill(&node).await;
     });
     finished.await.expect("all tests end in time");
     assert!(node.runtime.ids().is_empty());
@@ -84,21 +85,21 @@ async fn run_all() {
     let _ = std::fs::remove_dir(&node.runtime.options().cgroup_root);
 }
 
-struct Node {
+struct TestNode {
     directory: PathBuf,
     runtime: Runtime,
     image: PreparedImage,
 }
 
-impl Node {
+impl TestNode {
     async fn new(directory: &Path) -> Self {
         let images = Images::open(&directory.join("images"), ImageOptions::default()).unwrap();
         let imported = images
-            .import_archive(archive(&["sh", "cat", "id", "sleep", "stty", "tty", "tail", "mknod"]))
+            .import_archive(build_image_archive(&["sh", "cat", "id", "sleep", "stty", "tty", "tail", "mknod"]))
             .await
             .unwrap();
         let image = images.find(&imported[0].id).unwrap();
-        let cgroup_root = format!("{CGROUP}/containers-test-{}", std::process::id());
+        let cgroup_root = format!("{CGROUP_MOUNT}/containers-test-{}", std::process::id());
         let mut options = RuntimeOptions::new(directory.join("run"), directory.join("log"), cgroup_root);
         options.shim = std::env::current_exe().unwrap();
         Self { directory: directory.to_owned(), runtime: Runtime::open(options).unwrap(), image }
@@ -165,10 +166,10 @@ impl Node {
     async fn exec(&self, id: &str, script: &str) -> (i32, String, String) {
         let spec = ExecSpec { command: vec!["sh".into(), "-c".into(), script.into()], ..ExecSpec::default() };
         let mut session = self.runtime.exec(id, &spec).await.unwrap();
-        let (mut out, mut err) = (String::new(), String::new());
-        session.stdout.take().unwrap().read_to_string(&mut out).await.unwrap();
-        session.stderr.take().unwrap().read_to_string(&mut err).await.unwrap();
-        (wait_for_exit(&session).await.code, out, err)
+        let (mut stdout, mut stderr) = (String::new(), String::new());
+        session.stdout.take().unwrap().read_to_string(&mut stdout).await.unwrap();
+        session.stderr.take().unwrap().read_to_string(&mut stderr).await.unwrap();
+        (wait_for_exit(&session).await.code, stdout, stderr)
     }
 }
 
@@ -177,46 +178,46 @@ async fn wait_for_exit(session: &Session) -> ExitStatus {
 }
 
 /// Reads until the output contains `text`.
-async fn expect(reader: &mut (impl AsyncReadExt + Unpin), text: &str) {
-    let mut seen = String::new();
-    while !seen.contains(text) {
+async fn read_until(reader: &mut (impl AsyncReadExt + Unpin), text: &str) {
+    let mut output = String::new();
+    while !output.contains(text) {
         let mut chunk = [0; 256];
         let count = tokio::time::timeout(TIMEOUT, reader.read(&mut chunk)).await;
-        let count = count.unwrap_or_else(|_| panic!("{text:?} timed out; received {seen:?}")).unwrap();
-        assert!(count > 0, "ended after {seen:?} without {text:?}");
-        seen.push_str(&String::from_utf8_lossy(&chunk[..count]));
+        let count = count.unwrap_or_else(|_| panic!("{text:?} timed out; received {output:?}")).unwrap();
+        assert!(count > 0, "ended after {output:?} without {text:?}");
+        output.push_str(&String::from_utf8_lossy(&chunk[..count]));
     }
 }
 
 /// The Pod's cgroup must exist before the shim runs, because concurrent shims would race to create it.
-async fn cgroup_of_a_pod(node: &Node) {
+async fn pod_cgroup_exists_before_the_shim_runs(node: &TestNode) {
     let root = &node.runtime.options().cgroup_root;
     assert!(!root.exists(), "the cgroup root does not exist yet");
-    let (shim, seen) = (node.directory.join("shim"), node.directory.join("seen"));
-    let script = format!("#!/bin/sh\ntest -d {}/podfirst && : > {}\nexit 1\n", root.display(), seen.display());
+    let (shim, marker_file) = (node.directory.join("shim"), node.directory.join("seen"));
+    let script = format!("#!/bin/sh\ntest -d {}/podfirst && : > {}\nexit 1\n", root.display(), marker_file.display());
     std::fs::write(&shim, script).unwrap();
     std::fs::set_permissions(&shim, std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
     let options = RuntimeOptions { shim, ..node.runtime.options().clone() };
     let spec = ContainerSpec { pod_uid: "first".into(), ..node.spec("first", "exit 0") };
     Runtime::open(options).unwrap().create_and_start(&spec).await.unwrap_err();
-    assert!(seen.exists());
+    assert!(marker_file.exists());
 }
 
-async fn output_and_exit_code(node: &Node) {
+async fn output_and_exit_code_are_reported(node: &TestNode) {
     let spec = node.spec("output", "echo $GREETING; echo bad >&2; printf end; exit 7");
     let id = node.start(&spec).await;
     let status = node.wait(&id).await;
     assert_eq!((status.code, status.signal, status.oom_killed), (7, None, false));
     assert_eq!(node.log(&spec, Some(Stream::Stdout)).await, "hello\nend\n");
     assert_eq!(node.log(&spec, Some(Stream::Stderr)).await, "bad\n");
-    assert!(!node.runtime.running(&id));
+    assert!(!node.runtime.is_running(&id));
     assert!(matches!(node.runtime.exec(&id, &ExecSpec::default()).await, Err(Error::NotRunning(_))));
     node.runtime.signal(&id, Signal::TERM).unwrap();
     node.runtime.remove(&id).await.unwrap();
     assert!(matches!(node.runtime.wait(&id).await, Err(Error::NotFound(_))));
 }
 
-async fn isolation(node: &Node) {
+async fn container_is_isolated_from_the_node(node: &TestNode) {
     let mut spec = node.spec(
         "isolation",
         "echo pid $$; cat /proc/sys/kernel/hostname; pwd; echo /proc/[0-9]*; \
@@ -230,7 +231,7 @@ async fn isolation(node: &Node) {
     assert_eq!(log.matches("Read-only file system").count(), 2, "{log}");
 }
 
-async fn users(node: &Node) {
+async fn user_and_groups_are_applied(node: &TestNode) {
     let mut spec = node.spec("users", "id -u; id -g; id -G; cat /proc/self/status");
     spec.user = UserSpec { uid: Some(33), supplemental_groups: vec![4000], ..UserSpec::default() };
     spec.security.no_new_privileges = true;
@@ -250,24 +251,24 @@ async fn users(node: &Node) {
     }
 }
 
-async fn exec(node: &Node) {
+async fn exec_runs_inside_the_container(node: &TestNode) {
     let spec = node.spec("exec", "exec sleep 1000");
     let id = node.start(&spec).await;
-    let (code, out, err) =
+    let (code, stdout, stderr) =
         node.exec(&id, "cat /proc/sys/kernel/hostname; cat /proc/1/comm; echo $GREETING; echo e >&2; exit 3").await;
-    assert_eq!((code, out.as_str(), err.as_str()), (3, "pod\nsleep\nhello\n", "e\n"));
+    assert_eq!((code, stdout.as_str(), stderr.as_str()), (3, "pod\nsleep\nhello\n", "e\n"));
     // Closing stdin delivers EOF.
     let cat = ExecSpec { command: vec!["cat".into()], tty: false, stdin: true };
     let mut session = node.runtime.exec(&id, &cat).await.unwrap();
-    let big = vec![b'x'; 300_000];
+    let large_input = vec![b'x'; 300_000];
     let mut stdin = session.stdin.take().unwrap();
     let write = async {
-        stdin.write_all(&big).await.unwrap();
+        stdin.write_all(&large_input).await.unwrap();
         drop(stdin);
     };
-    let mut copy = Vec::new();
-    let (_, read) = tokio::join!(write, session.stdout.as_mut().unwrap().read_to_end(&mut copy));
-    assert_eq!(read.unwrap(), big.len());
+    let mut echoed = Vec::new();
+    let (_, read) = tokio::join!(write, session.stdout.as_mut().unwrap().read_to_end(&mut echoed));
+    assert_eq!(read.unwrap(), large_input.len());
     assert_eq!(wait_for_exit(&session).await.code, 0);
     // An exec process can be killed.
     let sleep = ExecSpec { command: vec!["sleep".into(), "1000".into()], ..ExecSpec::default() };
@@ -278,16 +279,16 @@ async fn exec(node: &Node) {
     let error = node.runtime.exec(&id, &missing).await.err().unwrap().to_string();
     assert_eq!(error, "exec: \"nothing\": executable file not found in $PATH");
     // Concurrent execs.
-    let many = [0, 1, 2, 3].map(|number| {
+    let outputs = [0, 1, 2, 3].map(|number| {
         let id = &id;
         async move { node.exec(id, &format!("echo {number}")).await.1 }
     });
-    let many = futures_util::future::join_all(many).await;
-    assert_eq!(many, ["0\n", "1\n", "2\n", "3\n"]);
+    let outputs = futures_util::future::join_all(outputs).await;
+    assert_eq!(outputs, ["0\n", "1\n", "2\n", "3\n"]);
     node.runtime.remove(&id).await.unwrap();
 }
 
-async fn shared_processes(node: &Node) {
+async fn containers_share_the_pause_pid_namespace(node: &TestNode) {
     let log = node.directory.join("log").join("pause.log");
     let mut pause = pause_container(node.runtime.options(), "test".into(), None, log);
     // Lowering the score needs CAP_SYS_RESOURCE, which root may lack here.
@@ -302,18 +303,18 @@ async fn shared_processes(node: &Node) {
     spec.pid_namespace = Some(node.runtime.namespace(&pause, "pid").unwrap());
     let first = node.start(&spec).await;
     let script = "(sleep 0 &); sleep 1; cat /proc/*/cmdline /proc/*/stat; cat /proc/1/environ";
-    let (_, seen) =
+    let (_, output) =
         node.run(&ContainerSpec { pid_namespace: spec.pid_namespace.clone(), ..node.spec("second", script) }).await;
-    assert!(seen.contains("pause\0") && seen.contains("sleep\x001234"), "all processes are visible: {seen:?}");
-    assert!(!seen.contains(") Z "), "orphans are reaped: {seen:?}");
-    assert!(seen.contains("/proc/1/environ: Permission denied"), "PID 1 cannot be inspected: {seen:?}");
+    assert!(output.contains("pause\0") && output.contains("sleep\x001234"), "all processes are visible: {output:?}");
+    assert!(!output.contains(") Z "), "orphans are reaped: {output:?}");
+    assert!(output.contains("/proc/1/environ: Permission denied"), "PID 1 cannot be inspected: {output:?}");
     // The other containers survive the exit of one.
-    assert!(node.runtime.running(&first) && node.runtime.running(&pause));
+    assert!(node.runtime.is_running(&first) && node.runtime.is_running(&pause));
     node.runtime.remove(&first).await.unwrap();
     node.runtime.remove(&pause).await.unwrap();
 }
 
-async fn terminal(node: &Node) {
+async fn terminals_carry_input_output_and_size(node: &TestNode) {
     let mut spec = node.spec("terminal", "tty; read line; echo \"got $line\"; exit 4");
     (spec.tty, spec.stdin) = (true, true);
     let id = node.start(&spec).await;
@@ -321,13 +322,13 @@ async fn terminal(node: &Node) {
     assert!(session.stderr.is_none());
     // An exec session has its own terminal and window size.
     let shell = ExecSpec { command: vec!["sh".into()], tty: true, stdin: true };
-    let mut second = node.runtime.exec(&id, &shell).await.unwrap();
-    second.control().resize(100, 30).unwrap();
-    second.stdin.as_mut().unwrap().write_all(b"stty size; exit 6\n").await.unwrap();
-    expect(second.stdout.as_mut().unwrap(), "30 100").await;
-    assert_eq!(wait_for_exit(&second).await.code, 6);
+    let mut exec_session = node.runtime.exec(&id, &shell).await.unwrap();
+    exec_session.control().resize(100, 30).unwrap();
+    exec_session.stdin.as_mut().unwrap().write_all(b"stty size; exit 6\n").await.unwrap();
+    read_until(exec_session.stdout.as_mut().unwrap(), "30 100").await;
+    assert_eq!(wait_for_exit(&exec_session).await.code, 6);
     session.stdin.as_mut().unwrap().write_all(b"word\n").await.unwrap();
-    expect(session.stdout.as_mut().unwrap(), "got word").await;
+    read_until(session.stdout.as_mut().unwrap(), "got word").await;
     assert_eq!(node.wait(&id).await.code, 4);
     assert_eq!(wait_for_exit(&session).await.code, 4);
     let log = node.log(&spec, None).await;
@@ -335,7 +336,7 @@ async fn terminal(node: &Node) {
     node.runtime.remove(&id).await.unwrap();
 }
 
-async fn attach(node: &Node) {
+async fn attached_clients_share_the_output(node: &TestNode) {
     let mut spec =
         node.spec("attach", "while read line; do echo \"out $line\"; echo \"err $line\" >&2; done; echo over");
     (spec.stdin, spec.stdin_once) = (true, true);
@@ -345,11 +346,11 @@ async fn attach(node: &Node) {
     assert!(watcher.stdin.is_none());
     let mut stdin = session.stdin.take().unwrap();
     stdin.write_all(b"1\n").await.unwrap();
-    expect(session.stdout.as_mut().unwrap(), "out 1\n").await;
-    expect(session.stderr.as_mut().unwrap(), "err 1\n").await;
+    read_until(session.stdout.as_mut().unwrap(), "out 1\n").await;
+    read_until(session.stderr.as_mut().unwrap(), "err 1\n").await;
     drop(stdin);
     // All attached clients receive the final output.
-    expect(watcher.stdout.as_mut().unwrap(), "out 1\nover\n").await;
+    read_until(watcher.stdout.as_mut().unwrap(), "out 1\nover\n").await;
     let mut rest = String::new();
     session.stdout.take().unwrap().read_to_string(&mut rest).await.unwrap();
     assert_eq!(rest, "over\n");
@@ -357,7 +358,7 @@ async fn attach(node: &Node) {
     node.runtime.remove(&id).await.unwrap();
 }
 
-async fn signals(node: &Node) {
+async fn signals_reach_the_container(node: &TestNode) {
     let spec = node.spec("signals", "trap 'exit 5' TERM; echo ready; while :; do sleep 0.05; done");
     let id = node.start(&spec).await;
     let options = LogOptions { follow: true, ..LogOptions::default() };
@@ -380,7 +381,7 @@ async fn signals(node: &Node) {
     node.runtime.remove(&id).await.unwrap();
 }
 
-async fn file_systems(node: &Node) {
+async fn read_only_mounts_reject_writes(node: &TestNode) {
     let data = node.directory.join("data");
     std::fs::create_dir_all(data.join("in")).unwrap();
     std::fs::write(data.join("in/file"), "content\n").unwrap();
@@ -402,9 +403,9 @@ async fn file_systems(node: &Node) {
 }
 
 /// Checks capabilities, masked paths and confinement to the root directory.
-async fn confinement(node: &Node) {
-    let status = "cat /proc/self/status; cat /proc/self/mounts; echo null > /dev/null";
-    let mut spec = node.spec("confinement", status);
+async fn container_is_confined_to_its_root(node: &TestNode) {
+    let script = "cat /proc/self/status; cat /proc/self/mounts; echo null > /dev/null";
+    let mut spec = node.spec("confinement", script);
     let (_, log) = node.run(&spec).await;
     // The 13 default capabilities, for root.
     assert!(log.contains("CapInh:\t0000000000000000\nCapPrm:\t00000000a00425fb\nCapEff:\t00000000a00425fb"), "{log}");
@@ -442,7 +443,7 @@ fn bind_mount(source: PathBuf, target: &str, read_only: bool) -> BindMount {
 }
 
 /// Symlinks cannot escape a volume, and an unprivileged container cannot open the device nodes that it creates.
-async fn volumes(node: &Node) {
+async fn volumes_and_devices_are_confined(node: &TestNode) {
     let volume = node.directory.join("volume");
     std::fs::create_dir(&volume).unwrap();
     std::os::unix::fs::symlink("/", volume.join("out")).unwrap();
@@ -476,7 +477,7 @@ fn image_contains(image: &PreparedImage, path: &str) -> bool {
     image.layers.iter().any(|layer| layer.join(path).exists())
 }
 
-async fn system_call_filter(node: &Node) {
+async fn seccomp_profile_is_applied(node: &TestNode) {
     let mut spec = node.spec("filter", "cat /proc/self/status");
     let (_, log) = node.run(&spec).await;
     assert!(log.contains("Seccomp:\t0"), "{log}");
@@ -485,7 +486,7 @@ async fn system_call_filter(node: &Node) {
     assert!(status.code == 0 && log.contains("Seccomp:\t2"), "{log}");
 }
 
-async fn failures(node: &Node) {
+async fn unusable_commands_fail_to_start(node: &TestNode) {
     let mut spec = node.spec("failures", "");
     for (command, expected) in [
         ("nothing", "exec: \"nothing\": executable file not found in $PATH"),
@@ -500,8 +501,8 @@ async fn failures(node: &Node) {
     }
 }
 
-async fn memory_limit(node: &Node) {
-    let controllers = std::fs::read_to_string(Path::new(CGROUP).join("cgroup.controllers")).unwrap();
+async fn exceeding_the_memory_limit_is_an_oom_kill(node: &TestNode) {
+    let controllers = std::fs::read_to_string(Path::new(CGROUP_MOUNT).join("cgroup.controllers")).unwrap();
     if !controllers.split_whitespace().any(|controller| controller == "memory") {
         println!("containers: this kernel has given memory to cgroup v1, so its limit is not tested");
         return;
@@ -514,9 +515,9 @@ async fn memory_limit(node: &Node) {
 }
 
 /// Builds a `docker save` archive from programs of this host and their libraries.
-fn archive(programs: &[&str]) -> std::fs::File {
+fn build_image_archive(programs: &[&str]) -> std::fs::File {
     let mut layer = tar::Builder::new(Vec::new());
-    let mut done = std::collections::BTreeSet::new();
+    let mut added_libraries = std::collections::BTreeSet::new();
     for program in programs {
         let path = ["/bin", "/usr/bin"].map(|directory| Path::new(directory).join(program));
         let path =
@@ -525,15 +526,15 @@ fn archive(programs: &[&str]) -> std::fs::File {
         let libraries = String::from_utf8(libraries.stdout).unwrap();
         let libraries = libraries.split_whitespace().filter(|word| word.starts_with('/')).map(PathBuf::from);
         for source in libraries {
-            if done.insert(source.clone()) {
-                add(&mut layer, source.strip_prefix("/").unwrap(), &std::fs::read(&source).unwrap(), 0o755);
+            if added_libraries.insert(source.clone()) {
+                append_file(&mut layer, source.strip_prefix("/").unwrap(), &std::fs::read(&source).unwrap(), 0o755);
             }
         }
-        add(&mut layer, &Path::new("bin").join(program), &std::fs::read(&path).unwrap(), 0o755);
+        append_file(&mut layer, &Path::new("bin").join(program), &std::fs::read(&path).unwrap(), 0o755);
     }
     let passwd = b"root:x:0:0:root:/root:/bin/sh\nweb:x:33:34:web:/srv:/bin/sh\n";
-    add(&mut layer, Path::new("etc/passwd"), passwd, 0o644);
-    add(&mut layer, Path::new("etc/group"), b"root:x:0:\nweb:x:34:\nlogs:x:50:web\n", 0o644);
+    append_file(&mut layer, Path::new("etc/passwd"), passwd, 0o644);
+    append_file(&mut layer, Path::new("etc/group"), b"root:x:0:\nweb:x:34:\nlogs:x:50:web\n", 0o644);
     for (path, target) in [("nowhere", "missing/place"), ("out", "../../../../../..")] {
         let mut header = tar::Header::new_gnu();
         header.set_entry_type(tar::EntryType::Symlink);
@@ -550,15 +551,15 @@ fn archive(programs: &[&str]) -> std::fs::File {
     });
     let manifest = serde_json::json!([{ "Config": "config.json", "RepoTags": ["test:1"], "Layers": ["layer.tar"] }]);
     let mut archive = tar::Builder::new(Vec::new());
-    add(&mut archive, Path::new("layer.tar"), &layer, 0o644);
-    add(&mut archive, Path::new("config.json"), config.to_string().as_bytes(), 0o644);
-    add(&mut archive, Path::new("manifest.json"), manifest.to_string().as_bytes(), 0o644);
+    append_file(&mut archive, Path::new("layer.tar"), &layer, 0o644);
+    append_file(&mut archive, Path::new("config.json"), config.to_string().as_bytes(), 0o644);
+    append_file(&mut archive, Path::new("manifest.json"), manifest.to_string().as_bytes(), 0o644);
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(&archive.into_inner().unwrap()).unwrap();
     file
 }
 
-fn add(archive: &mut tar::Builder<Vec<u8>>, path: &Path, content: &[u8], mode: u32) {
+fn append_file(archive: &mut tar::Builder<Vec<u8>>, path: &Path, content: &[u8], mode: u32) {
     let mut header = tar::Header::new_gnu();
     header.set_size(content.len() as u64);
     header.set_mode(mode);

@@ -3,8 +3,8 @@
 use rustix::time::{ClockId, Timespec, clock_gettime, clock_settime};
 use std::{fs, io};
 
-const HARDWARE_CLOCK: &str = "/sys/class/rtc/rtc0/since_epoch";
-/// A smaller difference can result from the hardware clock's resolution.
+const HARDWARE_CLOCK_PATH: &str = "/sys/class/rtc/rtc0/since_epoch";
+/// How far the system clock may lag before it is corrected. The hardware clock's resolution can cause a smaller lag.
 const MAX_LAG_SECONDS: i64 = 2;
 
 pub(super) fn set_from_hardware() -> io::Result<()> {
@@ -12,7 +12,7 @@ pub(super) fn set_from_hardware() -> io::Result<()> {
     Ok(clock_settime(ClockId::Realtime, Timespec { tv_sec: hardware_seconds()?, tv_nsec: 500_000_000 })?)
 }
 
-/// Advances the system clock if the VM has been paused, and returns whether it was.
+/// Advances the system clock if it has fallen behind during a VM pause. Returns whether the clock was changed.
 pub(crate) fn catch_up() -> io::Result<bool> {
     let is_behind = hardware_seconds()? - clock_gettime(ClockId::Realtime).tv_sec > MAX_LAG_SECONDS;
     if is_behind {
@@ -22,5 +22,5 @@ pub(crate) fn catch_up() -> io::Result<bool> {
 }
 
 fn hardware_seconds() -> io::Result<i64> {
-    fs::read_to_string(HARDWARE_CLOCK)?.trim().parse().map_err(|_| io::ErrorKind::InvalidData.into())
+    fs::read_to_string(HARDWARE_CLOCK_PATH)?.trim().parse().map_err(|_| io::ErrorKind::InvalidData.into())
 }

@@ -3,22 +3,22 @@
 use std::io::Write;
 
 /// Reports that the Node is registered.
-pub(crate) fn ready() {
+pub(crate) fn report_ready() {
     print_line("socialweb-node: ready");
 }
 
 /// Reports that the machine is ready to be snapshotted.
-pub(crate) fn waiting() {
+pub(crate) fn report_snapshot_ready() {
     print_line("socialweb-node: waiting");
 }
 
 /// Reports a fatal error on a single line.
-pub(crate) fn fatal(reason: &str) {
-    print_line(&format!("socialweb-node: fatal: {}", one_line(reason)));
+pub(crate) fn report_fatal(reason: &str) {
+    print_line(&format!("socialweb-node: fatal: {}", to_single_line(reason)));
 }
 
 /// Replaces line breaks and other control characters with spaces.
-pub(crate) fn one_line(text: &str) -> String {
+pub(crate) fn to_single_line(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 

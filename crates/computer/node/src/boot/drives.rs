@@ -11,15 +11,15 @@ use std::time::{Duration, Instant};
 /// Maximum size of the boot configuration.
 const MAX_CONFIG_BYTES: usize = 256 * 1024;
 
-/// Block devices by serial number.
-pub(crate) fn by_serial(sys_block: &Path, dev: &Path) -> io::Result<BTreeMap<String, PathBuf>> {
+/// Returns the paths of the block devices, keyed by serial number.
+pub(crate) fn list_by_serial(sys_block_dir: &Path, dev_dir: &Path) -> io::Result<BTreeMap<String, PathBuf>> {
     let mut drives = BTreeMap::new();
-    for entry in fs::read_dir(sys_block)? {
+    for entry in fs::read_dir(sys_block_dir)? {
         let entry = entry?;
         if let Ok(serial) = fs::read_to_string(entry.path().join("serial")) {
             let serial = serial.trim();
             if !serial.is_empty() {
-                drives.insert(serial.to_owned(), dev.join(entry.file_name()));
+                drives.insert(serial.to_owned(), dev_dir.join(entry.file_name()));
             }
         }
     }
@@ -27,10 +27,10 @@ pub(crate) fn by_serial(sys_block: &Path, dev: &Path) -> io::Result<BTreeMap<Str
 }
 
 /// Waits for the seed drive to appear, then returns all drives.
-pub(crate) fn wait(timeout: Duration) -> io::Result<BTreeMap<String, PathBuf>> {
+pub(crate) fn wait_for_seed(timeout: Duration) -> io::Result<BTreeMap<String, PathBuf>> {
     let deadline = Instant::now() + timeout;
     loop {
-        let drives = by_serial(Path::new("/sys/block"), Path::new("/dev"))?;
+        let drives = list_by_serial(Path::new("/sys/block"), Path::new("/dev"))?;
         if drives.contains_key("cidata") || Instant::now() >= deadline {
             return Ok(drives);
         }
@@ -38,34 +38,34 @@ pub(crate) fn wait(timeout: Duration) -> io::Result<BTreeMap<String, PathBuf>> {
     }
 }
 
-/// The boot configuration on a NoCloud seed.
-pub(crate) fn boot_config(seed: &Path) -> io::Result<BootConfig> {
-    let mut image = File::open(seed)?;
+/// Reads the boot configuration from the seed drive, an ISO image in cloud-init's NoCloud layout.
+pub(crate) fn read_boot_config(seed_drive: &Path) -> io::Result<BootConfig> {
+    let mut image = File::open(seed_drive)?;
     let data = iso::read_root_file(&mut image, "user-data", MAX_CONFIG_BYTES)?;
     parse_user_data(&data)
 }
 
-/// The boot configuration in the text of `user-data`.
+/// Parses the seed drive's `user-data` file: a header line followed by the boot configuration as JSON.
 pub(crate) fn parse_user_data(data: &[u8]) -> io::Result<BootConfig> {
     let invalid = |reason: String| io::Error::new(io::ErrorKind::InvalidData, format!("user-data: {reason}"));
     let text = std::str::from_utf8(data).map_err(|error| invalid(error.to_string()))?;
     let body = text
         .split_once('\n')
-        .filter(|(first, _)| first.trim_end() == USER_DATA_HEADER)
+        .filter(|(first_line, _)| first_line.trim_end() == USER_DATA_HEADER)
         .map(|(_, body)| body)
         .ok_or_else(|| invalid(format!("the first line is not {USER_DATA_HEADER}")))?;
     serde_json::from_str(body).map_err(|error| invalid(error.to_string()))
 }
 
 /// Reads the host's entropy and the join secret. Returns `None` in a template VM, whose drive is blank.
-pub(crate) fn join_secret(drive: &Path) -> io::Result<Option<([u8; join_drive::ENTROPY], JoinSecret)>> {
+pub(crate) fn read_join_secret(drive: &Path) -> io::Result<Option<([u8; join_drive::ENTROPY], JoinSecret)>> {
     let mut data = [0; join_drive::SIZE];
     File::open(drive)?.read_exact(&mut data)?;
     join_drive::read(&data).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// Preloaded image archives, in order.
-pub(crate) fn images(drives: &BTreeMap<String, PathBuf>) -> Vec<PathBuf> {
+/// Returns the drives that hold preloaded image archives (`image0`, `image1`, ...), in numeric order.
+pub(crate) fn image_archives(drives: &BTreeMap<String, PathBuf>) -> Vec<PathBuf> {
     let mut images: Vec<(u32, PathBuf)> = drives
         .iter()
         .filter_map(|(serial, path)| Some((serial.strip_prefix("image")?.parse().ok()?, path.clone())))

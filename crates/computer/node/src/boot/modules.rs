@@ -6,16 +6,16 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-/// Sets of modules under one directory: `order-<set>` lists a set's files in load order.
+/// A directory of kernel modules, grouped into named sets. The file `order-<set>` lists a set's modules in load order.
 #[derive(Debug)]
 pub(crate) struct Modules {
     dir: PathBuf,
-    loaded: Mutex<HashSet<String>>,
+    loaded_sets: Mutex<HashSet<String>>,
 }
 
 impl Modules {
     pub(crate) fn new(dir: impl Into<PathBuf>) -> Self {
-        Self { dir: dir.into(), loaded: Mutex::default() }
+        Self { dir: dir.into(), loaded_sets: Mutex::default() }
     }
 
     /// Returns the modules of the running kernel.
@@ -25,8 +25,8 @@ impl Modules {
     }
 
     /// Returns the files of a set in load order. A missing set is assumed to be built into the kernel.
-    pub(crate) fn files(&self, set: &str) -> io::Result<Vec<PathBuf>> {
-        match fs::read_to_string(self.dir.join(format!("order-{set}"))) {
+    pub(crate) fn files(&self, set_name: &str) -> io::Result<Vec<PathBuf>> {
+        match fs::read_to_string(self.dir.join(format!("order-{set_name}"))) {
             Ok(list) => Ok(list
                 .lines()
                 .map(str::trim)
@@ -39,21 +39,21 @@ impl Modules {
     }
 
     /// Loads a set once. Skips modules that are already loaded.
-    pub(crate) fn load(&self, set: &str) -> io::Result<()> {
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
-        if loaded.contains(set) {
+    pub(crate) fn load(&self, set_name: &str) -> io::Result<()> {
+        let mut loaded_sets = self.loaded_sets.lock().unwrap_or_else(PoisonError::into_inner);
+        if loaded_sets.contains(set_name) {
             return Ok(());
         }
-        for path in self.files(set)? {
+        for path in self.files(set_name)? {
             let name = path.display().to_string();
-            let failed = |error: io::Error| io::Error::new(error.kind(), format!("cannot load {name}: {error}"));
-            let file = File::open(&path).map_err(failed)?;
+            let load_error = |error: io::Error| io::Error::new(error.kind(), format!("cannot load {name}: {error}"));
+            let file = File::open(&path).map_err(load_error)?;
             match rustix::system::finit_module(&file, c"", 0) {
                 Ok(()) | Err(rustix::io::Errno::EXIST) => {}
-                Err(error) => return Err(failed(error.into())),
+                Err(error) => return Err(load_error(error.into())),
             }
         }
-        loaded.insert(set.to_owned());
+        loaded_sets.insert(set_name.to_owned());
         Ok(())
     }
 }

@@ -19,11 +19,11 @@ pub(crate) async fn wait_for_restore(drive: &Path) -> io::Result<JoinSecret> {
     os_linux::randomness::reseed(&[0; join_drive::ENTROPY])?;
     Modules::system().load("disk")?;
     rustix::fs::sync();
-    console::waiting();
+    console::report_snapshot_ready();
     let (entropy, secret) = loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        if let Some(found) = drives::join_secret(drive)? {
-            break found;
+        if let Some(entropy_and_secret) = drives::read_join_secret(drive)? {
+            break entropy_and_secret;
         }
     };
     clock::set_from_hardware()?;

@@ -15,19 +15,19 @@ const CONTROLLERS: &[&str] = &["cpu", "memory", "pids"];
 const CPU_PERIOD_MICROSECONDS: u32 = 100_000;
 
 /// Creates a container's cgroup and its ancestors, and sets its limits. Safe to call concurrently.
-pub(super) fn create(mount: &Path, cgroup: &Path, resources: &Resources) -> Result<(), Error> {
+pub(super) fn create(cgroup_mount: &Path, cgroup: &Path, resources: &Resources) -> Result<(), Error> {
     std::fs::create_dir_all(cgroup).context("create cgroup", cgroup)?;
-    let ancestors = cgroup.ancestors().skip(1).take_while(|directory| directory.starts_with(mount));
+    let ancestors = cgroup.ancestors().skip(1).take_while(|directory| directory.starts_with(cgroup_mount));
     for directory in ancestors.collect::<Vec<_>>().into_iter().rev() {
-        let available = read(&directory.join("cgroup.controllers"));
-        let wanted = CONTROLLERS.iter().filter(|name| available.split_whitespace().any(|other| other == **name));
-        let wanted: Vec<_> = wanted.map(|controller| format!("+{controller}")).collect();
+        let available = read_or_empty(&directory.join("cgroup.controllers"));
+        let to_enable = CONTROLLERS.iter().filter(|name| available.split_whitespace().any(|other| other == **name));
+        let to_enable: Vec<_> = to_enable.map(|controller| format!("+{controller}")).collect();
         // A missing controller is an error only if a limit needs it, which is detected below.
-        let _ = write(&directory.join("cgroup.subtree_control"), &wanted.join(" "));
+        let _ = write_existing(&directory.join("cgroup.subtree_control"), &to_enable.join(" "));
     }
-    for (file, value) in limits(resources) {
+    for (file, value) in limit_files(resources) {
         let path = cgroup.join(file);
-        match write(&path, &value) {
+        match write_existing(&path, &value) {
             // A kernel without swap has nothing to limit.
             Err(error) if file == "memory.swap.max" && error.kind() == io::ErrorKind::NotFound => {}
             result => result.context("set the limit", path)?,
@@ -37,7 +37,7 @@ pub(super) fn create(mount: &Path, cgroup: &Path, resources: &Resources) -> Resu
 }
 
 /// Returns the cgroup files and values that implement the limits.
-pub(super) fn limits(resources: &Resources) -> Vec<(&'static str, String)> {
+pub(super) fn limit_files(resources: &Resources) -> Vec<(&'static str, String)> {
     let mut limits = Vec::new();
     if let Some(bytes) = resources.memory_limit {
         limits.push(("memory.max", bytes.to_string()));
@@ -64,12 +64,12 @@ pub(super) fn open_procs(cgroup: &Path) -> io::Result<File> {
 }
 
 /// Returns the cgroup of a process if it is the container's cgroup or a descendant of it.
-pub(super) fn of_process(container: &Path, pid: i32) -> Option<PathBuf> {
-    let name = format!("/{}", container.file_name()?.to_str()?);
+pub(super) fn find_process_cgroup(container_cgroup: &Path, pid: i32) -> Option<PathBuf> {
+    let name = format!("/{}", container_cgroup.file_name()?.to_str()?);
     // These paths are relative to the reader's cgroup namespace.
-    let memberships = read(Path::new(&format!("/proc/{pid}/cgroup")));
-    let (_, within) = memberships.lines().find_map(|line| line.split_once(&name))?;
-    Some(container.join(within.trim_start_matches('/')))
+    let memberships = read_or_empty(Path::new(&format!("/proc/{pid}/cgroup")));
+    let (_, relative_path) = memberships.lines().find_map(|line| line.split_once(&name))?;
+    Some(container_cgroup.join(relative_path.trim_start_matches('/')))
 }
 
 /// The resource usage of a container.
@@ -77,35 +77,35 @@ pub(super) fn of_process(container: &Path, pid: i32) -> Option<PathBuf> {
 pub struct Usage {
     /// Memory usage excluding inactive file pages, in bytes.
     pub memory_working_set: u64,
-    /// Bytes of memory.
+    /// Total memory usage, in bytes.
     pub memory: u64,
     /// Nanoseconds of CPU time since the start.
     pub cpu_nanoseconds: u64,
-    /// Processes and threads.
+    /// Number of processes and threads.
     pub pids: u64,
 }
 
 /// Reads the usage counters. Those of a missing controller are zero.
-pub(super) fn usage(cgroup: &Path) -> Usage {
-    let number = |file: &str| read(&cgroup.join(file)).trim().parse().unwrap_or(0);
-    let memory: u64 = number("memory.current");
-    let inactive = stat_value(&read(&cgroup.join("memory.stat")), "inactive_file");
+pub(super) fn read_usage(cgroup: &Path) -> Usage {
+    let read_counter = |file: &str| read_or_empty(&cgroup.join(file)).trim().parse().unwrap_or(0);
+    let memory: u64 = read_counter("memory.current");
+    let inactive_file_bytes = stat_value(&read_or_empty(&cgroup.join("memory.stat")), "inactive_file");
     Usage {
         memory,
-        memory_working_set: memory.saturating_sub(inactive),
-        cpu_nanoseconds: stat_value(&read(&cgroup.join("cpu.stat")), "usage_usec").saturating_mul(1000),
-        pids: number("pids.current"),
+        memory_working_set: memory.saturating_sub(inactive_file_bytes),
+        cpu_nanoseconds: stat_value(&read_or_empty(&cgroup.join("cpu.stat")), "usage_usec").saturating_mul(1000),
+        pids: read_counter("pids.current"),
     }
 }
 
 /// Returns the number of OOM kills in the cgroup.
-pub(super) fn oom_kills(cgroup: &Path) -> u64 {
-    stat_value(&read(&cgroup.join("memory.events")), "oom_kill")
+pub(super) fn oom_kill_count(cgroup: &Path) -> u64 {
+    stat_value(&read_or_empty(&cgroup.join("memory.events")), "oom_kill")
 }
 
 /// Kills all processes in the cgroup. Succeeds if the cgroup does not exist.
 pub(super) fn kill(cgroup: &Path) -> io::Result<()> {
-    match write(&cgroup.join("cgroup.kill"), "1") {
+    match write_existing(&cgroup.join("cgroup.kill"), "1") {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,
     }
@@ -128,7 +128,7 @@ pub(super) async fn remove(cgroup: &Path, timeout: Duration) -> io::Result<()> {
         }
     }
     if let Some(parent) = cgroup.parent() {
-        // Busy while the pod has other containers.
+        // This fails with EBUSY while the Pod has other containers.
         let _ = std::fs::remove_dir(parent);
     }
     Ok(())
@@ -146,11 +146,11 @@ fn remove_tree(cgroup: &Path) -> io::Result<()> {
 }
 
 /// Writes to an existing file without creating it.
-fn write(path: &Path, text: &str) -> io::Result<()> {
+fn write_existing(path: &Path, text: &str) -> io::Result<()> {
     std::fs::OpenOptions::new().write(true).open(path)?.write_all(text.as_bytes())
 }
 
-fn read(path: &Path) -> String {
+fn read_or_empty(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 

@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use super::cgroup;
-use super::launch::{Connection, Launched};
+use super::launch::{LaunchedProcess, ShimConnection};
 use super::logs::{LogWriter, Stream};
 use super::session::{Control, Reader, Session, Writer};
 use super::shim::Message;
@@ -25,6 +25,9 @@ pub(super) type Chunk = (Stream, Bytes);
 /// Size of a read buffer.
 const CHUNK_BYTES: usize = 16 << 10;
 
+/// The exit code that is reported if the shim exits without sending the real one.
+const UNKNOWN_EXIT_CODE: i32 = 255;
+
 /// A running or exited container.
 pub(super) struct Container {
     pub(super) id: String,
@@ -32,7 +35,7 @@ pub(super) struct Container {
     pub(super) cgroup: PathBuf,
     pub(super) layers: Vec<PathBuf>,
     pub(super) pid: i32,
-    pub(super) process: Arc<OwnedFd>,
+    pub(super) pidfd: Arc<OwnedFd>,
     pub(super) terminal: Option<Arc<OwnedFd>>,
     pub(super) stdin: Arc<tokio::sync::Mutex<Option<Writer>>>,
     pub(super) stdin_once: bool,
@@ -40,17 +43,18 @@ pub(super) struct Container {
     pub(super) output: Mutex<Option<broadcast::Sender<Chunk>>>,
     pub(super) exit: watch::Receiver<Option<ExitStatus>>,
     /// Becomes true after the last line has been logged.
-    pub(super) ended: watch::Receiver<bool>,
-    pub(super) sessions: Arc<Semaphore>,
+    pub(super) log_complete: watch::Receiver<bool>,
+    pub(super) session_permits: Arc<Semaphore>,
     pub(super) tty: bool,
     pub(super) stop_signal: Signal,
-    pub(super) _slot: OwnedSemaphorePermit,
+    /// Counts this container against `max_containers`.
+    pub(super) _permit: OwnedSemaphorePermit,
 }
 
 impl Container {
     /// Acquires a permit for an exec or attach session.
-    pub(super) fn session(&self, options: &RuntimeOptions) -> Result<OwnedSemaphorePermit, Error> {
-        let permit = self.sessions.clone().try_acquire_owned();
+    pub(super) fn acquire_session_permit(&self, options: &RuntimeOptions) -> Result<OwnedSemaphorePermit, Error> {
+        let permit = self.session_permits.clone().try_acquire_owned();
         permit.map_err(|_| Error::Limit { what: "sessions with one container", limit: options.max_sessions })
     }
 }
@@ -58,18 +62,18 @@ impl Container {
 /// The channels that announce a container's exit.
 pub(super) struct ExitSenders {
     pub(super) exit: watch::Sender<Option<ExitStatus>>,
-    pub(super) ended: watch::Sender<bool>,
+    pub(super) log_complete: watch::Sender<bool>,
 }
 
 /// Copies output to the log and to attached clients until EOF or `stop`. Output written before `stop` is still copied.
-pub(super) async fn pump(
+pub(super) async fn pump_output(
     stdout: Option<Reader>,
     stderr: Option<Reader>,
     log: LogWriter,
     output: broadcast::Sender<Chunk>,
     stop: oneshot::Receiver<()>,
 ) {
-    let mut pump = Pump { stdout, stderr, log, output };
+    let mut pump = OutputPump { stdout, stderr, log, output };
     let stopped = tokio::select! {
         () = pump.run() => false,
         _ = stop => true,
@@ -84,21 +88,21 @@ pub(super) async fn pump(
     }
 }
 
-struct Pump {
+struct OutputPump {
     stdout: Option<Reader>,
     stderr: Option<Reader>,
     log: LogWriter,
     output: broadcast::Sender<Chunk>,
 }
 
-impl Pump {
+impl OutputPump {
     /// Copies until both streams reach EOF. Cancel safe.
     async fn run(&mut self) {
         let (mut stdout_chunk, mut stderr_chunk) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
         while self.stdout.is_some() || self.stderr.is_some() {
             let (stream, chunk) = tokio::select! {
-                count = read(&mut self.stdout, &mut stdout_chunk) => (Stream::Stdout, &stdout_chunk[..count]),
-                count = read(&mut self.stderr, &mut stderr_chunk) => (Stream::Stderr, &stderr_chunk[..count]),
+                bytes_read = read_chunk(&mut self.stdout, &mut stdout_chunk) => (Stream::Stdout, &stdout_chunk[..bytes_read]),
+                bytes_read = read_chunk(&mut self.stderr, &mut stderr_chunk) => (Stream::Stderr, &stderr_chunk[..bytes_read]),
             };
             if chunk.is_empty() {
                 continue;
@@ -115,61 +119,61 @@ impl Pump {
 }
 
 /// Reads a chunk. At EOF, sets `reader` to `None`; later calls stay pending.
-async fn read(reader: &mut Option<Reader>, chunk: &mut [u8]) -> usize {
-    let Some(open) = reader else { return std::future::pending().await };
-    let count = open.read(chunk).await.unwrap_or(0);
-    if count == 0 {
+async fn read_chunk(reader: &mut Option<Reader>, chunk: &mut [u8]) -> usize {
+    let Some(open_reader) = reader else { return std::future::pending().await };
+    let bytes_read = open_reader.read(chunk).await.unwrap_or(0);
+    if bytes_read == 0 {
         *reader = None;
     }
-    count
+    bytes_read
 }
 
 /// Waits for the container's init process to exit, then kills its remaining processes.
 pub(super) async fn supervise(
     container: Arc<Container>,
-    mut control: Connection,
-    mut pump: JoinHandle<()>,
+    mut shim: ShimConnection,
+    mut output_task: JoinHandle<()>,
     stop: oneshot::Sender<()>,
     options: RuntimeOptions,
-    ended: ExitSenders,
+    exit_senders: ExitSenders,
 ) {
-    let message = control.next().await;
+    let message = shim.next().await;
     let finished_at = Timestamp::now();
     let (code, signal) = match message {
         Some(Message::Exited { code, signal }) => (code, signal),
         _ => {
             tracing::warn!(container = container.id, "the container shim exited before the container");
-            (255, None)
+            (UNKNOWN_EXIT_CODE, None)
         }
     };
-    let oom_killed = code != 0 && cgroup::oom_kills(&container.cgroup) > 0;
+    let oom_killed = code != 0 && cgroup::oom_kill_count(&container.cgroup) > 0;
     if let Err(error) = cgroup::kill(&container.cgroup) {
         tracing::warn!(%error, container = container.id, "cannot kill the container's remaining processes");
     }
-    if tokio::time::timeout(options.drain_timeout, &mut pump).await.is_err() {
+    if tokio::time::timeout(options.drain_timeout, &mut output_task).await.is_err() {
         tracing::warn!(container = container.id, "the container's output is still open after its exit");
         // On a stalled node the copy task may just be behind. Let it drain, so that no output is lost.
         let _ = stop.send(());
-        let _ = pump.await;
+        let _ = output_task.await;
     }
     container.stdin.lock().await.take();
     container.output.lock().unwrap_or_else(PoisonError::into_inner).take();
     if let Err(error) = cgroup::remove(&container.cgroup, options.remove_timeout).await {
         tracing::warn!(%error, container = container.id, "cannot remove the container's cgroup");
     }
-    ended.ended.send_replace(true);
-    ended.exit.send_replace(Some(ExitStatus { code, signal, oom_killed, finished_at }));
+    exit_senders.log_complete.send_replace(true);
+    exit_senders.exit.send_replace(Some(ExitStatus { code, signal, oom_killed, finished_at }));
 }
 
 /// Creates the session of an exec process. The permit is held until the process exits.
-pub(super) fn exec_session(launched: Launched, permit: OwnedSemaphorePermit) -> Session {
+pub(super) fn exec_session(launched: LaunchedProcess, permit: OwnedSemaphorePermit) -> Session {
     let (sender, exit) = watch::channel(None);
-    let mut control = launched.control;
+    let mut shim = launched.shim;
     runtime::spawn(async move {
         let _permit = permit;
-        let (code, signal) = match control.next().await {
+        let (code, signal) = match shim.next().await {
             Some(Message::Exited { code, signal }) => (code, signal),
-            _ => (255, None),
+            _ => (UNKNOWN_EXIT_CODE, None),
         };
         sender.send_replace(Some(ExitStatus { code, signal, oom_killed: false, finished_at: Timestamp::now() }));
     });
@@ -177,41 +181,38 @@ pub(super) fn exec_session(launched: Launched, permit: OwnedSemaphorePermit) -> 
         stdin: launched.stdin,
         stdout: launched.stdout,
         stderr: launched.stderr,
-        control: Control { terminal: launched.terminal, process: launched.process, exit },
+        control: Control { terminal: launched.terminal, pidfd: launched.pidfd, exit },
     }
 }
 
 /// Attaches to the init process. Returns `None` if its output is closed.
 pub(super) fn attach(
     container: &Arc<Container>,
-    stdin: bool,
+    attach_stdin: bool,
     permit: OwnedSemaphorePermit,
-    buffer: usize,
+    buffer_bytes: usize,
 ) -> Option<Session> {
     let output = container.output.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?.subscribe();
-    let (stdout, stdout_writer) = duplex(buffer);
+    let (stdout, stdout_writer) = duplex(buffer_bytes);
     let (stderr, stderr_writer) = match container.tty {
         true => (None, None),
         false => {
-            let (reader, writer) = duplex(buffer);
+            let (reader, writer) = duplex(buffer_bytes);
             (Some(Box::new(reader) as Reader), Some(writer))
         }
     };
-    runtime::spawn(copy_output(output, stdout_writer, stderr_writer, permit));
-    let stdin = stdin.then(|| {
-        let (writer, reader) = duplex(buffer);
-        runtime::spawn(copy_input(container.clone(), reader));
+    runtime::spawn(copy_output_to_client(output, stdout_writer, stderr_writer, permit));
+    let stdin = attach_stdin.then(|| {
+        let (writer, reader) = duplex(buffer_bytes);
+        runtime::spawn(copy_input_from_client(container.clone(), reader));
         Box::new(writer) as Writer
     });
-    let control = Control {
-        terminal: container.terminal.clone(),
-        process: container.process.clone(),
-        exit: container.exit.clone(),
-    };
+    let control =
+        Control { terminal: container.terminal.clone(), pidfd: container.pidfd.clone(), exit: container.exit.clone() };
     Some(Session { stdin, stdout: Some(Box::new(stdout)), stderr, control })
 }
 
-async fn copy_output(
+async fn copy_output_to_client(
     mut output: broadcast::Receiver<Chunk>,
     mut stdout: DuplexStream,
     mut stderr: Option<DuplexStream>,
@@ -242,21 +243,21 @@ async fn copy_output(
     }
 }
 
-async fn copy_input(container: Arc<Container>, mut input: DuplexStream) {
+async fn copy_input_from_client(container: Arc<Container>, mut input: DuplexStream) {
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut exit = container.exit.clone();
     loop {
-        let count = tokio::select! {
-            count = input.read(&mut chunk) => count.unwrap_or(0),
+        let bytes_read = tokio::select! {
+            bytes_read = input.read(&mut chunk) => bytes_read.unwrap_or(0),
             _ = exit.wait_for(Option::is_some) => return,
         };
-        if count == 0 {
+        if bytes_read == 0 {
             break;
         }
         let mut stdin = container.stdin.lock().await;
-        let Some(open) = stdin.as_mut() else { return };
+        let Some(writer) = stdin.as_mut() else { return };
         let written = tokio::select! {
-            written = open.write_all(&chunk[..count]) => written,
+            written = writer.write_all(&chunk[..bytes_read]) => written,
             _ = exit.wait_for(Option::is_some) => return,
         };
         if written.is_err() {

@@ -45,11 +45,11 @@ pub enum Error {
 /// Adds the operation and path to an I/O error.
 pub(super) trait IoContext<T> {
     /// Turns the error into [`Error::Io`].
-    fn context(self, what: &'static str, path: impl Into<PathBuf>) -> Result<T, Error>;
+    fn context(self, operation: &'static str, path: impl Into<PathBuf>) -> Result<T, Error>;
 }
 
 impl<T, E: Into<io::Error>> IoContext<T> for Result<T, E> {
-    fn context(self, what: &'static str, path: impl Into<PathBuf>) -> Result<T, Error> {
-        self.map_err(|error| Error::Io { what, path: path.into(), source: error.into() })
+    fn context(self, operation: &'static str, path: impl Into<PathBuf>) -> Result<T, Error> {
+        self.map_err(|error| Error::Io { what: operation, path: path.into(), source: error.into() })
     }
 }

@@ -17,44 +17,45 @@ use super::plan::{Plan, swap_separators};
 use super::spec::BindMount;
 use crate::rootdir::{NewEntry, RootDir, open_no_follow};
 
-const STRICT: MountAttrFlags =
+const NOSUID_NOEXEC_NODEV: MountAttrFlags =
     MountAttrFlags::MOUNT_ATTR_NOSUID.union(MountAttrFlags::MOUNT_ATTR_NOEXEC).union(MountAttrFlags::MOUNT_ATTR_NODEV);
 
 /// A pseudo file system such as procfs.
 struct KernelFileSystem {
     target: &'static str,
-    kind: &'static str,
+    fs_type: &'static str,
     attributes: MountAttrFlags,
     options: &'static [(&'static str, &'static str)],
 }
 
-const fn strict(
+/// Describes a file system that is mounted with `nosuid`, `noexec` and `nodev`.
+const fn restricted(
     target: &'static str,
-    kind: &'static str,
+    fs_type: &'static str,
     options: &'static [(&'static str, &'static str)],
 ) -> KernelFileSystem {
-    KernelFileSystem { target, kind, attributes: STRICT, options }
+    KernelFileSystem { target, fs_type, attributes: NOSUID_NOEXEC_NODEV, options }
 }
 
 /// Mounted in this order. A bind mount with the same target replaces an entry.
 const KERNEL_FILE_SYSTEMS: &[KernelFileSystem] = &[
-    strict("/proc", "proc", &[]),
+    restricted("/proc", "proc", &[]),
     KernelFileSystem {
         target: "/dev",
-        kind: "tmpfs",
+        fs_type: "tmpfs",
         attributes: MountAttrFlags::MOUNT_ATTR_NOSUID.union(MountAttrFlags::MOUNT_ATTR_NODEV),
         options: &[("mode", "755"), ("size", "65536k")],
     },
     KernelFileSystem {
         target: "/dev/pts",
-        kind: "devpts",
+        fs_type: "devpts",
         attributes: MountAttrFlags::MOUNT_ATTR_NOSUID.union(MountAttrFlags::MOUNT_ATTR_NOEXEC),
         options: &[("ptmxmode", "0666"), ("mode", "0620"), ("gid", "5")],
     },
-    strict("/dev/mqueue", "mqueue", &[]),
-    strict("/sys", "sysfs", &[]),
-    strict("/sys/fs/cgroup", "cgroup2", &[]),
-    strict("/dev/shm", "tmpfs", &[("mode", "1777"), ("size", "65536k")]),
+    restricted("/dev/mqueue", "mqueue", &[]),
+    restricted("/sys", "sysfs", &[]),
+    restricted("/sys/fs/cgroup", "cgroup2", &[]),
+    restricted("/dev/shm", "tmpfs", &[("mode", "1777"), ("size", "65536k")]),
 ];
 
 /// Devices that every container may use.
@@ -63,7 +64,7 @@ const DEVICES: &[&str] = &["/dev/null", "/dev/zero", "/dev/full", "/dev/random",
 /// Entries of the node's `/dev` that are not copied, because each container has its own.
 const PRIVATE_DEV_ENTRIES: &[&str] = &["pts", "ptmx", "console", "shm", "mqueue"];
 
-const LINKS: &[(&str, &str)] = &[
+const DEV_SYMLINKS: &[(&str, &str)] = &[
     ("fd", "/proc/self/fd"),
     ("stdin", "/proc/self/fd/0"),
     ("stdout", "/proc/self/fd/1"),
@@ -71,7 +72,7 @@ const LINKS: &[(&str, &str)] = &[
     ("ptmx", "pts/ptmx"),
 ];
 
-const MASKED: &[&str] = &[
+const MASKED_PATHS: &[&str] = &[
     "/proc/acpi",
     "/proc/asound",
     "/proc/interrupts",
@@ -86,7 +87,7 @@ const MASKED: &[&str] = &[
     "/sys/firmware",
 ];
 
-const READ_ONLY: &[&str] = &["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
+const READ_ONLY_PATHS: &[&str] = &["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
 /// Mounts that reflect the PID or cgroup namespace of the mounting process, so the container must create them.
 const DEFERRED_MOUNTS: &[&str] = &["/proc", "/sys/fs/cgroup"];
@@ -94,13 +95,13 @@ const DEFERRED_MOUNTS: &[&str] = &["/proc", "/sys/fs/cgroup"];
 /// A container's root, with the targets of the [`DEFERRED_MOUNTS`] that are still missing.
 pub(super) struct PendingMounts {
     root: RootDir,
-    missing: Vec<(&'static KernelFileSystem, OwnedFd)>,
+    deferred: Vec<(&'static KernelFileSystem, OwnedFd)>,
 }
 
 /// Sets up the mounts under `root` and pivots into it.
 ///
 /// The caller must be alone in its mount namespace, and in all of the container's namespaces except PID and cgroup.
-pub(super) fn enter(root: &Path, plan: &Plan) -> Result<PendingMounts, String> {
+pub(super) fn set_up_and_pivot(root: &Path, plan: &Plan) -> Result<PendingMounts, String> {
     rustix::mount::mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)
         .map_err(|error| format!("make mounts private: {error}"))?;
     let root = RootDir::open(root).map_err(|error| format!("open the root file system: {error}"))?;
@@ -111,16 +112,16 @@ pub(super) fn enter(root: &Path, plan: &Plan) -> Result<PendingMounts, String> {
         create_image_volume(&root, volume, plan)
             .map_err(|error| format!("create the image's volume {}: {error}", volume.display()))?;
     }
-    let is_unbound = |target: &str| !plan.binds.iter().any(|bind| bind.target == Path::new(target));
-    let mut missing = Vec::new();
-    for file_system in KERNEL_FILE_SYSTEMS.iter().filter(|file_system| is_unbound(file_system.target)) {
-        let failed = |error| format!("mount {}: {error}", file_system.target);
+    let has_no_bind_mount = |target: &str| !plan.bind_mounts.iter().any(|bind| bind.target == Path::new(target));
+    let mut deferred = Vec::new();
+    for file_system in KERNEL_FILE_SYSTEMS.iter().filter(|file_system| has_no_bind_mount(file_system.target)) {
+        let mount_error = |error| format!("mount {}: {error}", file_system.target);
         // Reject symlinks: one could point into a bind mount, where kernel files would not be masked.
-        let target = root.create_directory_no_follow(Path::new(file_system.target)).map_err(failed)?;
+        let target = root.create_directory_no_follow(Path::new(file_system.target)).map_err(mount_error)?;
         if DEFERRED_MOUNTS.contains(&file_system.target) {
-            missing.push((file_system, target));
+            deferred.push((file_system, target));
         } else {
-            mount(file_system, target, plan).map_err(|error| failed(error.into()))?;
+            mount_kernel_fs(file_system, target, plan).map_err(|error| mount_error(error.into()))?;
         }
     }
     for (name, value) in &plan.sysctls {
@@ -128,18 +129,18 @@ pub(super) fn enter(root: &Path, plan: &Plan) -> Result<PendingMounts, String> {
         std::fs::write(file, value).map_err(|error| format!("set the kernel parameter {name}: {error}"))?;
     }
     // Mask before adding bind mounts, whose other writers could redirect these paths.
-    if plan.masked {
-        mask(&root, "/sys").map_err(|error| format!("mask kernel paths: {error}"))?;
+    if plan.mask_kernel_paths {
+        mask_paths(&root, "/sys").map_err(|error| format!("mask kernel paths: {error}"))?;
     }
-    if is_unbound("/dev") {
+    if has_no_bind_mount("/dev") {
         populate_dev(&root, plan.privileged).map_err(|error| format!("populate /dev: {error}"))?;
     }
-    for bind in &plan.binds {
+    for bind in &plan.bind_mounts {
         bind_mount(&root, bind, plan.privileged)
             .map_err(|error| format!("mount {} at {}: {error}", bind.source.display(), bind.target.display()))?;
     }
     if !plan.privileged {
-        for device in DEVICES.iter().filter(|device| is_unbound(device)) {
+        for device in DEVICES.iter().filter(|device| has_no_bind_mount(device)) {
             bind_device(&root, Path::new(device)).map_err(|error| format!("mount {device}: {error}"))?;
         }
     }
@@ -147,36 +148,37 @@ pub(super) fn enter(root: &Path, plan: &Plan) -> Result<PendingMounts, String> {
     root.create_directory(directory, &|_| None)
         .map_err(|error| format!("chdir to {}: {error}", directory.display()))?;
     change_root(&root, plan.read_only_root).map_err(|error| format!("change the root: {error}"))?;
-    Ok(PendingMounts { root, missing })
+    Ok(PendingMounts { root, deferred })
 }
 
 impl PendingMounts {
     /// Creates the remaining mounts. Must be called in the container's process.
     pub(super) fn complete(self, plan: &Plan) -> Result<(), String> {
-        for (file_system, target) in self.missing {
-            mount(file_system, target, plan).map_err(|error| format!("mount {}: {error}", file_system.target))?;
-            if plan.masked {
-                mask(&self.root, file_system.target).map_err(|error| format!("mask kernel paths: {error}"))?;
+        for (file_system, target) in self.deferred {
+            mount_kernel_fs(file_system, target, plan)
+                .map_err(|error| format!("mount {}: {error}", file_system.target))?;
+            if plan.mask_kernel_paths {
+                mask_paths(&self.root, file_system.target).map_err(|error| format!("mask kernel paths: {error}"))?;
             }
         }
         Ok(())
     }
 }
 
-fn mount(file_system: &KernelFileSystem, target: OwnedFd, plan: &Plan) -> Result<(), Errno> {
+fn mount_kernel_fs(file_system: &KernelFileSystem, target: OwnedFd, plan: &Plan) -> Result<(), Errno> {
     let mut attributes = file_system.attributes;
     if plan.privileged {
         attributes.set(MountAttrFlags::MOUNT_ATTR_NODEV, file_system.target != "/dev");
     } else {
         attributes.set(MountAttrFlags::MOUNT_ATTR_RDONLY, file_system.target.starts_with("/sys"));
     }
-    attach(create_mount(file_system.kind, file_system.options, attributes)?, target)
+    attach_mount(create_mount(file_system.fs_type, file_system.options, attributes)?, target)
 }
 
 /// Creates a detached mount of a new file system.
-fn create_mount(kind: &str, options: &[(&str, &str)], attributes: MountAttrFlags) -> Result<OwnedFd, Errno> {
-    let context = rustix::mount::fsopen(kind, FsOpenFlags::FSOPEN_CLOEXEC)?;
-    for (name, value) in [("source", kind)].iter().chain(options) {
+fn create_mount(fs_type: &str, options: &[(&str, &str)], attributes: MountAttrFlags) -> Result<OwnedFd, Errno> {
+    let context = rustix::mount::fsopen(fs_type, FsOpenFlags::FSOPEN_CLOEXEC)?;
+    for (name, value) in [("source", fs_type)].iter().chain(options) {
         rustix::mount::fsconfig_set_string(&context, *name, *value)?;
     }
     rustix::mount::fsconfig_create(&context)?;
@@ -189,18 +191,18 @@ fn clone_mount(directory: impl AsFd, path: &Path) -> Result<OwnedFd, Errno> {
     rustix::mount::open_tree(directory, path, flags | OpenTreeFlags::AT_EMPTY_PATH)
 }
 
-fn attach(tree: OwnedFd, target: OwnedFd) -> Result<(), Errno> {
+fn attach_mount(detached_mount: OwnedFd, target: OwnedFd) -> Result<(), Errno> {
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
-    rustix::mount::move_mount(tree, "", target, "", flags)
+    rustix::mount::move_mount(detached_mount, "", target, "", flags)
 }
 
-/// Creates the standard symlinks in `/dev`. With `all`, also copies the node's device nodes.
-fn populate_dev(root: &RootDir, all: bool) -> std::io::Result<()> {
+/// Creates the standard symlinks in `/dev`. With `copy_node_devices`, also copies the node's device nodes.
+fn populate_dev(root: &RootDir, copy_node_devices: bool) -> std::io::Result<()> {
     let directory = root.open_at(Path::new("/dev"), OFlags::PATH | OFlags::DIRECTORY)?;
-    for (name, target) in LINKS {
+    for (name, target) in DEV_SYMLINKS {
         rustix::fs::symlinkat(*target, &directory, *name)?;
     }
-    if all { copy_devices(Path::new("/dev"), &directory) } else { Ok(()) }
+    if copy_node_devices { copy_devices(Path::new("/dev"), &directory) } else { Ok(()) }
 }
 
 fn copy_devices(from: &Path, to: &OwnedFd) -> std::io::Result<()> {
@@ -227,7 +229,7 @@ fn copy_devices(from: &Path, to: &OwnedFd) -> std::io::Result<()> {
 
 /// Bind-mounts a device of the node, because the container's own mounts are `nodev`.
 fn bind_device(root: &RootDir, device: &Path) -> std::io::Result<()> {
-    Ok(attach(clone_mount(CWD, device)?, root.create_file(device)?)?)
+    Ok(attach_mount(clone_mount(CWD, device)?, root.create_file(device)?)?)
 }
 
 /// Creates a volume that the image declares. Under a read-only root it becomes a mount of its own, which stays writable
@@ -235,10 +237,10 @@ fn bind_device(root: &RootDir, device: &Path) -> std::io::Result<()> {
 fn create_image_volume(root: &RootDir, path: &Path, plan: &Plan) -> std::io::Result<()> {
     let volume = match root.open_at(path, OFlags::PATH) {
         Err(Errno::NOENT) => root.create_directory(path, &|_| None)?,
-        found => found?,
+        opened => opened?,
     };
     if plan.read_only_root && rustix::fs::fstat(&volume)?.st_ino != rustix::fs::fstat(root)?.st_ino {
-        attach(clone_mount(&volume, Path::new(""))?, volume)?;
+        attach_mount(clone_mount(&volume, Path::new(""))?, volume)?;
     }
     Ok(())
 }
@@ -254,44 +256,44 @@ fn bind_mount(root: &RootDir, bind: &BindMount, privileged: bool) -> std::io::Re
                 let Stat { st_mode: mode, st_uid: uid, st_gid: gid, .. } = rustix::fs::fstat(&volume)?;
                 volume.create_directory(&bind.sub_path, &|_| Some(NewEntry::Directory { mode, uid, gid }))?
             }
-            found => found?,
+            opened => opened?,
         }
     };
     let target = match FileType::from_raw_mode(rustix::fs::fstat(&source)?.st_mode) {
         FileType::Directory => root.create_directory(&bind.target, &|_| None)?,
         _ => root.create_file(&bind.target)?,
     };
-    let tree = clone_mount(source, Path::new(""))?;
+    let detached_mount = clone_mount(source, Path::new(""))?;
     if !privileged {
-        os_linux::isolation::forbid_devices(&tree)?;
+        os_linux::isolation::forbid_devices(&detached_mount)?;
     }
     if bind.read_only {
-        os_linux::isolation::make_read_only(&tree)?;
+        os_linux::isolation::make_read_only(&detached_mount)?;
     }
-    Ok(attach(tree, target)?)
+    Ok(attach_mount(detached_mount, target)?)
 }
 
-/// Applies [`READ_ONLY`] and [`MASKED`] to the paths under `prefix`.
-fn mask(root: &RootDir, prefix: &str) -> std::io::Result<()> {
-    let find = |path: &&str| match root.open_at(Path::new(path), OFlags::PATH) {
+/// Applies [`READ_ONLY_PATHS`] and [`MASKED_PATHS`] to the paths under `prefix`.
+fn mask_paths(root: &RootDir, prefix: &str) -> std::io::Result<()> {
+    let open_existing = |path: &&str| match root.open_at(Path::new(path), OFlags::PATH) {
         _ if !path.starts_with(prefix) => None,
         // Not every kernel has every file.
         Err(Errno::NOENT) => None,
-        found => Some(found),
+        opened => Some(opened),
     };
-    for found in READ_ONLY.iter().filter_map(find) {
-        let target = found?;
-        let tree = clone_mount(&target, Path::new(""))?;
-        os_linux::isolation::make_read_only(&tree)?;
-        attach(tree, target)?;
+    for opened in READ_ONLY_PATHS.iter().filter_map(open_existing) {
+        let target = opened?;
+        let detached_mount = clone_mount(&target, Path::new(""))?;
+        os_linux::isolation::make_read_only(&detached_mount)?;
+        attach_mount(detached_mount, target)?;
     }
-    for found in MASKED.iter().filter_map(find) {
-        let target = found?;
+    for opened in MASKED_PATHS.iter().filter_map(open_existing) {
+        let target = opened?;
         let empty_mount = match FileType::from_raw_mode(rustix::fs::fstat(&target)?.st_mode) {
-            FileType::Directory => create_mount("tmpfs", &[], STRICT | MountAttrFlags::MOUNT_ATTR_RDONLY)?,
+            FileType::Directory => create_mount("tmpfs", &[], NOSUID_NOEXEC_NODEV | MountAttrFlags::MOUNT_ATTR_RDONLY)?,
             _ => clone_mount(CWD, Path::new("/dev/null"))?,
         };
-        attach(empty_mount, target)?;
+        attach_mount(empty_mount, target)?;
     }
     Ok(())
 }

@@ -17,36 +17,36 @@ use tokio::net::{UnixListener, UnixStream};
 use super::error::IoContext;
 use super::pty;
 use super::session::{Reader, Writer};
-use super::shim::{self, Files, MAX_MESSAGE_BYTES, Message, SHIM_COMMAND};
+use super::shim::{self, JobFiles, MAX_MESSAGE_BYTES, Message, SHIM_COMMAND};
 use super::{Error, RuntimeOptions};
 
-/// Which streams the process gets.
+/// Whether the process gets a terminal and an open stdin.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Streams {
+pub(super) struct StdioOptions {
     pub(super) tty: bool,
     pub(super) stdin: bool,
 }
 
 /// A process that a shim has started and supervises.
-pub(super) struct Launched {
+pub(super) struct LaunchedProcess {
     pub(super) pid: i32,
-    pub(super) process: Arc<OwnedFd>,
+    pub(super) pidfd: Arc<OwnedFd>,
     pub(super) stdin: Option<Writer>,
     pub(super) stdout: Option<Reader>,
     pub(super) stderr: Option<Reader>,
     pub(super) terminal: Option<Arc<OwnedFd>>,
-    pub(super) control: Connection,
+    pub(super) shim: ShimConnection,
 }
 
 /// The connection to a shim.
-pub(super) struct Connection(BufReader<UnixStream>);
+pub(super) struct ShimConnection(BufReader<UnixStream>);
 
-impl Connection {
+impl ShimConnection {
     /// Reads the next message. Returns `None` if the shim has exited.
     pub(super) async fn next(&mut self) -> Option<Message> {
         let mut line = Vec::new();
         (&mut self.0).take(MAX_MESSAGE_BYTES).read_until(b'\n', &mut line).await.ok()?;
-        shim::parse(&line)
+        shim::parse_message(&line)
     }
 }
 
@@ -55,13 +55,13 @@ pub(super) async fn launch(
     options: &RuntimeOptions,
     directory: &Path,
     job: &str,
-    streams: Streams,
-) -> Result<Launched, Error> {
-    let files = Files::new(directory, job);
-    let _cleanup = Cleanup(vec![files.request.clone(), files.control.clone(), files.console.clone()]);
-    let (child_streams, agent_streams) = pipes(streams)?;
-    let control = UnixListener::bind(&files.control).context("listen at", &files.control)?;
-    let console = match streams.tty {
+    streams: StdioOptions,
+) -> Result<LaunchedProcess, Error> {
+    let files = JobFiles::new(directory, job);
+    let _cleanup = RemoveOnDrop(vec![files.request.clone(), files.control.clone(), files.console.clone()]);
+    let (child_streams, agent_streams) = create_pipes(streams)?;
+    let control_listener = UnixListener::bind(&files.control).context("listen at", &files.control)?;
+    let console_listener = match streams.tty {
         true => Some(UnixListener::bind(&files.console).context("listen at", &files.console)?),
         false => None,
     };
@@ -72,8 +72,12 @@ pub(super) async fn launch(
     let mut child = command.spawn().context("run", &options.shim)?;
     // Close this process's copies of the child's pipe ends.
     drop(command);
-    let started = tokio::time::timeout(options.start_timeout, start(&mut child, &control, console.as_ref())).await;
-    let (pid, process, connection, terminal) = match started {
+    let started = tokio::time::timeout(
+        options.start_timeout,
+        wait_for_start(&mut child, &control_listener, console_listener.as_ref()),
+    )
+    .await;
+    let (pid, pidfd, connection, terminal) = match started {
         Ok(Ok(started)) => started,
         failed => {
             let _ = child.start_kill();
@@ -91,41 +95,42 @@ pub(super) async fn launch(
     let terminal = terminal.map(Arc::new);
     let (stdin, stdout, stderr) = match &terminal {
         Some(terminal) => {
-            let (reader, writer) = pty::streams(terminal).context("use", "terminal")?;
+            let (reader, writer) = pty::async_streams(terminal).context("use", "terminal")?;
             (streams.stdin.then(|| Box::new(writer) as Writer), Some(Box::new(reader) as Reader), None)
         }
         None => agent_streams,
     };
-    Ok(Launched { pid, process, stdin, stdout, stderr, terminal, control: connection })
+    Ok(LaunchedProcess { pid, pidfd, stdin, stdout, stderr, terminal, shim: connection })
 }
 
-async fn start(
+/// Waits until the shim has started the process. Returns the PID, a pidfd, the shim connection and the terminal.
+async fn wait_for_start(
     child: &mut tokio::process::Child,
-    control: &UnixListener,
-    console: Option<&UnixListener>,
-) -> Result<(i32, Arc<OwnedFd>, Connection, Option<OwnedFd>), Error> {
+    control_listener: &UnixListener,
+    console_listener: Option<&UnixListener>,
+) -> Result<(i32, Arc<OwnedFd>, ShimConnection, Option<OwnedFd>), Error> {
     let stream = tokio::select! {
-        accepted = control.accept() => accepted.context("accept", "shim")?.0,
+        accepted = control_listener.accept() => accepted.context("accept", "shim")?.0,
         // A shim that failed quickly may have sent its error before exiting.
-        _ = child.wait() => match try_accept(control).context("accept", "shim")? {
+        _ = child.wait() => match try_accept(control_listener).context("accept", "shim")? {
             Some(stream) => stream,
             None => return Err(Error::Start("the container shim exited before connecting".to_owned())),
         },
     };
-    let mut connection = Connection(BufReader::new(stream));
-    let receive = async {
-        match console {
-            Some(console) => pty::receive(console).await.map(Some),
+    let mut connection = ShimConnection(BufReader::new(stream));
+    let receive_terminal = async {
+        match console_listener {
+            Some(console_listener) => pty::receive_terminal(console_listener).await.map(Some),
             None => Ok(None),
         }
     };
-    tokio::pin!(receive);
+    tokio::pin!(receive_terminal);
     let mut received = None;
     let message = loop {
         tokio::select! {
             message = connection.next() => break message,
             // If no terminal arrives, the shim's next message has the cause.
-            result = &mut receive, if received.is_none() => received = Some(result),
+            result = &mut receive_terminal, if received.is_none() => received = Some(result),
         }
     };
     let pid = match message {
@@ -137,21 +142,22 @@ async fn start(
     };
     let terminal = match received {
         Some(result) => result,
-        None => receive.await,
+        None => receive_terminal.await,
     };
     let terminal = terminal.context("receive", "terminal")?;
-    let process = Pid::from_raw(pid)
+    let pidfd = Pid::from_raw(pid)
         .ok_or(rustix::io::Errno::SRCH)
         .and_then(|pid| rustix::process::pidfd_open(pid, PidfdFlags::empty()))
         .context("open", format!("process {pid}"))?;
+    // Acknowledge the start, which allows the shim to reap the process.
     connection.0.write_all(&[1]).await.context("write to", "shim")?;
-    Ok((pid, Arc::new(process), connection, terminal))
+    Ok((pid, Arc::new(pidfd), connection, terminal))
 }
 
 /// Accepts a pending connection without blocking.
-pub(super) fn try_accept(control: &UnixListener) -> io::Result<Option<UnixStream>> {
+pub(super) fn try_accept(control_listener: &UnixListener) -> io::Result<Option<UnixStream>> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    match rustix::net::accept_with(control, flags) {
+    match rustix::net::accept_with(control_listener, flags) {
         Ok(stream) => UnixStream::from_std(stream.into()).map(Some),
         Err(Errno::AGAIN) => Ok(None),
         Err(error) => Err(error.into()),
@@ -166,32 +172,32 @@ struct ChildStreams {
 
 type AgentStreams = (Option<Writer>, Option<Reader>, Option<Reader>);
 
-fn pipes(streams: Streams) -> Result<(ChildStreams, AgentStreams), Error> {
+fn create_pipes(streams: StdioOptions) -> Result<(ChildStreams, AgentStreams), Error> {
     if streams.tty {
         // The shim hands over a terminal instead.
         let null = ChildStreams { stdin: Stdio::null(), stdout: Stdio::null(), stderr: Stdio::null() };
         return Ok((null, (None, None, None)));
     }
-    let output = || -> io::Result<(Stdio, Option<Reader>)> {
-        let (read, write) = pipe_with(PipeFlags::CLOEXEC)?;
-        Ok((Stdio::from(write), Some(Box::new(pipe::Receiver::from_owned_fd(read)?) as Reader)))
+    let output_pipe = || -> io::Result<(Stdio, Option<Reader>)> {
+        let (read_end, write_end) = pipe_with(PipeFlags::CLOEXEC)?;
+        Ok((Stdio::from(write_end), Some(Box::new(pipe::Receiver::from_owned_fd(read_end)?) as Reader)))
     };
     let (stdin, writer) = match streams.stdin {
         true => {
-            let (read, write) = pipe_with(PipeFlags::CLOEXEC).context("create", "pipe")?;
-            let writer = pipe::Sender::from_owned_fd(write).context("use", "pipe")?;
-            (Stdio::from(read), Some(Box::new(writer) as Writer))
+            let (read_end, write_end) = pipe_with(PipeFlags::CLOEXEC).context("create", "pipe")?;
+            let writer = pipe::Sender::from_owned_fd(write_end).context("use", "pipe")?;
+            (Stdio::from(read_end), Some(Box::new(writer) as Writer))
         }
         false => (Stdio::null(), None),
     };
-    let (stdout, stdout_reader) = output().context("create", "pipe")?;
-    let (stderr, stderr_reader) = output().context("create", "pipe")?;
+    let (stdout, stdout_reader) = output_pipe().context("create", "pipe")?;
+    let (stderr, stderr_reader) = output_pipe().context("create", "pipe")?;
     Ok((ChildStreams { stdin, stdout, stderr }, (writer, stdout_reader, stderr_reader)))
 }
 
-struct Cleanup(Vec<PathBuf>);
+struct RemoveOnDrop(Vec<PathBuf>);
 
-impl Drop for Cleanup {
+impl Drop for RemoveOnDrop {
     fn drop(&mut self) {
         for path in &self.0 {
             let _ = std::fs::remove_file(path);

@@ -14,18 +14,18 @@ pub use format::Stream;
 pub use reader::{LogOptions, LogStream, read};
 pub(super) use writer::LogWriter;
 
-/// The log of a container's `attempt`-th start.
+/// Returns the log path of a container. `attempt` is the container's restart count.
 pub fn path(log_root: &Path, namespace: &str, pod: &str, uid: &str, container: &str, attempt: u32) -> PathBuf {
     pod_directory(log_root, namespace, pod, uid).join(container).join(format!("{attempt}.log"))
 }
 
-/// The directory of all logs of a pod.
+/// Returns the directory that holds all logs of a Pod.
 pub fn pod_directory(log_root: &Path, namespace: &str, pod: &str, uid: &str) -> PathBuf {
     log_root.join(format!("{namespace}_{pod}_{uid}"))
 }
 
-/// Every file of a log, the oldest first; the last is the one being written.
-fn files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
+/// Lists the rotated files of a log from oldest to newest, followed by the current file.
+fn list_files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     let (Some(directory), Some(name)) = (path.parent(), path.file_name().and_then(|name| name.to_str())) else {
         return Err(std::io::ErrorKind::InvalidInput.into());
     };

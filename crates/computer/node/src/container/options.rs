@@ -16,11 +16,11 @@ pub struct RuntimeOptions {
     pub cgroup_mount: PathBuf,
     /// The program that runs [`super::shim_main`] when its first argument is [`super::SHIM_COMMAND`].
     pub shim: PathBuf,
-    /// Arguments of `shim` before the command, normally none.
+    /// Arguments that are passed to `shim` before [`super::SHIM_COMMAND`]. Usually empty.
     pub shim_arguments: Vec<String>,
-    /// How many containers may exist.
+    /// Maximum number of containers, including exited ones that have not been removed.
     pub max_containers: usize,
-    /// How many exec and attach sessions one container may have at a time.
+    /// Maximum number of concurrent exec and attach sessions per container.
     pub max_sessions: usize,
     /// How long a container or process may take to start.
     pub start_timeout: Duration,

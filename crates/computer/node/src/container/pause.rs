@@ -15,10 +15,10 @@ use crate::image::PreparedImage;
 pub(super) const PAUSE: &str = "pause";
 
 /// The path of this executable in the pause container.
-const PROGRAM: &str = "/pause";
+const PROGRAM_PATH: &str = "/pause";
 
 /// An arbitrary unprivileged uid and gid.
-const USER: u32 = 65_535;
+const PAUSE_UID: u32 = 65_535;
 
 /// Makes the OOM killer choose the Pod's other processes first.
 const PAUSE_OOM_SCORE_ADJ: i32 = -998;
@@ -31,14 +31,14 @@ pub fn pause_container(
     network_namespace: Option<PathBuf>,
     log_path: PathBuf,
 ) -> ContainerSpec {
-    let mut command = vec![PROGRAM.to_owned()];
+    let mut command = vec![PROGRAM_PATH.to_owned()];
     command.extend(options.shim_arguments.iter().cloned());
     command.extend([SHIM_COMMAND.to_owned(), PAUSE.to_owned()]);
-    let program = BindMount {
+    let program_mount = BindMount {
         // Resolve the path: /proc/self/exe refers to a mount that the new mount namespace does not contain.
         source: options.shim.canonicalize().unwrap_or_else(|_| options.shim.clone()),
         sub_path: PathBuf::new(),
-        target: Path::new(PROGRAM).to_owned(),
+        target: Path::new(PROGRAM_PATH).to_owned(),
         read_only: true,
     };
     ContainerSpec {
@@ -50,12 +50,12 @@ pub fn pause_container(
         args: Vec::new(),
         env: Vec::new(),
         working_dir: None,
-        user: UserSpec { uid: Some(USER), gid: Some(USER), supplemental_groups: Vec::new(), non_root: true },
+        user: UserSpec { uid: Some(PAUSE_UID), gid: Some(PAUSE_UID), supplemental_groups: Vec::new(), non_root: true },
         hostname: PAUSE.to_owned(),
         network_namespace,
         ipc_namespace: None,
         pid_namespace: None,
-        mounts: vec![program],
+        mounts: vec![program_mount],
         resources: Resources { oom_score_adj: Some(PAUSE_OOM_SCORE_ADJ), ..Resources::default() },
         security: Security {
             drop_capabilities: vec!["ALL".to_owned()],
@@ -73,7 +73,7 @@ pub fn pause_container(
 }
 
 /// Sleeps forever, while the kernel reaps the namespace's orphaned processes.
-pub(super) fn pause() -> ! {
+pub(super) fn run_pause_process() -> ! {
     // Prevent the other containers from tracing this process.
     let _ = rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable);
     os_linux::child::reap_automatically();

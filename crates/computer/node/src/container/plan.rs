@@ -34,18 +34,23 @@ pub(super) struct Plan {
     /// The directory of the container's cgroup, which must exist.
     pub(super) cgroup: PathBuf,
     /// Namespaces to join. `None` selects the node's network namespace, or a new IPC or PID namespace.
-    pub(super) network: Option<PathBuf>,
-    pub(super) ipc: Option<PathBuf>,
-    pub(super) pid: Option<PathBuf>,
+    #[serde(rename = "network")]
+    pub(super) network_namespace: Option<PathBuf>,
+    #[serde(rename = "ipc")]
+    pub(super) ipc_namespace: Option<PathBuf>,
+    #[serde(rename = "pid")]
+    pub(super) pid_namespace: Option<PathBuf>,
     /// Sorted so that parents are mounted before their children.
-    pub(super) binds: Vec<BindMount>,
+    #[serde(rename = "binds")]
+    pub(super) bind_mounts: Vec<BindMount>,
     pub(super) read_only_root: bool,
     /// Directories that the image declares as volumes and that no other mount covers.
     pub(super) image_volumes: Vec<PathBuf>,
     /// Whether the container may use all devices and write to `/sys`.
     pub(super) privileged: bool,
     /// Whether sensitive paths in `/proc` and `/sys` are masked or read-only.
-    pub(super) masked: bool,
+    #[serde(rename = "masked")]
+    pub(super) mask_kernel_paths: bool,
     pub(super) sysctls: BTreeMap<String, String>,
     pub(super) process: Process,
 }
@@ -65,26 +70,26 @@ pub(super) struct Process {
 }
 
 /// Builds the plan. The shim resolves the user later, because that needs the image's files.
-pub(super) fn plan(spec: &ContainerSpec, options: &RuntimeOptions, id: &str) -> Result<Plan, Error> {
+pub(super) fn build_plan(spec: &ContainerSpec, options: &RuntimeOptions, id: &str) -> Result<Plan, Error> {
     let security = &spec.security;
     Ok(Plan {
         hostname: spec.hostname.clone(),
-        cgroup: cgroup(spec, options, id)?,
-        network: spec.network_namespace.clone(),
-        ipc: spec.ipc_namespace.clone(),
-        pid: spec.pid_namespace.clone(),
-        binds: binds(spec)?,
+        cgroup: cgroup_path(spec, options, id)?,
+        network_namespace: spec.network_namespace.clone(),
+        ipc_namespace: spec.ipc_namespace.clone(),
+        pid_namespace: spec.pid_namespace.clone(),
+        bind_mounts: sorted_bind_mounts(spec)?,
         read_only_root: spec.read_only_root,
         image_volumes: image_volumes(spec),
         privileged: security.privileged,
-        masked: !security.privileged && !security.unmasked,
-        sysctls: sysctls(spec)?,
+        mask_kernel_paths: !security.privileged && !security.unmasked,
+        sysctls: validated_sysctls(spec)?,
         process: Process {
-            arguments: arguments(spec)?,
-            environment: environment(spec),
-            working_directory: working_directory(spec)?,
+            arguments: resolve_arguments(spec)?,
+            environment: merge_environment(spec),
+            working_directory: resolve_working_directory(spec)?,
             terminal: spec.tty,
-            capabilities: capabilities(security)?.bits(),
+            capabilities: resolve_capabilities(security)?.bits(),
             no_new_privileges: security.no_new_privileges && !security.privileged,
             seccomp: security.seccomp,
             oom_score_adj: spec.resources.oom_score_adj.unwrap_or(0).clamp(-1000, 1000),
@@ -92,7 +97,7 @@ pub(super) fn plan(spec: &ContainerSpec, options: &RuntimeOptions, id: &str) -> 
     })
 }
 
-fn cgroup(spec: &ContainerSpec, options: &RuntimeOptions, id: &str) -> Result<PathBuf, Error> {
+fn cgroup_path(spec: &ContainerSpec, options: &RuntimeOptions, id: &str) -> Result<PathBuf, Error> {
     let uid = &spec.pod_uid;
     if uid.is_empty() || uid.contains('/') || uid == "." || uid == ".." {
         return Err(Error::Invalid(format!("invalid pod uid {uid:?}")));
@@ -103,7 +108,7 @@ fn cgroup(spec: &ContainerSpec, options: &RuntimeOptions, id: &str) -> Result<Pa
     Ok(options.cgroup_root.join(format!("pod{uid}")).join(id))
 }
 
-fn arguments(spec: &ContainerSpec) -> Result<Vec<String>, Error> {
+fn resolve_arguments(spec: &ContainerSpec) -> Result<Vec<String>, Error> {
     let image = &spec.image.config;
     let (program, args): (&[String], &[String]) = match (spec.command.is_empty(), spec.args.is_empty()) {
         (false, _) => (&spec.command, &spec.args),
@@ -117,7 +122,7 @@ fn arguments(spec: &ContainerSpec) -> Result<Vec<String>, Error> {
     Ok(arguments)
 }
 
-fn environment(spec: &ContainerSpec) -> BTreeMap<String, String> {
+fn merge_environment(spec: &ContainerSpec) -> BTreeMap<String, String> {
     let mut variables = BTreeMap::from([("PATH", DEFAULT_PATH), ("HOSTNAME", &spec.hostname)]);
     if spec.tty {
         variables.insert("TERM", "xterm");
@@ -127,7 +132,7 @@ fn environment(spec: &ContainerSpec) -> BTreeMap<String, String> {
     variables.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-fn working_directory(spec: &ContainerSpec) -> Result<PathBuf, Error> {
+fn resolve_working_directory(spec: &ContainerSpec) -> Result<PathBuf, Error> {
     let directory = spec.working_dir.clone().unwrap_or_else(|| PathBuf::from(&spec.image.config.working_dir));
     if directory.as_os_str().is_empty() {
         Ok(PathBuf::from("/"))
@@ -138,7 +143,7 @@ fn working_directory(spec: &ContainerSpec) -> Result<PathBuf, Error> {
     }
 }
 
-fn capabilities(security: &Security) -> Result<CapabilitySet, Error> {
+fn resolve_capabilities(security: &Security) -> Result<CapabilitySet, Error> {
     if security.privileged {
         return Ok(CapabilitySet::all());
     }
@@ -154,22 +159,22 @@ fn capabilities(security: &Security) -> Result<CapabilitySet, Error> {
 
 /// Returns whether the list contains `ALL`, and the set of the other capabilities.
 fn parse_capabilities(names: &[String]) -> Result<(bool, CapabilitySet), Error> {
-    let (mut all, mut set) = (false, CapabilitySet::empty());
+    let (mut has_all, mut set) = (false, CapabilitySet::empty());
     for name in names {
         let upper = name.to_ascii_uppercase();
         match upper.strip_prefix("CAP_").unwrap_or(&upper) {
-            "ALL" => all = true,
-            plain => match CapabilitySet::from_name(plain) {
+            "ALL" => has_all = true,
+            unprefixed => match CapabilitySet::from_name(unprefixed) {
                 Some(capability) => set |= capability,
                 None => return Err(Error::Invalid(format!("unknown capability {name:?}"))),
             },
         }
     }
-    Ok((all, set))
+    Ok((has_all, set))
 }
 
 /// Kernel parameters that belong to the IPC namespace.
-const IPC_PARAMETERS: &[&str] = &[
+const IPC_SYSCTLS: &[&str] = &[
     "kernel.msgmax",
     "kernel.msgmnb",
     "kernel.msgmni",
@@ -181,11 +186,12 @@ const IPC_PARAMETERS: &[&str] = &[
 ];
 
 /// Normalizes the sysctls, and rejects those that would affect the node.
-fn sysctls(spec: &ContainerSpec) -> Result<BTreeMap<String, String>, Error> {
-    let sysctls: BTreeMap<_, _> = spec.sysctls.iter().map(|(name, value)| (dotted(name), value.clone())).collect();
+fn validated_sysctls(spec: &ContainerSpec) -> Result<BTreeMap<String, String>, Error> {
+    let sysctls: BTreeMap<_, _> =
+        spec.sysctls.iter().map(|(name, value)| (to_dotted_form(name), value.clone())).collect();
     let has_private_ipc = spec.ipc_namespace.as_deref() != Some(&Path::new(NODE_NAMESPACES).join("ipc"));
     for name in sysctls.keys() {
-        let is_ipc = IPC_PARAMETERS.contains(&name.as_str()) || name.starts_with("fs.mqueue.");
+        let is_ipc = IPC_SYSCTLS.contains(&name.as_str()) || name.starts_with("fs.mqueue.");
         let is_namespaced = is_ipc && has_private_ipc || name.starts_with("net.") && spec.network_namespace.is_some();
         let file = swap_separators(name);
         if !is_namespaced || !Path::new(&file).components().all(|part| matches!(part, Component::Normal(_))) {
@@ -196,7 +202,7 @@ fn sysctls(spec: &ContainerSpec) -> Result<BTreeMap<String, String>, Error> {
 }
 
 /// Converts a sysctl name to its dotted form. In the slash form, dots are part of a component; see sysctl(8).
-fn dotted(name: &str) -> String {
+fn to_dotted_form(name: &str) -> String {
     match name.find(['.', '/']).map(|first| name.as_bytes()[first]) {
         Some(b'/') => swap_separators(name),
         _ => name.to_owned(),
@@ -205,30 +211,36 @@ fn dotted(name: &str) -> String {
 
 /// Swaps the dots and slashes in a sysctl name.
 pub(super) fn swap_separators(name: &str) -> String {
-    let other = |character| match character {
+    let swap = |character| match character {
         '.' => '/',
         '/' => '.',
         same => same,
     };
-    name.chars().map(other).collect()
+    name.chars().map(swap).collect()
 }
 
 fn image_volumes(spec: &ContainerSpec) -> Vec<PathBuf> {
-    let covered = |path: &Path| {
-        ["/proc", "/sys", "/dev"].iter().any(|kernel| path.starts_with(kernel))
+    let is_under_other_mount = |path: &Path| {
+        ["/proc", "/sys", "/dev"].iter().any(|kernel_mount| path.starts_with(kernel_mount))
             || spec.mounts.iter().any(|mount| path.starts_with(&mount.target))
     };
-    spec.image.config.volumes.keys().map(|path| Path::new("/").join(path)).filter(|path| !covered(path)).collect()
+    spec.image
+        .config
+        .volumes
+        .keys()
+        .map(|path| Path::new("/").join(path))
+        .filter(|path| !is_under_other_mount(path))
+        .collect()
 }
 
-fn binds(spec: &ContainerSpec) -> Result<Vec<BindMount>, Error> {
-    let mut binds = spec.mounts.clone();
-    for bind in &binds {
+fn sorted_bind_mounts(spec: &ContainerSpec) -> Result<Vec<BindMount>, Error> {
+    let mut bind_mounts = spec.mounts.clone();
+    for bind in &bind_mounts {
         if !bind.target.is_absolute() || bind.target == Path::new("/") {
             let target = bind.target.display();
             return Err(Error::Invalid(format!("mount path {target} is not an absolute path below /")));
         }
     }
-    binds.sort_by_key(|bind| bind.target.components().count());
-    Ok(binds)
+    bind_mounts.sort_by_key(|bind| bind.target.components().count());
+    Ok(bind_mounts)
 }

@@ -22,16 +22,18 @@ use super::{pty, seccomp};
 /// The soft limit on open files.
 const NOFILE_SOFT_LIMIT: u64 = 1024;
 
-/// Executes the program; returns only on error. The caller must already be in the container's root. If `terminal` is
-/// set, allocates a pseudoterminal and sends its master over that socket.
+/// Executes the program; returns only on error. The caller must already be in the container's root. If `console_socket`
+/// is set, allocates a pseudoterminal and sends its master over that socket.
 pub(super) fn exec_program(
     process: &Process,
     user: &ResolvedUser,
-    terminal: Option<&UnixStream>,
+    console_socket: Option<&UnixStream>,
 ) -> Result<Infallible, BoxError> {
     rustix::process::setsid()?;
-    match terminal {
-        Some(receiver) => set_up_terminal(receiver, user).map_err(|error| format!("allocate a terminal: {error}"))?,
+    match console_socket {
+        Some(console_socket) => {
+            set_up_terminal(console_socket, user).map_err(|error| format!("allocate a terminal: {error}"))?
+        }
         None => chown_stdio(user)?,
     }
     os_linux::process::close_others_on_exec()?;
@@ -41,9 +43,9 @@ pub(super) fn exec_program(
     let capabilities = CapabilitySet::from_bits_retain(process.capabilities);
     let filters = match process.seccomp {
         Seccomp::Unconfined => Vec::new(),
-        Seccomp::RuntimeDefault => seccomp::programs(capabilities)?,
+        Seccomp::RuntimeDefault => seccomp::compile_filters(capabilities)?,
     };
-    limit_descriptors()?;
+    lower_open_file_limit()?;
     if process.no_new_privileges {
         rustix::thread::set_no_new_privs(true)?;
     }
@@ -58,7 +60,7 @@ pub(super) fn exec_program(
     Err(format!("exec: {name:?}: {error}").into())
 }
 
-fn set_up_terminal(receiver: &UnixStream, user: &ResolvedUser) -> io::Result<()> {
+fn set_up_terminal(console_socket: &UnixStream, user: &ResolvedUser) -> io::Result<()> {
     let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
     let master = rustix::pty::openpt(flags)?;
     rustix::pty::unlockpt(&master)?;
@@ -68,7 +70,7 @@ fn set_up_terminal(receiver: &UnixStream, user: &ResolvedUser) -> io::Result<()>
     rustix::stdio::dup2_stdin(&terminal)?;
     rustix::stdio::dup2_stdout(&terminal)?;
     rustix::stdio::dup2_stderr(&terminal)?;
-    pty::send(receiver, &master)
+    pty::send_terminal(console_socket, &master)
 }
 
 /// Makes the user the owner of the stdio pipes, which is required to open `/dev/stdout`.
@@ -83,7 +85,7 @@ fn chown_stdio(user: &ResolvedUser) -> io::Result<()> {
 
 /// Lowers the soft limit, because some programs use select(2) or close every possible descriptor. Programs that need
 /// more can raise it.
-fn limit_descriptors() -> io::Result<()> {
+fn lower_open_file_limit() -> io::Result<()> {
     let limit = rustix::process::getrlimit(Resource::Nofile);
     let current = limit.maximum.map_or(NOFILE_SOFT_LIMIT, |maximum| maximum.min(NOFILE_SOFT_LIMIT));
     Ok(rustix::process::setrlimit(Resource::Nofile, Rlimit { current: Some(current), ..limit })?)
@@ -99,8 +101,8 @@ fn enter_directory(path: &Path) -> io::Result<()> {
 }
 
 /// Finds the executable. The error messages match those of other container runtimes.
-fn find_program(program: &str, search: &str) -> Result<PathBuf, String> {
-    let executable = |path: &Path| {
+fn find_program(program: &str, search_path: &str) -> Result<PathBuf, String> {
+    let is_executable = |path: &Path| {
         path.is_file() && rustix::fs::accessat(rustix::fs::CWD, path, Access::EXEC_OK, AtFlags::EACCESS).is_ok()
     };
     if program.contains('/') {
@@ -111,13 +113,13 @@ fn find_program(program: &str, search: &str) -> Result<PathBuf, String> {
             }
             Err(error) => Err(format!("exec: {program:?}: stat {program}: {error}")),
             Ok(metadata) if metadata.is_dir() => Err(format!("exec: {program:?}: is a directory")),
-            Ok(_) if executable(path) => Ok(path.to_owned()),
+            Ok(_) if is_executable(path) => Ok(path.to_owned()),
             Ok(_) => Err(format!("exec: {program:?}: permission denied")),
         };
     }
-    let directories = search.split(':').map(|directory| if directory.is_empty() { "." } else { directory });
+    let directories = search_path.split(':').map(|directory| if directory.is_empty() { "." } else { directory });
     directories
         .map(|directory| Path::new(directory).join(program))
-        .find(|path| executable(path))
+        .find(|path| is_executable(path))
         .ok_or_else(|| format!("exec: {program:?}: executable file not found in $PATH"))
 }

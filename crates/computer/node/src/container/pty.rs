@@ -15,9 +15,9 @@ use tokio::net::unix::pipe;
 use tokio::net::{UnixListener, UnixStream};
 
 /// Sends a terminal over a connection.
-pub(super) fn send(stream: &std::os::unix::net::UnixStream, terminal: &OwnedFd) -> io::Result<()> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut ancillary = SendAncillaryBuffer::new(&mut space);
+pub(super) fn send_terminal(stream: &std::os::unix::net::UnixStream, terminal: &OwnedFd) -> io::Result<()> {
+    let mut ancillary_storage = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut ancillary = SendAncillaryBuffer::new(&mut ancillary_storage);
     let descriptors = [terminal.as_fd()];
     ancillary.push(SendAncillaryMessage::ScmRights(&descriptors));
     // Ancillary data needs at least one byte of payload.
@@ -26,20 +26,20 @@ pub(super) fn send(stream: &std::os::unix::net::UnixStream, terminal: &OwnedFd) 
 }
 
 /// Waits for a connection and for the terminal that is sent over it.
-pub(super) async fn receive(listener: &UnixListener) -> io::Result<OwnedFd> {
+pub(super) async fn receive_terminal(listener: &UnixListener) -> io::Result<OwnedFd> {
     let (stream, _) = listener.accept().await?;
     loop {
         stream.readable().await?;
-        match stream.try_io(tokio::io::Interest::READABLE, || descriptor(&stream)) {
+        match stream.try_io(tokio::io::Interest::READABLE, || receive_descriptor(&stream)) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             result => return result,
         }
     }
 }
 
-fn descriptor(stream: &UnixStream) -> io::Result<OwnedFd> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut ancillary = RecvAncillaryBuffer::new(&mut space);
+fn receive_descriptor(stream: &UnixStream) -> io::Result<OwnedFd> {
+    let mut ancillary_storage = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut ancillary = RecvAncillaryBuffer::new(&mut ancillary_storage);
     let mut byte = [0];
     let mut buffers = [io::IoSliceMut::new(&mut byte)];
     rustix::net::recvmsg(stream, &mut buffers, &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
@@ -54,7 +54,7 @@ fn descriptor(stream: &UnixStream) -> io::Result<OwnedFd> {
 }
 
 /// Wraps a terminal in tokio's pipe types, which work with any pollable descriptor.
-pub(super) fn streams(terminal: &OwnedFd) -> io::Result<(PtyReader, pipe::Sender)> {
+pub(super) fn async_streams(terminal: &OwnedFd) -> io::Result<(PtyReader, pipe::Sender)> {
     rustix::io::ioctl_fionbio(terminal, true)?;
     let reader = pipe::Receiver::from_owned_fd_unchecked(terminal.try_clone()?)?;
     let writer = pipe::Sender::from_owned_fd_unchecked(terminal.try_clone()?)?;

@@ -17,9 +17,9 @@ use tokio::sync::{Semaphore, broadcast, oneshot, watch};
 use super::cgroup::{self, Usage};
 use super::container::{self, Container, ExitSenders};
 use super::error::IoContext;
-use super::launch::{Streams, launch};
+use super::launch::{StdioOptions, launch};
 use super::logs::{self, LogOptions, LogStream, LogWriter};
-use super::shim::{self, ExecRequest, Files, RunRequest};
+use super::shim::{self, ExecRequest, JobFiles, RunRequest};
 use super::user::UserRequest;
 use super::{ContainerSpec, Error, ExecSpec, ExitStatus, RuntimeOptions, Session, Started, plan};
 
@@ -32,8 +32,8 @@ pub struct Runtime {
 struct Inner {
     options: RuntimeOptions,
     containers: Mutex<HashMap<String, Arc<Container>>>,
-    slots: Arc<Semaphore>,
-    jobs: AtomicU64,
+    container_permits: Arc<Semaphore>,
+    next_exec_id: AtomicU64,
 }
 
 impl Runtime {
@@ -41,20 +41,21 @@ impl Runtime {
     pub fn open(options: RuntimeOptions) -> Result<Self, Error> {
         create_directory(&options.root)?;
         std::fs::create_dir_all(&options.log_root).context("create directory", &options.log_root)?;
-        let slots = Arc::new(Semaphore::new(options.max_containers));
-        let inner = Inner { options, containers: Mutex::default(), slots, jobs: AtomicU64::new(0) };
+        let container_permits = Arc::new(Semaphore::new(options.max_containers));
+        let inner = Inner { options, containers: Mutex::default(), container_permits, next_exec_id: AtomicU64::new(0) };
         Ok(Self { inner: Arc::new(inner) })
     }
 
     /// Creates and starts a container. On failure, removes everything except its log.
     pub async fn create_and_start(&self, spec: &ContainerSpec) -> Result<Started, Error> {
         let options = &self.inner.options;
-        let slot = self.inner.slots.clone().try_acquire_owned();
-        let slot = slot.map_err(|_| Error::Limit { what: "containers", limit: options.max_containers })?;
+        let container_permit = self.inner.container_permits.clone().try_acquire_owned();
+        let container_permit =
+            container_permit.map_err(|_| Error::Limit { what: "containers", limit: options.max_containers })?;
         let id = new_id()?;
-        let plan = plan::plan(spec, options, &id)?;
+        let plan = plan::build_plan(spec, options, &id)?;
         let cgroup = plan.cgroup.clone();
-        let (layers_root, layers) = layers(&spec.image.layers)?;
+        let (layers_root, layers) = split_layer_paths(&spec.image.layers)?;
         let log = LogWriter::open(&spec.log_path, options.log_max_bytes, options.log_max_files)
             .context("open log", &spec.log_path)?;
         let request = RunRequest {
@@ -62,7 +63,7 @@ impl Runtime {
             layers,
             plan,
             user: UserRequest {
-                image: spec.image.config.user.clone(),
+                image_user: spec.image.config.user.clone(),
                 uid: spec.user.uid,
                 gid: spec.user.gid,
                 supplemental_groups: spec.user.supplemental_groups.clone(),
@@ -70,15 +71,15 @@ impl Runtime {
             },
         };
         let directory = options.root.join(&id);
-        let started = async {
+        let launching = async {
             cgroup::create(&options.cgroup_mount, &cgroup, &spec.resources)?;
-            prepare(&directory, &request)?;
-            launch(options, &directory, "run", Streams { tty: spec.tty, stdin: spec.stdin }).await
+            create_container_directory(&directory, &request)?;
+            launch(options, &directory, "run", StdioOptions { tty: spec.tty, stdin: spec.stdin }).await
         };
-        let launched = match started.await {
+        let launched = match launching.await {
             Ok(launched) => launched,
             Err(error) => {
-                if let Err(error) = self.clean(&directory, &cgroup).await {
+                if let Err(error) = self.remove_cgroup_and_directory(&directory, &cgroup).await {
                     tracing::warn!(error = %runtime::error_chain(&error), "cannot clean up after a failed start");
                 }
                 return Err(error);
@@ -87,30 +88,38 @@ impl Runtime {
         let started = Started { id: id.clone(), pid: launched.pid };
         let (output, _) = broadcast::channel(options.attach_backlog.max(1));
         let (exit_sender, exit) = watch::channel(None);
-        let (ended_sender, ended) = watch::channel(false);
+        let (log_complete_sender, log_complete) = watch::channel(false);
         let container = Arc::new(Container {
             id: id.clone(),
             directory,
             cgroup: cgroup.clone(),
             layers: spec.image.layers.clone(),
             pid: launched.pid,
-            process: launched.process,
+            pidfd: launched.pidfd,
             terminal: launched.terminal,
             stdin: Arc::new(tokio::sync::Mutex::new(launched.stdin)),
             stdin_once: spec.stdin_once,
             output: Mutex::new(Some(output.clone())),
             exit,
-            ended,
-            sessions: Arc::new(Semaphore::new(options.max_sessions)),
+            log_complete,
+            session_permits: Arc::new(Semaphore::new(options.max_sessions)),
             tty: spec.tty,
-            stop_signal: stop_signal(&spec.image.config.stop_signal),
-            _slot: slot,
+            stop_signal: parse_stop_signal(&spec.image.config.stop_signal),
+            _permit: container_permit,
         });
         self.containers().insert(id, container.clone());
-        let (stop, stopped) = oneshot::channel();
-        let pump = runtime::spawn(container::pump(launched.stdout, launched.stderr, log, output, stopped));
-        let ended = ExitSenders { exit: exit_sender, ended: ended_sender };
-        runtime::spawn(container::supervise(container, launched.control, pump, stop, options.clone(), ended));
+        let (stop_pump, stop_requested) = oneshot::channel();
+        let output_task =
+            runtime::spawn(container::pump_output(launched.stdout, launched.stderr, log, output, stop_requested));
+        let exit_senders = ExitSenders { exit: exit_sender, log_complete: log_complete_sender };
+        runtime::spawn(container::supervise(
+            container,
+            launched.shim,
+            output_task,
+            stop_pump,
+            options.clone(),
+            exit_senders,
+        ));
         Ok(started)
     }
 
@@ -133,7 +142,7 @@ impl Runtime {
 
     /// Signals the container's init process. Succeeds if it has already exited.
     pub fn signal(&self, id: &str, signal: Signal) -> Result<(), Error> {
-        super::session::send(&self.get(id)?.process, signal)
+        super::session::send_signal(&self.get(id)?.pidfd, signal)
     }
 
     /// Sends the image's stop signal to the init process. Succeeds if it has already exited.
@@ -144,7 +153,7 @@ impl Runtime {
     /// Kills all processes of the container.
     pub fn kill_all(&self, id: &str) -> Result<(), Error> {
         let container = self.get(id)?;
-        super::session::send(&container.process, Signal::KILL)?;
+        super::session::send_signal(&container.pidfd, Signal::KILL)?;
         cgroup::kill(&container.cgroup).context("kill", &container.cgroup)
     }
 
@@ -154,10 +163,10 @@ impl Runtime {
         if container.exit.borrow().is_none() {
             self.kill_all(id)?;
             let timeout = self.inner.options.drain_timeout + self.inner.options.remove_timeout;
-            let ended = tokio::time::timeout(timeout, self.wait(id)).await;
-            ended.map_err(|_| Error::Timeout("waiting for a killed container"))??;
+            let exited = tokio::time::timeout(timeout, self.wait(id)).await;
+            exited.map_err(|_| Error::Timeout("waiting for a killed container"))??;
         }
-        self.clean(&container.directory, &container.cgroup).await?;
+        self.remove_cgroup_and_directory(&container.directory, &container.cgroup).await?;
         self.containers().remove(id);
         Ok(())
     }
@@ -168,17 +177,17 @@ impl Runtime {
         if spec.command.first().is_none_or(String::is_empty) {
             return Err(Error::Invalid("no command specified".to_owned()));
         }
-        let permit = container.session(&self.inner.options)?;
+        let permit = container.acquire_session_permit(&self.inner.options)?;
         let request = ExecRequest {
             command: spec.command.clone(),
             tty: spec.tty,
-            first: container.pid,
+            init_pid: container.pid,
             cgroup: container.cgroup.clone(),
         };
-        let job = self.inner.jobs.fetch_add(1, Ordering::Relaxed).to_string();
-        let files = Files::new(&container.directory, &job);
+        let job = self.inner.next_exec_id.fetch_add(1, Ordering::Relaxed).to_string();
+        let files = JobFiles::new(&container.directory, &job);
         write_request(&files.request, &request)?;
-        let streams = Streams { tty: spec.tty, stdin: spec.stdin };
+        let streams = StdioOptions { tty: spec.tty, stdin: spec.stdin };
         let launched = launch(&self.inner.options, &container.directory, &job, streams).await?;
         Ok(container::exec_session(launched, permit))
     }
@@ -186,22 +195,22 @@ impl Runtime {
     /// Attaches to the output of the container's init process, and to its stdin if `stdin` is true.
     pub fn attach(&self, id: &str, stdin: bool) -> Result<Session, Error> {
         let container = self.running_container(id)?;
-        let permit = container.session(&self.inner.options)?;
+        let permit = container.acquire_session_permit(&self.inner.options)?;
         container::attach(&container, stdin, permit, self.inner.options.session_buffer)
             .ok_or_else(|| Error::NotRunning(id.to_owned()))
     }
 
     /// Reads a log; `id` is the container that writes it, if there still is one.
     pub async fn logs(&self, log: &Path, id: Option<&str>, options: LogOptions) -> io::Result<LogStream> {
-        let ended = match id.and_then(|id| self.get(id).ok()) {
-            Some(container) => container.ended.clone(),
+        let log_complete = match id.and_then(|id| self.get(id).ok()) {
+            Some(container) => container.log_complete.clone(),
             None => watch::channel(true).1,
         };
-        logs::read(log, options, ended, self.inner.options.follow_interval).await
+        logs::read(log, options, log_complete, self.inner.options.follow_interval).await
     }
 
-    /// Whether the container runs.
-    pub fn running(&self, id: &str) -> bool {
+    /// Returns whether the container is running.
+    pub fn is_running(&self, id: &str) -> bool {
         self.running_container(id).is_ok()
     }
 
@@ -223,7 +232,7 @@ impl Runtime {
 
     /// Returns the container's current resource usage.
     pub fn usage(&self, id: &str) -> Result<Usage, Error> {
-        Ok(cgroup::usage(&self.get(id)?.cgroup))
+        Ok(cgroup::read_usage(&self.get(id)?.cgroup))
     }
 
     /// Returns the runtime's options.
@@ -248,12 +257,12 @@ impl Runtime {
         Ok(container)
     }
 
-    async fn clean(&self, directory: &Path, cgroup: &Path) -> Result<(), Error> {
+    async fn remove_cgroup_and_directory(&self, directory: &Path, cgroup: &Path) -> Result<(), Error> {
         cgroup::kill(cgroup).context("kill", cgroup)?;
         cgroup::remove(cgroup, self.inner.options.remove_timeout).await.context("remove", cgroup)?;
         let directory = directory.to_owned();
         let removal = runtime::spawn_blocking(move || {
-            let root = directory.join(shim::ROOT);
+            let root = directory.join(shim::ROOTFS_DIR);
             match rustix::mount::unmount(&root, UnmountFlags::DETACH) {
                 // Not mounted. EPERM means that this process could not have mounted it either.
                 Ok(()) | Err(Errno::INVAL | Errno::NOENT | Errno::PERM) => {}
@@ -269,8 +278,8 @@ impl Runtime {
 }
 
 /// Parses an image's `StopSignal`, which is a name or a number. Defaults to `TERM`.
-pub(super) fn stop_signal(name: &str) -> Signal {
-    let named = match name.strip_prefix("SIG").unwrap_or(name) {
+pub(super) fn parse_stop_signal(name: &str) -> Signal {
+    let signal = match name.strip_prefix("SIG").unwrap_or(name) {
         "HUP" => Some(Signal::HUP),
         "INT" => Some(Signal::INT),
         "QUIT" => Some(Signal::QUIT),
@@ -279,15 +288,15 @@ pub(super) fn stop_signal(name: &str) -> Signal {
         "USR2" => Some(Signal::USR2),
         "WINCH" => Some(Signal::WINCH),
         other => {
-            let number = other.parse().ok().or_else(|| real_time_number(other));
+            let number = other.parse().ok().or_else(|| parse_real_time_signal(other));
             number.and_then(|number| Signal::from_named_raw(number).or_else(|| real_time_signal(number)))
         }
     };
-    named.unwrap_or(Signal::TERM)
+    signal.unwrap_or(Signal::TERM)
 }
 
 /// Parses a real-time signal name such as `RTMIN+3`, which systemd images use.
-fn real_time_number(name: &str) -> Option<i32> {
+fn parse_real_time_signal(name: &str) -> Option<i32> {
     let offset = |text: &str| if text.is_empty() { Some(0) } else { text.parse().ok() };
     match name.strip_prefix("RTMIN") {
         Some(rest) => REAL_TIME_SIGNALS.start().checked_add(offset(rest)?),
@@ -299,17 +308,17 @@ fn create_directory(path: &Path) -> Result<(), Error> {
     DirBuilder::new().mode(0o700).recursive(true).create(path).context("create directory", path)
 }
 
-fn prepare(directory: &Path, request: &RunRequest) -> Result<(), Error> {
+fn create_container_directory(directory: &Path, request: &RunRequest) -> Result<(), Error> {
     create_directory(directory)?;
     create_directory(&directory.join("work"))?;
-    // The container's root directory takes its mode from these two.
-    for part in [shim::ROOT, "upper"] {
-        let path = directory.join(part);
+    // The container's root directory takes its mode from the overlay's mount point and upper directory.
+    for name in [shim::ROOTFS_DIR, "upper"] {
+        let path = directory.join(name);
         DirBuilder::new().mode(0o755).create(&path).context("create directory", &path)?;
         std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o755))
             .context("create directory", &path)?;
     }
-    write_request(&Files::new(directory, "run").request, request)
+    write_request(&JobFiles::new(directory, "run").request, request)
 }
 
 fn write_request(path: &Path, request: &impl serde::Serialize) -> Result<(), Error> {
@@ -321,7 +330,7 @@ fn write_request(path: &Path, request: &impl serde::Serialize) -> Result<(), Err
 }
 
 /// Splits layer paths into their common parent and their names.
-fn layers(paths: &[PathBuf]) -> Result<(PathBuf, Vec<String>), Error> {
+fn split_layer_paths(paths: &[PathBuf]) -> Result<(PathBuf, Vec<String>), Error> {
     let root = paths.first().and_then(|path| path.parent()).unwrap_or(Path::new("/"));
     let name = |path: &PathBuf| match (path.parent(), path.file_name().and_then(|name| name.to_str())) {
         (Some(parent), Some(name)) if parent == root && !name.contains([':', ',', '\\']) => Ok(name.to_owned()),

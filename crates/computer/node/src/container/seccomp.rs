@@ -13,7 +13,7 @@ const ENOSYS: u32 = 38;
 
 /// x86-64 system call numbers, by the capability that allows them. An empty set means always denied.
 #[rustfmt::skip]
-const DENIED: &[(CapabilitySet, &[i64])] = &[
+const DENIED_SYSCALLS: &[(CapabilitySet, &[i64])] = &[
     // mount, umount2, pivot_root, setns, unshare, quotactl, name_to_handle_at, lookup_dcookie,
     // fanotify_init, bpf, fsopen, fsconfig, fsmount, fspick, open_tree, move_mount, mount_setattr,
     // sethostname, setdomainname, perf_event_open, quotactl_fd
@@ -43,19 +43,19 @@ const DENIED: &[(CapabilitySet, &[i64])] = &[
     (CapabilitySet::empty(), &[167, 168, 248, 249, 250, 323, 134, 136, 139, 156, 180, 425, 426, 427]),
 ];
 
-const CLONE: i64 = 56;
-const CLONE3: i64 = 435;
+const SYS_CLONE: i64 = 56;
+const SYS_CLONE3: i64 = 435;
 
 /// Flags of `clone` that make namespaces: cgroup, uts, ipc, user, pid, net, mount.
 const NAMESPACE_FLAGS: &[u64] =
     &[0x0200_0000, 0x0400_0000, 0x0800_0000, 0x1000_0000, 0x2000_0000, 0x4000_0000, 0x0002_0000];
 
-/// Programs for a process with these capabilities, to be installed in order.
-pub(super) fn programs(capabilities: CapabilitySet) -> Result<Vec<BpfProgram>, seccompiler::BackendError> {
+/// Compiles the BPF filters for a process with these capabilities. They must be installed in order.
+pub(super) fn compile_filters(capabilities: CapabilitySet) -> Result<Vec<BpfProgram>, seccompiler::BackendError> {
     let mut denied: BTreeMap<i64, Vec<SeccompRule>> = BTreeMap::new();
-    for (capability, calls) in DENIED {
+    for (capability, syscalls) in DENIED_SYSCALLS {
         if !capabilities.intersects(*capability) {
-            denied.extend(calls.iter().map(|call| (*call, Vec::new())));
+            denied.extend(syscalls.iter().map(|syscall| (*syscall, Vec::new())));
         }
     }
     let mut programs = Vec::new();
@@ -66,15 +66,15 @@ pub(super) fn programs(capabilities: CapabilitySet) -> Result<Vec<BpfProgram>, s
             let condition = SeccompCondition::new(0, SeccompCmpArgLen::Qword, operator, *flag)?;
             rules.push(SeccompRule::new(vec![condition])?);
         }
-        denied.insert(CLONE, rules);
+        denied.insert(SYS_CLONE, rules);
         // A filter cannot read the flags of clone3, which are in memory. On ENOSYS, libc falls back to clone.
-        programs.push(program(BTreeMap::from([(CLONE3, Vec::new())]), ENOSYS)?);
+        programs.push(compile_filter(BTreeMap::from([(SYS_CLONE3, Vec::new())]), ENOSYS)?);
     }
-    programs.push(program(denied, EPERM)?);
+    programs.push(compile_filter(denied, EPERM)?);
     Ok(programs)
 }
 
-fn program(rules: BTreeMap<i64, Vec<SeccompRule>>, errno: u32) -> Result<BpfProgram, seccompiler::BackendError> {
+fn compile_filter(rules: BTreeMap<i64, Vec<SeccompRule>>, errno: u32) -> Result<BpfProgram, seccompiler::BackendError> {
     let arch = TargetArch::x86_64;
     SeccompFilter::new(rules, SeccompAction::Allow, SeccompAction::Errno(errno), arch)?.try_into()
 }

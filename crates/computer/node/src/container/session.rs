@@ -10,9 +10,9 @@ use tokio::sync::watch;
 
 use super::{Error, ExitStatus};
 
-/// A stream to write to.
+/// An input stream of a process.
 pub type Writer = Box<dyn AsyncWrite + Send + Unpin>;
-/// A stream to read from.
+/// An output stream of a process.
 pub type Reader = Box<dyn AsyncRead + Send + Unpin>;
 
 /// The streams and control handle of a process. Dropping it does not kill the process.
@@ -30,12 +30,12 @@ pub struct Session {
 #[derive(Clone)]
 pub struct Control {
     pub(super) terminal: Option<Arc<OwnedFd>>,
-    pub(super) process: Arc<OwnedFd>,
+    pub(super) pidfd: Arc<OwnedFd>,
     pub(super) exit: watch::Receiver<Option<ExitStatus>>,
 }
 
 impl Session {
-    /// A handle that outlives borrows of the streams.
+    /// Returns a control handle that can be used while the streams are borrowed.
     pub fn control(&self) -> Control {
         self.control.clone()
     }
@@ -55,7 +55,7 @@ impl Control {
 
     /// Signals the process. Succeeds if it has already exited.
     pub fn signal(&self, signal: Signal) -> Result<(), Error> {
-        send(&self.process, signal)
+        send_signal(&self.pidfd, signal)
     }
 
     /// Waits for the process to exit. Returns `None` if the status is unavailable.
@@ -66,8 +66,8 @@ impl Control {
 }
 
 /// Sends a signal through a pidfd, which is safe against PID reuse.
-pub(super) fn send(process: &OwnedFd, signal: Signal) -> Result<(), Error> {
-    match rustix::process::pidfd_send_signal(process, signal) {
+pub(super) fn send_signal(pidfd: &OwnedFd, signal: Signal) -> Result<(), Error> {
+    match rustix::process::pidfd_send_signal(pidfd, signal) {
         Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
         Err(error) => Err(Error::Io { what: "signal", path: "process".into(), source: error.into() }),
     }

@@ -22,7 +22,7 @@ use rustix::process::{DumpableBehavior, Pid, PidfdFlags, WaitOptions};
 use rustix::thread::{LinkNameSpaceType, ThreadNameSpaceType, UnshareFlags};
 use serde::{Deserialize, Serialize};
 
-use super::pause::{PAUSE, pause};
+use super::pause::{PAUSE, run_pause_process};
 use super::plan::{Plan, Process};
 use super::process::exec_program;
 use super::user::{self, ResolvedUser, UserRequest};
@@ -36,7 +36,7 @@ pub const SHIM_COMMAND: &str = "container-shim";
 const PROCESS_CONFIG_FILE: &str = "member.json";
 
 /// The mount point of the root file system in the container's directory.
-pub(super) const ROOT: &str = "root";
+pub(super) const ROOTFS_DIR: &str = "root";
 
 /// Maximum size of a message on the socket.
 pub(super) const MAX_MESSAGE_BYTES: u64 = 64 << 10;
@@ -61,7 +61,8 @@ pub(super) struct ExecRequest {
     pub(super) command: Vec<String>,
     pub(super) tty: bool,
     /// The PID of the container's init process.
-    pub(super) first: i32,
+    #[serde(rename = "first")]
+    pub(super) init_pid: i32,
     pub(super) cgroup: PathBuf,
 }
 
@@ -78,14 +79,15 @@ pub(super) enum Message {
     Failed { message: String },
 }
 
-/// Files of one run of the shim, in the container's directory.
-pub(super) struct Files {
+/// The request file and sockets of one shim invocation. The job name is `run` for a new container, or a number for an
+/// exec.
+pub(super) struct JobFiles {
     pub(super) request: PathBuf,
     pub(super) control: PathBuf,
     pub(super) console: PathBuf,
 }
 
-impl Files {
+impl JobFiles {
     pub(super) fn new(directory: &Path, job: &str) -> Self {
         let file = |extension: &str| directory.join(format!("{job}.{extension}"));
         Self { request: file("json"), control: file("sock"), console: file("tty") }
@@ -96,38 +98,38 @@ impl Files {
 /// single-threaded.
 pub fn shim_main(arguments: &[String]) -> i32 {
     let [directory, job] = match arguments {
-        [command] if command == PAUSE => pause(),
+        [command] if command == PAUSE => run_pause_process(),
         [directory, job] => [directory, job],
         _ => return 2,
     };
     let directory = Path::new(directory);
-    let files = Files::new(directory, job);
+    let files = JobFiles::new(directory, job);
     let Ok(mut control) = UnixStream::connect(&files.control) else { return 3 };
     match run_job(directory, job, &files, &mut control) {
         Ok(()) => 0,
         Err(error) => {
             let message = error_chain(&*error).chars().take(MAX_ERROR_CHARS).collect();
-            let _ = send(&mut control, &Message::Failed { message });
+            let _ = send_message(&mut control, &Message::Failed { message });
             1
         }
     }
 }
 
-fn run_job(directory: &Path, job: &str, files: &Files, control: &mut UnixStream) -> Result<(), BoxError> {
+fn run_job(directory: &Path, job: &str, files: &JobFiles, control: &mut UnixStream) -> Result<(), BoxError> {
     let request = fs::read(&files.request)?;
     // Open this now: later the path resolves inside the container.
-    let null = fs::OpenOptions::new().read(true).write(true).open("/dev/null")?;
+    let dev_null = fs::OpenOptions::new().read(true).write(true).open("/dev/null")?;
     let pid = if job == "run" {
-        run(directory, files, serde_json::from_slice(&request)?)?
+        create_container(directory, files, serde_json::from_slice(&request)?)?
     } else {
-        exec(directory, files, serde_json::from_slice(&request)?)?
+        exec_in_container(directory, files, serde_json::from_slice(&request)?)?
     };
     // Close the shim's copies of the pipes, so that the agent sees EOF when the process exits.
-    rustix::stdio::dup2_stdin(&null)?;
-    rustix::stdio::dup2_stdout(&null)?;
-    rustix::stdio::dup2_stderr(&null)?;
-    drop(null);
-    send(control, &Message::Started { pid: pid.as_raw_nonzero().get() })?;
+    rustix::stdio::dup2_stdin(&dev_null)?;
+    rustix::stdio::dup2_stdout(&dev_null)?;
+    rustix::stdio::dup2_stderr(&dev_null)?;
+    drop(dev_null);
+    send_message(control, &Message::Started { pid: pid.as_raw_nonzero().get() })?;
     control.read_exact(&mut [0])?;
     let status = loop {
         match rustix::process::waitpid(Some(pid), WaitOptions::empty()) {
@@ -138,22 +140,22 @@ fn run_job(directory: &Path, job: &str, files: &Files, control: &mut UnixStream)
     };
     let signal = status.terminating_signal();
     let code = status.exit_status().unwrap_or_else(|| signal.map_or(255, |signal| 128 + signal));
-    Ok(send(control, &Message::Exited { code, signal })?)
+    Ok(send_message(control, &Message::Exited { code, signal })?)
 }
 
-fn send(control: &mut UnixStream, message: &Message) -> io::Result<()> {
+fn send_message(control: &mut UnixStream, message: &Message) -> io::Result<()> {
     let mut line = serde_json::to_vec(message)?;
     line.push(b'\n');
     control.write_all(&line)
 }
 
 /// Parses a message. Returns `None` if the line is empty or malformed.
-pub(super) fn parse(line: &[u8]) -> Option<Message> {
+pub(super) fn parse_message(line: &[u8]) -> Option<Message> {
     serde_json::from_slice(line).ok()
 }
 
-fn run(directory: &Path, files: &Files, request: RunRequest) -> Result<Pid, BoxError> {
-    let root = directory.join(ROOT);
+fn create_container(directory: &Path, files: &JobFiles, request: RunRequest) -> Result<Pid, BoxError> {
+    let root = directory.join(ROOTFS_DIR);
     mount_root(directory, &root, &request)?;
     let mut plan = request.plan;
     let user = user::resolve_in(&RootDir::open(&root)?, &request.user)?;
@@ -162,75 +164,76 @@ fn run(directory: &Path, files: &Files, request: RunRequest) -> Result<Pid, BoxE
         plan.process.environment.insert("HOME".to_owned(), user.home.clone());
     }
     write_private(&directory.join(PROCESS_CONFIG_FILE), &serde_json::to_vec(&(&plan.process, &user))?)?;
-    let terminal = terminal(files, plan.process.terminal)?;
+    let console_socket = connect_console(files, plan.process.terminal)?;
     set_process_attributes(&plan.process)?;
-    let mut cgroup = open_cgroup(&plan.cgroup)?;
-    let mut new = UnshareFlags::NEWNS | UnshareFlags::NEWUTS;
+    let mut cgroup_procs = open_cgroup_procs(&plan.cgroup)?;
+    let mut new_namespaces = UnshareFlags::NEWNS | UnshareFlags::NEWUTS;
     // A new PID namespace applies only to children.
-    match &plan.pid {
-        Some(path) => join(path, LinkNameSpaceType::ProcessID)?,
-        None => new |= UnshareFlags::NEWPID,
+    match &plan.pid_namespace {
+        Some(path) => join_namespace(path, LinkNameSpaceType::ProcessID)?,
+        None => new_namespaces |= UnshareFlags::NEWPID,
     }
-    match &plan.ipc {
-        Some(path) => join(path, LinkNameSpaceType::InterProcessCommunication)?,
-        None => new |= UnshareFlags::NEWIPC,
+    match &plan.ipc_namespace {
+        Some(path) => join_namespace(path, LinkNameSpaceType::InterProcessCommunication)?,
+        None => new_namespaces |= UnshareFlags::NEWIPC,
     }
-    if let Some(path) = &plan.network {
-        join(path, LinkNameSpaceType::Network)?;
+    if let Some(path) = &plan.network_namespace {
+        join_namespace(path, LinkNameSpaceType::Network)?;
     }
-    unshare(new)?;
+    unshare(new_namespaces)?;
     rustix::system::sethostname(plan.hostname.as_bytes())?;
     // Pivot before forking: other processes in the PID namespace must not reach the node's files through the child.
-    let pending_mounts = file_systems::enter(&root, &plan)?;
-    start(|| {
-        cgroup.write_all(b"0")?;
+    let pending_mounts = file_systems::set_up_and_pivot(&root, &plan)?;
+    fork_and_exec(|| {
+        // Writing 0 moves the calling process into the cgroup.
+        cgroup_procs.write_all(b"0")?;
         unshare(UnshareFlags::NEWCGROUP)?;
         pending_mounts.complete(&plan)?;
-        exec_program(&plan.process, &user, terminal.as_ref())
+        exec_program(&plan.process, &user, console_socket.as_ref())
     })
 }
 
-fn exec(directory: &Path, files: &Files, request: ExecRequest) -> Result<Pid, BoxError> {
+fn exec_in_container(directory: &Path, files: &JobFiles, request: ExecRequest) -> Result<Pid, BoxError> {
     let (mut process, user): (Process, ResolvedUser) =
         serde_json::from_slice(&fs::read(directory.join(PROCESS_CONFIG_FILE))?)?;
     process.arguments = request.command;
     if request.tty {
         process.environment.entry("TERM".to_owned()).or_insert_with(|| "xterm".to_owned());
     }
-    let first = Pid::from_raw(request.first).ok_or("the container has no process")?;
-    let first = rustix::process::pidfd_open(first, PidfdFlags::empty())?;
+    let init_process = Pid::from_raw(request.init_pid).ok_or("the container has no process")?;
+    let init_process = rustix::process::pidfd_open(init_process, PidfdFlags::empty())?;
     // Checking the cgroup also detects whether the PID was reused before the pidfd was opened.
-    let cgroup = cgroup::of_process(&request.cgroup, request.first).ok_or("the container has exited")?;
-    let (terminal, mut cgroup) = (terminal(files, request.tty)?, open_cgroup(&cgroup)?);
+    let cgroup = cgroup::find_process_cgroup(&request.cgroup, request.init_pid).ok_or("the container has exited")?;
+    let (console_socket, mut cgroup_procs) = (connect_console(files, request.tty)?, open_cgroup_procs(&cgroup)?);
     set_process_attributes(&process)?;
-    let all = ThreadNameSpaceType::PROCESS_ID
+    let all_namespaces = ThreadNameSpaceType::PROCESS_ID
         | ThreadNameSpaceType::MOUNT
         | ThreadNameSpaceType::HOST_NAME_AND_NIS_DOMAIN_NAME
         | ThreadNameSpaceType::INTER_PROCESS_COMMUNICATION
         | ThreadNameSpaceType::NETWORK
         | ThreadNameSpaceType::CONTROL_GROUP;
-    rustix::thread::move_into_thread_name_spaces(first.as_fd(), all)?;
-    start(|| {
-        cgroup.write_all(b"0")?;
-        exec_program(&process, &user, terminal.as_ref())
+    rustix::thread::move_into_thread_name_spaces(init_process.as_fd(), all_namespaces)?;
+    fork_and_exec(|| {
+        cgroup_procs.write_all(b"0")?;
+        exec_program(&process, &user, console_socket.as_ref())
     })
 }
 
 /// Forks a child that calls `exec_program`, and waits until it has executed its program or reported an error.
-fn start(exec_program: impl FnOnce() -> Result<Infallible, BoxError>) -> Result<Pid, BoxError> {
-    let (read, write) = pipe_with(PipeFlags::CLOEXEC)?;
+fn fork_and_exec(exec_program: impl FnOnce() -> Result<Infallible, BoxError>) -> Result<Pid, BoxError> {
+    let (error_reader, error_writer) = pipe_with(PipeFlags::CLOEXEC)?;
     match fork()? {
         Fork::Child => {
-            drop(read);
+            drop(error_reader);
             let Err(error) = exec_program();
             // There is no other channel on which to report a failed write.
-            let _ = fs::File::from(write).write_all(error_chain(&*error).as_bytes());
+            let _ = fs::File::from(error_writer).write_all(error_chain(&*error).as_bytes());
             std::process::exit(1)
         }
         Fork::Parent(pid) => {
-            drop(write);
+            drop(error_writer);
             let mut message = String::new();
-            fs::File::from(read).read_to_string(&mut message)?;
+            fs::File::from(error_reader).read_to_string(&mut message)?;
             // A child that was killed writes nothing. Its status is reported like any other exit.
             if message.is_empty() { Ok(pid) } else { Err(message.into()) }
         }
@@ -247,19 +250,19 @@ fn set_process_attributes(process: &Process) -> Result<(), BoxError> {
     Ok(())
 }
 
-fn open_cgroup(cgroup: &Path) -> Result<fs::File, BoxError> {
+fn open_cgroup_procs(cgroup: &Path) -> Result<fs::File, BoxError> {
     Ok(cgroup::open_procs(cgroup).map_err(|error| format!("enter the cgroup {}: {error}", cgroup.display()))?)
 }
 
-fn join(path: &Path, kind: LinkNameSpaceType) -> Result<(), BoxError> {
+fn join_namespace(path: &Path, kind: LinkNameSpaceType) -> Result<(), BoxError> {
     let joined = fs::File::open(path)
         .and_then(|namespace| Ok(rustix::thread::move_into_link_name_space(namespace.as_fd(), Some(kind))?));
     Ok(joined.map_err(|error| format!("join the namespace {}: {error}", path.display()))?)
 }
 
 /// Connects to the socket on which the agent receives the terminal, if one is requested.
-fn terminal(files: &Files, wanted: bool) -> io::Result<Option<UnixStream>> {
-    wanted.then(|| UnixStream::connect(&files.console)).transpose()
+fn connect_console(files: &JobFiles, wants_terminal: bool) -> io::Result<Option<UnixStream>> {
+    wants_terminal.then(|| UnixStream::connect(&files.console)).transpose()
 }
 
 /// Mounts the overlay root. Layer paths are relative to the current directory, because mount options are limited to one

@@ -17,9 +17,9 @@ pub struct ContainerSpec {
     pub pod_uid: String,
     /// Name of the container within the pod.
     pub name: String,
-    /// How often this container was started before, as in `restartCount`.
+    /// The container's `restartCount`.
     pub attempt: u32,
-    /// The image: its configuration gives every default, its layers the root file system.
+    /// The image, which provides the root file system and the defaults for unset fields.
     pub image: PreparedImage,
     /// Replaces the entrypoint of the image when not empty; the image's `Cmd` is then ignored.
     pub command: Vec<String>,
@@ -41,7 +41,7 @@ pub struct ContainerSpec {
     pub pid_namespace: Option<PathBuf>,
     /// Bind mounts from the node.
     pub mounts: Vec<BindMount>,
-    /// Limits.
+    /// CPU, memory and process limits.
     pub resources: Resources,
     /// Privileges of the process.
     pub security: Security,
@@ -92,9 +92,9 @@ pub struct Resources {
     pub cpu_shares: Option<u64>,
     /// Microseconds of CPU time per period of 100 ms.
     pub cpu_quota: Option<i64>,
-    /// Bytes of memory.
+    /// Memory limit in bytes.
     pub memory_limit: Option<u64>,
-    /// Number of processes and threads.
+    /// Maximum number of processes and threads.
     pub pids_limit: Option<u32>,
     /// Adjustment of the out-of-memory score, -1000 to 1000.
     pub oom_score_adj: Option<i32>,
@@ -103,13 +103,13 @@ pub struct Resources {
 /// The privileges of a container's processes.
 #[derive(Debug, Clone, Default)]
 pub struct Security {
-    /// Capabilities beyond the default ones, without `CAP_`; `ALL` is all of them.
+    /// Capabilities to add to the default set, without the `CAP_` prefix. `ALL` adds every capability.
     pub add_capabilities: Vec<String>,
-    /// Capabilities taken away, without `CAP_`; `ALL` is all of them.
+    /// Capabilities to drop, without the `CAP_` prefix. `ALL` drops every capability.
     pub drop_capabilities: Vec<String>,
     /// Forbid gaining privileges through set-user-id programs (`allowPrivilegeEscalation: false`).
     pub no_new_privileges: bool,
-    /// All capabilities, writable kernel file systems, nothing masked.
+    /// Grants all capabilities, makes the kernel's file systems writable and disables path masking.
     pub privileged: bool,
     /// Paths of `/proc` and `/sys` stay visible (`procMount: Unmasked`).
     pub unmasked: bool,
@@ -132,11 +132,11 @@ pub enum Seccomp {
 pub struct Started {
     /// The container ID.
     pub id: String,
-    /// Its first process, in the node's PID namespace.
+    /// The PID of the container's init process, in the node's PID namespace.
     pub pid: i32,
 }
 
-/// How a process ended.
+/// The exit status of a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExitStatus {
     /// Exit code; 128 plus the signal's number if a signal ended it.
@@ -154,8 +154,8 @@ pub struct ExitStatus {
 pub struct ExecSpec {
     /// Program and arguments.
     pub command: Vec<String>,
-    /// Give it a terminal.
+    /// Whether to allocate a terminal.
     pub tty: bool,
-    /// Give it a stdin to write to.
+    /// Whether to keep stdin open for the client.
     pub stdin: bool,
 }

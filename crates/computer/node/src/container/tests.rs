@@ -5,17 +5,17 @@ use std::path::PathBuf;
 
 use rustix::thread::CapabilitySet;
 
-use super::cgroup::limits;
-use super::container::pump;
+use super::cgroup::limit_files;
+use super::container::pump_output;
 use super::launch::try_accept;
 use super::logs::LogWriter;
-use super::plan::{Plan, plan};
-use super::runtime::stop_signal;
+use super::plan::{Plan, build_plan};
+use super::runtime::parse_stop_signal;
 use super::user::{ResolvedUser, UserRequest, resolve};
 use super::{BindMount, ContainerSpec, Error, Resources, RuntimeOptions, Seccomp, Security, UserSpec, seccomp};
 use crate::image::{ImageConfig, PreparedImage};
 
-fn spec() -> ContainerSpec {
+fn base_spec() -> ContainerSpec {
     let words = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
     ContainerSpec {
         pod_uid: "1-2".into(),
@@ -55,20 +55,20 @@ fn spec() -> ContainerSpec {
     }
 }
 
-fn planned(spec: &ContainerSpec) -> Plan {
-    plan(spec, &RuntimeOptions::new("/run/c", "/log", "/sys/fs/cgroup/pods"), "id").unwrap()
+fn plan_for(spec: &ContainerSpec) -> Plan {
+    build_plan(spec, &RuntimeOptions::new("/run/c", "/log", "/sys/fs/cgroup/pods"), "id").unwrap()
 }
 
-fn plan_error(spec: &ContainerSpec) -> String {
+fn expect_invalid(spec: &ContainerSpec) -> String {
     let options = RuntimeOptions::new("/run/c", "/log", "/sys/fs/cgroup/pods");
-    match plan(spec, &options, "id") {
+    match build_plan(spec, &options, "id") {
         Err(Error::Invalid(message)) => message,
         other => panic!("{other:?}"),
     }
 }
 
 fn spec_with(change: impl FnOnce(&mut ContainerSpec)) -> ContainerSpec {
-    let mut spec = spec();
+    let mut spec = base_spec();
     change(&mut spec);
     spec
 }
@@ -76,59 +76,59 @@ fn spec_with(change: impl FnOnce(&mut ContainerSpec)) -> ContainerSpec {
 #[test]
 fn command_and_args_replace_entrypoint_and_cmd() {
     let args = |command: &[&str], args: &[&str]| {
-        let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
-        let spec = spec_with(|spec| (spec.command, spec.args) = (owned(command), owned(args)));
-        planned(&spec).process.arguments
+        let to_strings = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
+        let spec = spec_with(|spec| (spec.command, spec.args) = (to_strings(command), to_strings(args)));
+        plan_for(&spec).process.arguments
     };
     assert_eq!(args(&[], &[]), ["/entry", "-e", "default", "args"]);
     assert_eq!(args(&[], &["a"]), ["/entry", "-e", "a"]);
     assert_eq!(args(&["c"], &[]), ["c"]);
     assert_eq!(args(&["c"], &["a"]), ["c", "a"]);
     let no_command = spec_with(|spec| spec.image.config = ImageConfig::default());
-    assert_eq!(plan_error(&no_command), "no command specified");
+    assert_eq!(expect_invalid(&no_command), "no command specified");
 }
 
 #[test]
-fn the_pods_environment_wins_over_the_images() {
+fn pod_environment_overrides_image_environment() {
     let environment = |pairs: &[(&str, &str)]| {
         pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect::<BTreeMap<_, _>>()
     };
     let expected = [("A", "image"), ("B", "pod"), ("C", "x=y"), ("HOSTNAME", "web"), ("PATH", "/image")];
-    assert_eq!(planned(&spec()).process.environment, environment(&expected));
-    let bare = spec_with(|spec| spec.image.config.env.clear());
-    assert!(planned(&bare).process.environment["PATH"].starts_with("/usr/local/sbin:"));
+    assert_eq!(plan_for(&base_spec()).process.environment, environment(&expected));
+    let without_image_env = spec_with(|spec| spec.image.config.env.clear());
+    assert!(plan_for(&without_image_env).process.environment["PATH"].starts_with("/usr/local/sbin:"));
 }
 
 #[test]
-fn the_working_directory_is_the_pods_the_images_or_the_root() {
-    let directory = |spec: &ContainerSpec| planned(spec).process.working_directory;
-    assert_eq!(directory(&spec()), PathBuf::from("/srv"));
+fn working_directory_defaults_to_the_image_and_then_to_root() {
+    let directory = |spec: &ContainerSpec| plan_for(spec).process.working_directory;
+    assert_eq!(directory(&base_spec()), PathBuf::from("/srv"));
     assert_eq!(directory(&spec_with(|spec| spec.working_dir = Some("/pod".into()))), PathBuf::from("/pod"));
     assert_eq!(directory(&spec_with(|spec| spec.image.config.working_dir.clear())), PathBuf::from("/"));
-    plan_error(&spec_with(|spec| spec.working_dir = Some("pod".into())));
+    expect_invalid(&spec_with(|spec| spec.working_dir = Some("pod".into())));
 }
 
 #[test]
 fn capabilities_are_added_then_dropped() {
     let capabilities = |add: &[&str], drop: &[&str], privileged| {
-        let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
+        let to_strings = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
         let spec = spec_with(|spec| {
-            spec.security.add_capabilities = owned(add);
-            spec.security.drop_capabilities = owned(drop);
+            spec.security.add_capabilities = to_strings(add);
+            spec.security.drop_capabilities = to_strings(drop);
             spec.security.privileged = privileged;
         });
-        CapabilitySet::from_bits_retain(planned(&spec).process.capabilities)
+        CapabilitySet::from_bits_retain(plan_for(&spec).process.capabilities)
     };
     let default = capabilities(&[], &[], false);
     assert_eq!(default.bits().count_ones(), 13);
     assert!(!default.intersects(CapabilitySet::SYS_ADMIN | CapabilitySet::MKNOD));
-    let two = CapabilitySet::CHOWN | CapabilitySet::NET_ADMIN;
-    assert_eq!(capabilities(&["NET_ADMIN", "cap_chown"], &["ALL"], false), two);
+    let expected = CapabilitySet::CHOWN | CapabilitySet::NET_ADMIN;
+    assert_eq!(capabilities(&["NET_ADMIN", "cap_chown"], &["ALL"], false), expected);
     assert_eq!(capabilities(&["ALL"], &[], false), CapabilitySet::all());
     assert_eq!(capabilities(&["ALL"], &["CHOWN"], false), CapabilitySet::all() - CapabilitySet::CHOWN);
     assert_eq!(capabilities(&[], &["ALL"], false), CapabilitySet::empty());
     assert_eq!(capabilities(&[], &["ALL"], true), CapabilitySet::all());
-    plan_error(&spec_with(|spec| spec.security.add_capabilities = vec!["FLY".into()]));
+    expect_invalid(&spec_with(|spec| spec.security.add_capabilities = vec!["FLY".into()]));
 }
 
 #[test]
@@ -140,10 +140,10 @@ fn mounts_are_sorted_parents_first() {
         read_only: false,
     };
     let spec = spec_with(|spec| spec.mounts = vec![mount("/data/inner/most"), mount("/data"), mount("/data/inner")]);
-    let targets: Vec<_> = planned(&spec).binds.into_iter().map(|bind| bind.target).collect();
+    let targets: Vec<_> = plan_for(&spec).bind_mounts.into_iter().map(|bind| bind.target).collect();
     assert_eq!(targets, ["/data", "/data/inner", "/data/inner/most"].map(PathBuf::from));
-    plan_error(&spec_with(|spec| spec.mounts = vec![mount("relative")]));
-    plan_error(&spec_with(|spec| spec.mounts = vec![mount("/")]));
+    expect_invalid(&spec_with(|spec| spec.mounts = vec![mount("relative")]));
+    expect_invalid(&spec_with(|spec| spec.mounts = vec![mount("/")]));
 }
 
 #[test]
@@ -163,39 +163,49 @@ fn resources_map_to_cgroup_files() {
         ("cpu.max", "50000 100000"),
         ("pids.max", "64"),
     ];
-    assert_eq!(limits(&resources), expected.map(|(file, value)| (file, value.to_owned())));
-    assert!(limits(&Resources::default()).is_empty());
+    assert_eq!(limit_files(&resources), expected.map(|(file, value)| (file, value.to_owned())));
+    assert!(limit_files(&Resources::default()).is_empty());
     let spec = spec_with(|spec| spec.resources = resources);
-    assert_eq!(planned(&spec).process.oom_score_adj, 1000);
+    assert_eq!(plan_for(&spec).process.oom_score_adj, 1000);
 }
 
 #[test]
 fn pod_uid_cannot_escape_the_cgroup_root() {
     for uid in ["", "..", "a/../../b"] {
-        plan_error(&spec_with(|spec| spec.pod_uid = uid.into()));
+        expect_invalid(&spec_with(|spec| spec.pod_uid = uid.into()));
     }
-    assert_eq!(planned(&spec()).cgroup, PathBuf::from("/sys/fs/cgroup/pods/pod1-2/id"));
-    let elsewhere = RuntimeOptions::new("/run/c", "/log", "/other");
-    assert!(plan(&spec(), &elsewhere, "id").unwrap_err().to_string().contains("not in the cgroup file system"));
+    assert_eq!(plan_for(&base_spec()).cgroup, PathBuf::from("/sys/fs/cgroup/pods/pod1-2/id"));
+    let outside_cgroup_mount = RuntimeOptions::new("/run/c", "/log", "/other");
+    assert!(
+        build_plan(&base_spec(), &outside_cgroup_mount, "id")
+            .unwrap_err()
+            .to_string()
+            .contains("not in the cgroup file system")
+    );
 }
 
 #[test]
 fn privileged_containers_are_unmasked() {
-    let plain = planned(&spec());
-    assert!(plain.masked && !plain.privileged);
-    let unmasked = planned(&spec_with(|spec| spec.security.unmasked = true));
-    assert!(!unmasked.masked && !unmasked.privileged);
-    let privileged = planned(&spec_with(|spec| spec.security.privileged = true));
-    assert!(!privileged.masked && privileged.privileged);
+    let default_plan = plan_for(&base_spec());
+    assert!(default_plan.mask_kernel_paths && !default_plan.privileged);
+    let unmasked = plan_for(&spec_with(|spec| spec.security.unmasked = true));
+    assert!(!unmasked.mask_kernel_paths && !unmasked.privileged);
+    let privileged = plan_for(&spec_with(|spec| spec.security.privileged = true));
+    assert!(!privileged.mask_kernel_paths && privileged.privileged);
 }
 
 const PASSWD: &str =
     "root:x:0:0:root:/root:/bin/sh\nbroken\nweb:x:33:34:web:/srv/web:/bin/false\n100:x:7:7::/:/bin/sh\n";
 const GROUP: &str = "root:x:0:\nwww:x:34:\nlogs:x:50:other,web\n";
 
-fn resolved(image: &str, uid: Option<u32>, gid: Option<u32>, supplemental: &[u32]) -> Result<ResolvedUser, String> {
+fn resolve_user(
+    image_user: &str,
+    uid: Option<u32>,
+    gid: Option<u32>,
+    supplemental: &[u32],
+) -> Result<ResolvedUser, String> {
     let groups = supplemental.to_vec();
-    let request = UserRequest { image: image.into(), uid, gid, supplemental_groups: groups, non_root: false };
+    let request = UserRequest { image_user: image_user.into(), uid, gid, supplemental_groups: groups, non_root: false };
     resolve(&request, PASSWD, GROUP).map_err(|error| error.to_string())
 }
 
@@ -204,80 +214,85 @@ fn user(uid: u32, gid: u32, groups: &[u32], home: &str) -> ResolvedUser {
 }
 
 #[test]
-fn users_come_from_the_pod_then_the_image_and_its_files() {
-    assert_eq!(resolved("", None, None, &[]), Ok(user(0, 0, &[0], "/root")));
-    assert_eq!(resolved("web", None, None, &[]), Ok(user(33, 34, &[34, 50], "/srv/web")));
-    assert_eq!(resolved("web:logs", None, None, &[9]), Ok(user(33, 50, &[9, 50], "/srv/web")));
-    assert_eq!(resolved("33:77", None, None, &[]), Ok(user(33, 77, &[50, 77], "/srv/web")));
-    assert_eq!(resolved("1234", None, None, &[]), Ok(user(1234, 0, &[0], "/")));
+fn pod_user_overrides_image_user_and_names_resolve_through_passwd() {
+    assert_eq!(resolve_user("", None, None, &[]), Ok(user(0, 0, &[0], "/root")));
+    assert_eq!(resolve_user("web", None, None, &[]), Ok(user(33, 34, &[34, 50], "/srv/web")));
+    assert_eq!(resolve_user("web:logs", None, None, &[9]), Ok(user(33, 50, &[9, 50], "/srv/web")));
+    assert_eq!(resolve_user("33:77", None, None, &[]), Ok(user(33, 77, &[50, 77], "/srv/web")));
+    assert_eq!(resolve_user("1234", None, None, &[]), Ok(user(1234, 0, &[0], "/")));
     // The pod's user does not take the image's group.
-    assert_eq!(resolved("web:www", Some(1000), None, &[]), Ok(user(1000, 0, &[0], "/")));
-    assert_eq!(resolved("web", Some(33), Some(5), &[]), Ok(user(33, 5, &[5, 50], "/srv/web")));
+    assert_eq!(resolve_user("web:www", Some(1000), None, &[]), Ok(user(1000, 0, &[0], "/")));
+    assert_eq!(resolve_user("web", Some(33), Some(5), &[]), Ok(user(33, 5, &[5, 50], "/srv/web")));
     // A numeric user is a uid, even if a user has that name.
-    assert_eq!(resolved("100", None, None, &[]), Ok(user(100, 0, &[0], "/")));
+    assert_eq!(resolve_user("100", None, None, &[]), Ok(user(100, 0, &[0], "/")));
     assert_eq!(
-        resolved("nobody", None, None, &[]),
+        resolve_user("nobody", None, None, &[]),
         Err("unable to find user nobody: no matching entries in passwd file".into())
     );
-    assert!(resolved("web:none", None, None, &[]).unwrap_err().contains("unable to find group none"));
+    assert!(resolve_user("web:none", None, None, &[]).unwrap_err().contains("unable to find group none"));
 }
 
 #[test]
 fn ids_that_resolve_to_root_are_rejected() {
     // setresuid(2) treats this value as "unchanged".
-    let range = Err("uids and gids must be in range 0-2147483647".to_owned());
-    assert_eq!(resolved("4294967295", None, None, &[]), range);
-    assert_eq!(resolved("", Some(u32::MAX), None, &[]), range);
-    assert_eq!(resolved("web", None, None, &[u32::MAX]), range);
-    for image in ["", "root", "00", "+0"] {
-        let request = UserRequest { image: image.into(), non_root: true, ..UserRequest::default() };
-        let plan_error = resolve(&request, PASSWD, GROUP).unwrap_err().to_string();
-        assert_eq!(plan_error, "container has runAsNonRoot and image will run as root", "{image}");
+    let range_error = Err("uids and gids must be in range 0-2147483647".to_owned());
+    assert_eq!(resolve_user("4294967295", None, None, &[]), range_error);
+    assert_eq!(resolve_user("", Some(u32::MAX), None, &[]), range_error);
+    assert_eq!(resolve_user("web", None, None, &[u32::MAX]), range_error);
+    for image_user in ["", "root", "00", "+0"] {
+        let request = UserRequest { image_user: image_user.into(), non_root: true, ..UserRequest::default() };
+        let error = resolve(&request, PASSWD, GROUP).unwrap_err().to_string();
+        assert_eq!(error, "container has runAsNonRoot and image will run as root", "{image_user}");
     }
 }
 
 #[test]
 fn only_namespaced_sysctls_are_accepted() {
-    let with = |name: &str| spec_with(|spec| spec.sysctls = [(name.to_owned(), "1".to_owned())].into());
+    let with_sysctl = |name: &str| spec_with(|spec| spec.sysctls = [(name.to_owned(), "1".to_owned())].into());
     for namespaced in ["kernel.sem", "net.core.somaxconn", "fs.mqueue.msg_max"] {
-        assert!(planned(&with(namespaced)).sysctls.contains_key(namespaced), "{namespaced}");
+        assert!(plan_for(&with_sysctl(namespaced)).sysctls.contains_key(namespaced), "{namespaced}");
     }
     // In the slash form, dots are part of a component.
-    assert!(planned(&with("net/ipv4/conf/eth0.1/rp_filter")).sysctls.contains_key("net.ipv4.conf.eth0/1.rp_filter"));
+    assert!(
+        plan_for(&with_sysctl("net/ipv4/conf/eth0.1/rp_filter")).sysctls.contains_key("net.ipv4.conf.eth0/1.rp_filter")
+    );
     for traversal in ["net/../kernel/core_pattern", "net.//.kernel.core_pattern"] {
-        plan_error(&with(traversal));
+        expect_invalid(&with_sysctl(traversal));
     }
     for other in ["vm.max_map_count", "kernel.core_pattern", "kernel.sem/../core_pattern"] {
-        assert_eq!(plan_error(&with(other)), format!("sysctl {other:?} is not in a separate kernel namespace"));
+        assert_eq!(
+            expect_invalid(&with_sysctl(other)),
+            format!("sysctl {other:?} is not in a separate kernel namespace")
+        );
     }
-    let mut host_namespace = with("net.core.somaxconn");
+    let mut host_namespace = with_sysctl("net.core.somaxconn");
     host_namespace.network_namespace = None;
-    plan_error(&host_namespace);
-    let mut host_namespace = with("kernel.sem");
+    expect_invalid(&host_namespace);
+    let mut host_namespace = with_sysctl("kernel.sem");
     host_namespace.ipc_namespace = Some("/proc/self/ns/ipc".into());
-    plan_error(&host_namespace);
+    expect_invalid(&host_namespace);
 }
 
 #[test]
 fn stop_signals_are_parsed() {
     use rustix::process::Signal;
     for (name, signal) in [("SIGQUIT", Signal::QUIT), ("INT", Signal::INT), ("28", Signal::WINCH), ("", Signal::TERM)] {
-        assert_eq!(stop_signal(name), signal, "{name}");
+        assert_eq!(parse_stop_signal(name), signal, "{name}");
     }
     for (name, number) in
         [("SIGRTMIN+3", 37), ("RTMAX-1", 63), ("RTMIN", 34), ("40", 40), ("RTMIN+31", 15), ("RTMAX1", 15)]
     {
-        assert_eq!(stop_signal(name).as_raw(), number, "{name}");
+        assert_eq!(parse_stop_signal(name).as_raw(), number, "{name}");
     }
 }
 
 #[test]
-fn the_system_call_filter_follows_the_capabilities() {
-    let none = seccomp::programs(CapabilitySet::empty()).unwrap();
-    assert_eq!(none.len(), 2);
-    let admin = seccomp::programs(CapabilitySet::SYS_ADMIN).unwrap();
-    assert_eq!(admin.len(), 1);
-    assert!(admin[0].len() < none[1].len());
+fn seccomp_filters_depend_on_capabilities() {
+    let unprivileged_filters = seccomp::compile_filters(CapabilitySet::empty()).unwrap();
+    assert_eq!(unprivileged_filters.len(), 2);
+    let admin_filters = seccomp::compile_filters(CapabilitySet::SYS_ADMIN).unwrap();
+    assert_eq!(admin_filters.len(), 1);
+    assert!(admin_filters[0].len() < unprivileged_filters[1].len());
     assert_eq!(Security::default().seccomp, Seccomp::Unconfined);
 }
 
@@ -298,7 +313,7 @@ async fn failed_start_is_cleaned_up_and_unknown_ids_are_not_found() {
     assert_eq!(std::fs::read_dir(directory.path().join("run")).unwrap().count(), 0);
     assert!(runtime.ids().is_empty());
     assert!(matches!(runtime.wait("other").await, Err(Error::NotFound(_))));
-    assert!(!runtime.running("other"));
+    assert!(!runtime.is_running("other"));
     runtime.remove("other").await.unwrap();
 }
 
@@ -308,7 +323,7 @@ async fn the_number_of_containers_is_bounded() {
     let mut options = RuntimeOptions::new(directory.path(), directory.path(), "/sys/fs/cgroup/pods");
     options.max_containers = 0;
     let runtime = super::Runtime::open(options).unwrap();
-    let error = runtime.create_and_start(&spec()).await.unwrap_err();
+    let error = runtime.create_and_start(&base_spec()).await.unwrap_err();
     assert!(matches!(error, Error::Limit { limit: 0, .. }), "{error:?}");
 }
 
@@ -318,19 +333,19 @@ async fn stopped_pump_drains_buffered_output() {
     use tokio::io::AsyncWriteExt;
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("0.log");
-    let (mut process, stdout) = tokio::net::unix::pipe::pipe().unwrap();
-    let words: String = (0..5000).map(|line| format!("line {line}\n")).collect();
-    process.write_all(words.as_bytes()).await.unwrap();
+    let (mut pipe_writer, stdout) = tokio::net::unix::pipe::pipe().unwrap();
+    let lines: String = (0..5000).map(|line| format!("line {line}\n")).collect();
+    pipe_writer.write_all(lines.as_bytes()).await.unwrap();
     stdout.readable().await.unwrap();
     let log = LogWriter::open(&path, 1 << 20, 2).unwrap();
     let (stop, stopped) = tokio::sync::oneshot::channel();
     stop.send(()).unwrap();
     let (output, _) = tokio::sync::broadcast::channel(1);
-    pump(Some(Box::new(stdout)), None, log, output, stopped).await;
+    pump_output(Some(Box::new(stdout)), None, log, output, stopped).await;
     let text = std::fs::read_to_string(&path).unwrap();
     assert_eq!(text.lines().count(), 5000);
     assert!(text.ends_with(" stdout F line 4999\n"), "{}", &text[text.len() - 40..]);
-    drop(process);
+    drop(pipe_writer);
 }
 
 #[tokio::test]

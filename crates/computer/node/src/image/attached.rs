@@ -22,50 +22,52 @@ const REVALIDATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The images of the host that this node has mounted.
 pub(super) struct AttachedImages {
     control_plane: ControlPlane,
-    directory: PathBuf,
+    mount_root: PathBuf,
     disks: HashMap<Digest, Disk>,
-    /// Lets containers restart while the control plane is down.
-    names: HashMap<String, (Digest, PreparedImage)>,
+    /// The root file system digest and image for each name. This cache lets containers restart while the control plane
+    /// is down.
+    images_by_name: HashMap<String, (Digest, PreparedImage)>,
 }
 
 struct Disk {
     address: DiskAddress,
-    mounted: bool,
+    is_mounted: bool,
     last_used: Instant,
 }
 
 impl AttachedImages {
-    pub(super) fn new(control_plane: ControlPlane, directory: PathBuf) -> Self {
-        Self { control_plane, directory, disks: HashMap::new(), names: HashMap::new() }
+    pub(super) fn new(control_plane: ControlPlane, mount_root: PathBuf) -> Self {
+        Self { control_plane, mount_root, disks: HashMap::new(), images_by_name: HashMap::new() }
     }
 
-    /// Mounts the image that the host knows as `reference` and remembers it as `name`. Not cancel safe.
+    /// Mounts the host's image `reference` and caches it under `name`. Returns `None` if the host lacks it. Not cancel
+    /// safe.
     pub(super) async fn attach(&mut self, reference: String, name: String) -> Result<Option<PreparedImage>, BoxError> {
-        let known = self.names.get(&reference).cloned();
+        let cached = self.images_by_name.get(&reference).cloned();
         let request = Request::Attach(reference);
         let call = self.control_plane.call::<Option<Attached>>(SERVICE, &request);
-        let attached = match known {
+        let attached = match cached {
             Some(_) => tokio::time::timeout(REVALIDATE_TIMEOUT, call).await.ok().and_then(Result::ok).flatten(),
             None => {
                 call.await.or_else(|error: ClientError| if error.is_not_found() { Ok(None) } else { Err(error) })?
             }
         };
-        let found = match attached {
+        let resolved = match attached {
             Some(attached) => Some((attached.image.rootfs.clone(), self.mount(attached).await?)),
-            None => known,
+            None => cached,
         };
-        let Some((rootfs, image)) = found else { return Ok(None) };
+        let Some((rootfs, image)) = resolved else { return Ok(None) };
         self.disks.entry(rootfs.clone()).and_modify(|disk| disk.last_used = Instant::now());
-        self.names.insert(name, (rootfs, image.clone()));
+        self.images_by_name.insert(name, (rootfs, image.clone()));
         Ok(Some(image))
     }
 
     async fn mount(&mut self, Attached { image, disk: address }: Attached) -> Result<PreparedImage, oci::Error> {
-        let path = self.directory.join(image.rootfs.hex());
-        if !self.disks.get(&image.rootfs).is_some_and(|disk| disk.mounted) {
+        let path = self.mount_root.join(image.rootfs.hex());
+        if !self.disks.get(&image.rootfs).is_some_and(|disk| disk.is_mounted) {
             let (device, target) = (address.clone(), path.clone());
             let result = blocking(move || mount(&device, &target).context("mount the image")).await;
-            self.disks.insert(image.rootfs, Disk { address, mounted: result.is_ok(), last_used: Instant::now() });
+            self.disks.insert(image.rootfs, Disk { address, is_mounted: result.is_ok(), last_used: Instant::now() });
             result?;
         }
         let (id, layers) = (image.id.to_string(), vec![path]);
@@ -73,17 +75,17 @@ impl AttachedImages {
     }
 
     /// Detaches the disks that no container has used for `min_age`, so that the host can evict them.
-    pub(super) async fn release(&mut self, in_use: &HashSet<PathBuf>, min_age: Duration) -> Result<(), BoxError> {
+    pub(super) async fn detach_unused(&mut self, in_use: &HashSet<PathBuf>, min_age: Duration) -> Result<(), BoxError> {
         for rootfs in self.disks.keys().cloned().collect::<Vec<_>>() {
             let Some(disk) = self.disks.get_mut(&rootfs) else { continue };
-            let path = self.directory.join(rootfs.hex());
+            let path = self.mount_root.join(rootfs.hex());
             if in_use.contains(&path) {
                 disk.last_used = Instant::now();
             } else if disk.last_used.elapsed() >= min_age {
-                if disk.mounted {
+                if disk.is_mounted {
                     blocking(move || rustix::mount::unmount(path, UnmountFlags::empty()).context("unmount")).await?;
-                    disk.mounted = false;
-                    self.names.retain(|_, (other, _)| *other != rootfs);
+                    disk.is_mounted = false;
+                    self.images_by_name.retain(|_, (image_rootfs, _)| *image_rootfs != rootfs);
                 }
                 let address = disk.address.clone();
                 blocking(move || block::close(&address).context("remove the disk")).await?;

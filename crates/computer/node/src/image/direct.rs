@@ -10,27 +10,27 @@ use oci::protocol::DirectPull;
 use crate::net::address::Cidr;
 
 /// The address at which a node reaches its host's loopback interface.
-const HOST: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 2);
+const HOST_IP: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 2);
 
 /// Whether a registry's address is valid only in the node's networks.
 pub(super) fn is_in_cluster(config: &BootConfig, registry: &str) -> bool {
-    let (host, _) = split(registry);
+    let (host, _) = split_host_port(registry);
     let Ok(address) = host.parse::<Ipv4Addr>() else { return host.ends_with(&format!(".{}", config.cluster_domain)) };
     let ranges = [&config.cluster_cidr, &config.service_cidr];
-    address == HOST
+    address == HOST_IP
         || ranges.iter().any(|range| {
             range.parse::<Cidr>().is_ok_and(|range| address.to_bits() & range.mask() == range.base.to_bits())
         })
 }
 
 /// Combines the boot configuration with the settings that the host sent for a pull from `registry`.
-pub(super) fn options(config: &BootConfig, registry: &str, settings: DirectPull) -> ImageOptions {
+pub(super) fn pull_options(config: &BootConfig, registry: &str, settings: DirectPull) -> ImageOptions {
     let DirectPull { mut mirrors, authorities, proxy, .. } = settings;
     // An entry that only translates a loopback address is an alias, not a mirror, so it gets the credentials.
     let (aliases, boot_mirrors): (BTreeMap<_, _>, BTreeMap<_, _>) =
-        config.registry_mirrors.clone().into_iter().partition(|(name, other)| from_node(name) == *other);
+        config.registry_mirrors.clone().into_iter().partition(|(name, target)| address_from_node(name) == *target);
     let registry_addresses =
-        aliases.into_iter().filter_map(|(name, other)| Some((name, other.parse().ok()?))).collect();
+        aliases.into_iter().filter_map(|(name, target)| Some((name, target.parse().ok()?))).collect();
     mirrors.extend(boot_mirrors.get(registry).cloned());
     ImageOptions {
         insecure_registries: config.insecure_registries.clone(),
@@ -43,14 +43,15 @@ pub(super) fn options(config: &BootConfig, registry: &str, settings: DirectPull)
     }
 }
 
-fn from_node(endpoint: &str) -> String {
-    match split(endpoint) {
-        ("localhost" | "127.0.0.1" | "[::1]", port) => format!("{HOST}:{port}"),
+/// Rewrites a loopback endpoint of the host to the address at which a node reaches it.
+fn address_from_node(endpoint: &str) -> String {
+    match split_host_port(endpoint) {
+        ("localhost" | "127.0.0.1" | "[::1]", port) => format!("{HOST_IP}:{port}"),
         (name, port) => format!("{name}:{port}"),
     }
 }
 
-fn split(registry: &str) -> (&str, &str) {
+fn split_host_port(registry: &str) -> (&str, &str) {
     registry.rsplit_once(':').unwrap_or((registry, "443"))
 }
 
@@ -70,16 +71,19 @@ mod tests {
 
     #[test]
     fn service_and_pod_addresses_are_in_the_cluster() {
-        let check = |registry| is_in_cluster(&config(), registry);
-        assert_eq!(["10.96.3.4:80", "10.244.7.1", "10.0.2.2:5000", "r.ns.svc.cluster.local:80"].map(check), [true; 4]);
-        assert_eq!(["localhost:5000", "10.1.0.1:80", "r.test"].map(check), [false; 3]);
+        let is_internal = |registry| is_in_cluster(&config(), registry);
+        assert_eq!(
+            ["10.96.3.4:80", "10.244.7.1", "10.0.2.2:5000", "r.ns.svc.cluster.local:80"].map(is_internal),
+            [true; 4]
+        );
+        assert_eq!(["localhost:5000", "10.1.0.1:80", "r.test"].map(is_internal), [false; 3]);
     }
 
     #[test]
     fn a_loopback_registry_is_reached_on_the_host_and_not_as_a_mirror() {
-        let loopback = options(&config(), "localhost:5000", DirectPull::default());
-        assert_eq!(loopback.registry_addresses, [("localhost:5000".to_owned(), (HOST, 5000).into())].into());
+        let loopback = pull_options(&config(), "localhost:5000", DirectPull::default());
+        assert_eq!(loopback.registry_addresses, [("localhost:5000".to_owned(), (HOST_IP, 5000).into())].into());
         assert!(loopback.mirrors["localhost:5000"].is_empty());
-        assert_eq!(options(&config(), "r.test", DirectPull::default()).mirrors["r.test"], ["m.test"]);
+        assert_eq!(pull_options(&config(), "r.test", DirectPull::default()).mirrors["r.test"], ["m.test"]);
     }
 }

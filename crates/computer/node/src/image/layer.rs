@@ -16,37 +16,37 @@ use rustix::io::Errno;
 use crate::rootdir::{NewEntry, RootDir, open_no_follow, remove_entry};
 
 /// Unpacks an optionally compressed archive into an empty directory. Implied parent directories inherit their owner and
-/// mode from the `lower` layers, which are ordered lowest first.
+/// mode from the `lower_layers` layers, which are ordered lowest first.
 pub(super) fn unpack(
     mut blob: impl Read,
     directory: &Path,
-    lower: &[PathBuf],
+    lower_layers: &[PathBuf],
     options: &ImageOptions,
 ) -> Result<Summary, Error> {
-    let lower = lower.iter().rev().map(|path| RootDir::open(path)).collect::<Result<Vec<_>, _>>();
+    let lower_layers = lower_layers.iter().rev().map(|path| RootDir::open(path)).collect::<Result<Vec<_>, _>>();
     let mut unpacker = Unpacker {
         root: RootDir::open(directory).context("open a layer's directory")?,
-        lower: lower.context("open a lower layer")?,
-        parent: None,
+        lower_layers: lower_layers.context("open a lower layer")?,
+        cached_parent: None,
     };
-    oci::layer::read(&mut blob, options, &mut |entry, content| unpacker.entry(entry, content))
+    oci::layer::read(&mut blob, options, &mut |entry, content| unpacker.unpack_entry(entry, content))
 }
 
 struct Unpacker {
     root: RootDir,
     /// Ordered highest first.
-    lower: Vec<RootDir>,
+    lower_layers: Vec<RootDir>,
     /// Caches the last parent directory, because its entries are usually consecutive.
-    parent: Option<(PathBuf, OwnedFd)>,
+    cached_parent: Option<(PathBuf, OwnedFd)>,
 }
 
-const OPAQUE: &str = "trusted.overlay.opaque";
+const OPAQUE_XATTR: &str = "trusted.overlay.opaque";
 const WHITEOUT_PREFIX: &[u8] = b".wh.";
 const WHITEOUT_OPAQUE: &[u8] = b".wh..wh..opq";
 const WHITEOUT_META: &[u8] = b".wh..wh.";
 
 impl Unpacker {
-    fn entry(&mut self, Entry { path, kind, metadata }: Entry, content: &mut dyn Read) -> Result<(), Error> {
+    fn unpack_entry(&mut self, Entry { path, kind, metadata }: Entry, content: &mut dyn Read) -> Result<(), Error> {
         let path = Path::new(OsStr::from_bytes(&path));
         let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
             // The root directory itself.
@@ -54,30 +54,31 @@ impl Unpacker {
             return set_owner_and_mode(&root.context("open a layer's directory")?, &metadata).context("unpack a layer");
         };
         let name = name.to_owned();
-        let parent = self.parent(parent).context("create a layer's directory")?;
-        if let Some(hidden) = name.as_bytes().strip_prefix(WHITEOUT_PREFIX) {
-            return whiteout(&parent, &name, OsStr::from_bytes(hidden)).context("remove a file in a layer");
+        let parent = self.open_parent(parent).context("create a layer's directory")?;
+        if let Some(deleted_name) = name.as_bytes().strip_prefix(WHITEOUT_PREFIX) {
+            return create_whiteout(&parent, &name, OsStr::from_bytes(deleted_name))
+                .context("remove a file in a layer");
         }
         match kind {
             Kind::Directory => {
-                directory(&parent, &name, &metadata).context("unpack a directory")?;
+                unpack_directory(&parent, &name, &metadata).context("unpack a directory")?;
                 // The directory may have replaced a component of the cached path.
-                self.parent = None;
+                self.cached_parent = None;
             }
             Kind::File(_) => {
                 remove_existing(&parent, &name).context("unpack a file")?;
-                file(&parent, &name, &metadata, content).context("unpack a file")?;
+                unpack_file(&parent, &name, &metadata, content).context("unpack a file")?;
             }
             Kind::Symlink(target) => {
                 remove_existing(&parent, &name).context("unpack a link")?;
                 rustix::fs::symlinkat(OsStr::from_bytes(&target), &parent, &name).context("unpack a link")?;
                 set_owner(&parent, &name, &metadata).context("unpack a link")?;
-                self.parent = None;
+                self.cached_parent = None;
             }
             Kind::HardLink(target) => {
                 let target = PathBuf::from(OsString::from_vec(target));
                 remove_existing(&parent, &name).context("unpack a hard link")?;
-                self.hard_link(&target, &parent, &name).context("unpack a hard link")?;
+                self.create_hard_link(&target, &parent, &name).context("unpack a hard link")?;
             }
             Kind::Fifo => {
                 remove_existing(&parent, &name).context("unpack a pipe")?;
@@ -91,22 +92,22 @@ impl Unpacker {
         Ok(())
     }
 
-    fn parent(&mut self, path: &Path) -> io::Result<OwnedFd> {
-        if let Some((known, directory)) = &self.parent
-            && known == path
+    fn open_parent(&mut self, path: &Path) -> io::Result<OwnedFd> {
+        if let Some((cached_path, directory)) = &self.cached_parent
+            && cached_path == path
         {
             return directory.try_clone();
         }
-        let lower = &self.lower;
-        let found = self.root.create_directory(path, &|missing| lower_entry(lower, missing))?;
+        let lower_layers = &self.lower_layers;
+        let directory = self.root.create_directory(path, &|missing| lower_entry(lower_layers, missing))?;
         // Reopen without O_PATH, so that attributes can be set.
-        let found =
-            rustix::fs::openat(&found, ".", OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
-        self.parent = Some((path.to_owned(), found.try_clone()?));
-        Ok(found)
+        let directory =
+            rustix::fs::openat(&directory, ".", OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+        self.cached_parent = Some((path.to_owned(), directory.try_clone()?));
+        Ok(directory)
     }
 
-    fn hard_link(&self, target: &Path, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
+    fn create_hard_link(&self, target: &Path, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
         let (Some(directory), Some(target_name)) = (target.parent(), target.file_name()) else {
             return Err(io::ErrorKind::InvalidData.into());
         };
@@ -116,8 +117,8 @@ impl Unpacker {
 }
 
 /// Returns the directory or symlink that the lower layers have at `path`.
-fn lower_entry(lower: &[RootDir], path: &Path) -> Option<NewEntry> {
-    for root in lower {
+fn lower_entry(lower_layers: &[RootDir], path: &Path) -> Option<NewEntry> {
+    for root in lower_layers {
         let Ok(stat) = root.stat(path) else { continue };
         return match FileType::from_raw_mode(stat.st_mode) {
             FileType::Directory => Some(NewEntry::Directory { mode: stat.st_mode, uid: stat.st_uid, gid: stat.st_gid }),
@@ -133,17 +134,21 @@ fn lower_entry(lower: &[RootDir], path: &Path) -> Option<NewEntry> {
     None
 }
 
-fn whiteout(parent: &OwnedFd, name: &OsStr, hidden: &OsStr) -> io::Result<()> {
+fn create_whiteout(parent: &OwnedFd, name: &OsStr, deleted_name: &OsStr) -> io::Result<()> {
     if name.as_bytes() == WHITEOUT_OPAQUE {
-        return Ok(rustix::fs::fsetxattr(parent, OPAQUE, b"y", XattrFlags::empty())?);
+        return Ok(rustix::fs::fsetxattr(parent, OPAQUE_XATTR, b"y", XattrFlags::empty())?);
     }
-    if name.as_bytes().starts_with(WHITEOUT_META) || hidden.is_empty() || hidden == "." || hidden == ".." {
+    if name.as_bytes().starts_with(WHITEOUT_META)
+        || deleted_name.is_empty()
+        || deleted_name == "."
+        || deleted_name == ".."
+    {
         return Ok(());
     }
-    match rustix::fs::mknodat(parent, hidden, FileType::CharacterDevice, Mode::empty(), 0) {
+    match rustix::fs::mknodat(parent, deleted_name, FileType::CharacterDevice, Mode::empty(), 0) {
         // The same layer deletes and recreates the entry. A directory then becomes opaque.
-        Err(Errno::EXIST) => match open_no_follow(parent, hidden, OFlags::RDONLY | OFlags::DIRECTORY) {
-            Ok(directory) => Ok(rustix::fs::fsetxattr(directory, OPAQUE, b"y", XattrFlags::empty())?),
+        Err(Errno::EXIST) => match open_no_follow(parent, deleted_name, OFlags::RDONLY | OFlags::DIRECTORY) {
+            Ok(directory) => Ok(rustix::fs::fsetxattr(directory, OPAQUE_XATTR, b"y", XattrFlags::empty())?),
             Err(_) => Ok(()),
         },
         result => Ok(result?),
@@ -155,7 +160,7 @@ fn remove_existing(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     remove_entry(parent, name)
 }
 
-fn directory(parent: &OwnedFd, name: &OsStr, metadata: &Metadata) -> io::Result<()> {
+fn unpack_directory(parent: &OwnedFd, name: &OsStr, metadata: &Metadata) -> io::Result<()> {
     let existing = match rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
         Ok(stat) => Some(FileType::from_raw_mode(stat.st_mode)),
         Err(Errno::NOENT) => None,
@@ -167,12 +172,12 @@ fn directory(parent: &OwnedFd, name: &OsStr, metadata: &Metadata) -> io::Result<
     }
     let created = open_no_follow(parent, name, OFlags::RDONLY | OFlags::DIRECTORY)?;
     if existing == Some(FileType::CharacterDevice) {
-        rustix::fs::fsetxattr(&created, OPAQUE, b"y", XattrFlags::empty())?;
+        rustix::fs::fsetxattr(&created, OPAQUE_XATTR, b"y", XattrFlags::empty())?;
     }
     set_owner_and_mode(&created, metadata)
 }
 
-fn file(parent: &OwnedFd, name: &OsStr, metadata: &Metadata, content: &mut dyn Read) -> io::Result<()> {
+fn unpack_file(parent: &OwnedFd, name: &OsStr, metadata: &Metadata, content: &mut dyn Read) -> io::Result<()> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let mut file = File::from(rustix::fs::openat(parent, name, flags, Mode::from_raw_mode(0o600))?);
     io::copy(content, &mut file)?;

@@ -16,9 +16,9 @@ use crate::container::Runtime;
 use crate::control_plane::ControlPlane;
 
 const GC_INTERVAL: Duration = Duration::from_secs(10);
-/// Protects an image between its pull and the start of its container.
+/// Minimum idle time before an image is removed. It protects an image between its pull and the start of its container.
 const GC_MIN_AGE: Duration = Duration::from_secs(120);
-/// Unpacked images are collected while more of the node's disk than this is used.
+/// Unused unpacked images are removed while disk usage exceeds this percentage.
 const GC_THRESHOLD_PERCENT: u64 = 80;
 
 /// All images of a node.
@@ -27,7 +27,7 @@ pub(crate) struct ImageManager {
     control_plane: ControlPlane,
     directory: PathBuf,
     unpacked: Images,
-    /// The lock orders attaching a disk and detaching it.
+    /// The lock serializes attach and detach operations.
     attached: Arc<Mutex<AttachedImages>>,
 }
 
@@ -56,18 +56,21 @@ impl ImageManager {
         let reference = Reference::parse(name, DEFAULT_REGISTRY)?;
         let in_cluster = direct::is_in_cluster(&self.config, &reference.registry);
         let pull = Pull { reference: reference.to_string(), credentials, in_cluster };
-        let (mut request, mut reported) = (Request::Pull(pull.clone()), None);
+        let (mut request, mut last_warning) = (Request::Pull(pull.clone()), None);
         let settings = loop {
             match self.control_plane.call(SERVICE, &request).await {
                 Ok(PullStatus::Pending(warning)) => {
-                    if warning != reported {
+                    if warning != last_warning {
                         warning.iter().cloned().for_each(warn);
                     }
-                    (request, reported) = (Request::Poll(pull.clone()), warning);
+                    (request, last_warning) = (Request::Poll(pull.clone()), warning);
                 }
-                Ok(PullStatus::Pulled(pinned)) => {
+                Ok(PullStatus::Pulled(digest_reference)) => {
                     self.unpacked.untag(&reference);
-                    return Ok(self.attach(pinned, name).await?.ok_or("the host evicted the image after the pull")?);
+                    return Ok(self
+                        .attach(digest_reference, name)
+                        .await?
+                        .ok_or("the host evicted the image after the pull")?);
                 }
                 Ok(PullStatus::Failed(message)) => return Err(message.into()),
                 Ok(PullStatus::Direct(settings)) => break settings,
@@ -76,7 +79,11 @@ impl ImageManager {
             }
         };
         let reason = settings.reason.as_ref().map(|reason| format!(" (the node pulled directly because {reason})"));
-        let store = self.unpacked.clone().pulling(direct::options(&self.config, &reference.registry, settings))?;
+        let store = self.unpacked.clone().with_registry_options(direct::pull_options(
+            &self.config,
+            &reference.registry,
+            settings,
+        ))?;
         store.pull(&reference, &pull.credentials, warn).await.map_err(|error| {
             let hint =
                 if error.is_disk_full() { "; the node's disk is full, raise the cluster's `--disk`" } else { "" };
@@ -84,7 +91,7 @@ impl ImageManager {
         })
     }
 
-    /// Runs in a task of its own, so that deleting the Pod cannot leave a disk attached but unrecorded.
+    /// Attaches an image in a separate task, so that deleting the Pod cannot leave a disk attached but unrecorded.
     async fn attach(&self, reference: String, name: &str) -> Result<Option<PreparedImage>, BoxError> {
         let (mut attached, name) = (self.attached.clone().lock_owned().await, name.to_owned());
         runtime::spawn(async move { attached.attach(reference, name).await }).await?
@@ -94,10 +101,10 @@ impl ImageManager {
     pub(crate) async fn collect_garbage(self: Arc<Self>, runtime: Runtime) {
         loop {
             tokio::time::sleep(GC_INTERVAL).await;
-            let released = self.attached.lock().await.release(&runtime.layers_in_use(), GC_MIN_AGE).await;
+            let detached = self.attached.lock().await.detach_unused(&runtime.layers_in_use(), GC_MIN_AGE).await;
             let collected =
-                self.unpacked.collect(&runtime.layers_in_use(), GC_MIN_AGE, || self.has_disk_pressure()).await;
-            if let Err(error) = released.and(collected.map_err(BoxError::from)) {
+                self.unpacked.collect_garbage(&runtime.layers_in_use(), GC_MIN_AGE, || self.has_disk_pressure()).await;
+            if let Err(error) = detached.and(collected.map_err(BoxError::from)) {
                 tracing::warn!(error = error_chain(&*error), "cannot collect unused images");
             }
         }

@@ -7,36 +7,36 @@ use oci::ImageConfig;
 /// An image whose layers are unpacked and that can be run.
 #[derive(Debug, Clone, Default)]
 pub struct PreparedImage {
-    /// `sha256:...` of the configuration, the image's id.
+    /// The image ID, which is the digest of its configuration.
     pub id: String,
-    /// `name@sha256:...` of the manifest, when it came from a registry or an OCI layout.
+    /// The name and manifest digest (`name@sha256:...`), if the image came from a registry or an OCI layout.
     pub repo_digest: Option<String>,
     /// Defaults for containers.
     pub config: ImageConfig,
     /// Unpacked layers, the lowest first.
     pub layers: Vec<PathBuf>,
-    /// Bytes of all layers' files.
+    /// Total size of the files in all layers, in bytes.
     pub size: u64,
 }
 
 /// An image in the store, for `status.images` of a Node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImageSummary {
-    /// `sha256:...` of the configuration.
+    /// The image ID, which is the digest of its configuration.
     pub id: String,
     /// Every name, with tag or digest.
     pub names: Vec<String>,
-    /// Bytes of all layers' files.
+    /// Total size of the files in all layers, in bytes.
     pub size: u64,
 }
 
 /// When to pull an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PullPolicy {
-    /// On every container start.
+    /// Pull on every container start.
     Always,
-    /// When the store has no such image.
+    /// Pull only if the image is not in the store.
     IfNotPresent,
-    /// Never.
+    /// Fail if the image is not in the store.
     Never,
 }

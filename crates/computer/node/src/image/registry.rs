@@ -6,4 +6,4 @@ mod resolver;
 #[cfg(test)]
 mod tests;
 
-pub(super) use http::Http;
+pub(super) use http::HttpTransport;

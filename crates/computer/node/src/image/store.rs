@@ -14,37 +14,37 @@ use oci::{Digest, Document, Error, ImageOptions, IoContext, Reference, RegistryA
 
 use super::layer;
 use super::model::{ImageSummary, PreparedImage, PullPolicy};
-use super::registry::Http;
+use super::registry::HttpTransport;
 
 /// The image store. Clones are cheap and share state.
 #[derive(Clone)]
 pub struct Images {
     inner: Arc<Inner>,
-    http: Arc<Http>,
+    http: Arc<HttpTransport>,
 }
 
 struct Inner {
-    directory: PathBuf,
+    layers_dir: PathBuf,
     options: ImageOptions,
     index: Mutex<Index>,
     /// Held while images are added or removed, so that a layer is unpacked once.
-    changes: tokio::sync::Mutex<()>,
-    temporary: AtomicU64,
+    write_lock: tokio::sync::Mutex<()>,
+    next_temp_id: AtomicU64,
 }
 
 #[derive(Default)]
 struct Index {
-    images: BTreeMap<Digest, Stored>,
+    images: BTreeMap<Digest, StoredImage>,
     /// Maps tagged and digest names to image IDs.
     names: BTreeMap<String, Digest>,
     layers: HashMap<Digest, Layer>,
 }
 
-struct Stored {
+struct StoredImage {
     document: Document,
     repo_digest: Option<String>,
     /// The chain ID of each layer, lowest first.
-    chain: Vec<Digest>,
+    chain_ids: Vec<Digest>,
     /// `None` for an imported image, which cannot be pulled again and is never collected.
     last_used: Option<Instant>,
 }
@@ -66,25 +66,25 @@ impl Images {
         fs::create_dir_all(&layers).context("create the image store")?;
         fs::set_permissions(directory, std::os::unix::fs::PermissionsExt::from_mode(0o700))
             .context("create the image store")?;
-        let http = Arc::new(Http::new(options.clone())?);
+        let http = Arc::new(HttpTransport::new(options.clone())?);
         let inner = Inner {
-            directory: layers,
+            layers_dir: layers,
             options,
             index: Mutex::default(),
-            changes: tokio::sync::Mutex::default(),
-            temporary: AtomicU64::new(0),
+            write_lock: tokio::sync::Mutex::default(),
+            next_temp_id: AtomicU64::new(0),
         };
         Ok(Self { inner: Arc::new(inner), http })
     }
 
     /// Returns a handle to the same store that pulls with different registry options.
-    pub fn pulling(self, options: ImageOptions) -> Result<Self, Error> {
-        Ok(Self { http: Arc::new(Http::new(options)?), ..self })
+    pub fn with_registry_options(self, options: ImageOptions) -> Result<Self, Error> {
+        Ok(Self { http: Arc::new(HttpTransport::new(options)?), ..self })
     }
 
     /// Imports all images of an OCI layout or `docker save` archive. The file may be a device with trailing padding.
     pub async fn import_archive(&self, file: File) -> Result<Vec<ImageSummary>, Error> {
-        let _changes = self.inner.changes.lock().await;
+        let _write_guard = self.inner.write_lock.lock().await;
         let images = self.clone();
         blocking(move || {
             let archive = Archive::open(file, &images.inner.options)?;
@@ -119,7 +119,7 @@ impl Images {
         self.pull(&name, auth.cloned().as_slice(), &warn).await
     }
 
-    /// The image of this name or id, if it is in the store.
+    /// Returns the image with this name or ID, if it is in the store.
     pub fn find(&self, reference: &str) -> Option<PreparedImage> {
         let mut index = self.index();
         let id = match Digest::try_from(reference.to_owned()) {
@@ -132,10 +132,10 @@ impl Images {
         if let Some(last_used) = &mut index.images.get_mut(&id)?.last_used {
             *last_used = Instant::now();
         }
-        index.prepared(&id)
+        index.prepared_image(&id)
     }
 
-    /// Every image of the store.
+    /// Lists the images in the store.
     pub fn images(&self) -> Vec<ImageSummary> {
         let index = self.index();
         index.images.keys().filter_map(|id| index.summary(id)).collect()
@@ -143,27 +143,27 @@ impl Images {
 
     /// Removes an image and its unshared layers. No container may be using it.
     pub async fn remove(&self, id: &str) -> Result<(), Error> {
-        let _changes = self.inner.changes.lock().await;
+        let _write_guard = self.inner.write_lock.lock().await;
         let id = Digest::try_from(id.to_owned())?;
         self.index().images.remove(&id);
         self.remove_orphans().await
     }
 
-    /// Forgets a name, because it now refers to an image of the host.
+    /// Removes a name from the index. Called when the name now refers to an image in the host's cache.
     pub(super) fn untag(&self, name: &Reference) {
         self.index().names.remove(&name.to_string());
     }
 
     /// Removes pulled images, least recently used first, while `has_pressure` holds. An image stays if a container
     /// uses its top layer or has used it within `min_age`.
-    pub(super) async fn collect(
+    pub(super) async fn collect_garbage(
         &self,
         in_use: &HashSet<PathBuf>,
         min_age: Duration,
         has_pressure: impl Fn() -> bool,
     ) -> Result<(), Error> {
         // The layers of a running pull belong to no image yet.
-        let Ok(_changes) = self.inner.changes.try_lock() else { return Ok(()) };
+        let Ok(_write_guard) = self.inner.write_lock.try_lock() else { return Ok(()) };
         while has_pressure() {
             let removed = self.index().remove_oldest(in_use, min_age);
             self.remove_orphans().await?;
@@ -179,7 +179,7 @@ impl Images {
         let unused: Vec<Layer> = {
             let Index { images, names, layers } = &mut *self.index();
             names.retain(|_, id| images.contains_key(id));
-            let used: BTreeSet<&Digest> = images.values().flat_map(|image| &image.chain).collect();
+            let used: BTreeSet<&Digest> = images.values().flat_map(|image| &image.chain_ids).collect();
             layers.extract_if(|layer, _| !used.contains(layer)).map(|(_, layer)| layer).collect()
         };
         blocking(move || {
@@ -198,45 +198,46 @@ impl Images {
         let client = Client { transport: &*self.http, options: &self.http.options, warn };
         let mut remote = client.resolve(name, credentials).await?;
         let repo_digest = remote.repo_digest();
-        let _changes = self.inner.changes.lock().await;
+        let _write_guard = self.inner.write_lock.lock().await;
         if let Some(image) = self.find(&repo_digest) {
             self.index().names.insert(name.to_string(), image.id.clone().try_into()?);
             return Ok(image);
         }
         let Contents { id, document, layers } = remote.contents().await?;
-        let mut chain: Vec<Digest> = Vec::new();
+        let mut chain_ids: Vec<Digest> = Vec::new();
         for layer in layers {
-            let next = chain_id(chain.last(), &layer.diff_id);
-            if !self.index().layers.contains_key(&next) {
+            let layer_chain_id = chain_id(chain_ids.last(), &layer.diff_id);
+            if !self.index().layers.contains_key(&layer_chain_id) {
                 let file = Arc::new(self.unlinked_file().context("store a layer")?);
                 remote.download(&layer, file.clone()).await?;
-                let (images, below) = (self.clone(), chain.clone());
-                blocking(move || images.unpack(file, &below, &layer.diff_id, None)).await?;
+                let (images, lower_chain_ids) = (self.clone(), chain_ids.clone());
+                blocking(move || images.unpack(file, &lower_chain_ids, &layer.diff_id, None)).await?;
             }
-            chain.push(next);
+            chain_ids.push(layer_chain_id);
         }
         let names = vec![name.to_string(), repo_digest.clone()];
-        let stored = Stored { document, repo_digest: Some(repo_digest), chain, last_used: Some(Instant::now()) };
+        let stored =
+            StoredImage { document, repo_digest: Some(repo_digest), chain_ids, last_used: Some(Instant::now()) };
         self.add(id.clone(), stored, names)?;
-        self.index().prepared(&id).ok_or_else(|| Error::NotFound { reference: name.to_string() })
+        self.index().prepared_image(&id).ok_or_else(|| Error::NotFound { reference: name.to_string() })
     }
 
-    /// Creates a file that is freed when it is closed. The caller holds `changes`.
+    /// Creates a file that is freed when it is closed. The caller holds `write_lock`.
     fn unlinked_file(&self) -> io::Result<File> {
-        let path = self.inner.directory.join("download");
+        let path = self.inner.layers_dir.join("download");
         let file = File::options().read(true).write(true).create(true).truncate(true).open(&path)?;
         fs::remove_file(path)?;
         Ok(file)
     }
 
     fn import(&self, archive: &Archive, image: ArchivedImage) -> Result<(), Error> {
-        let mut chain: Vec<Digest> = Vec::new();
+        let mut chain_ids: Vec<Digest> = Vec::new();
         for ((path, blob), diff_id) in image.layers.iter().zip(&image.document.rootfs.diff_ids) {
-            let next = chain_id(chain.last(), diff_id);
-            if !self.index().layers.contains_key(&next) {
-                self.unpack(archive.content(path)?, &chain, diff_id, blob.as_ref())?;
+            let layer_chain_id = chain_id(chain_ids.last(), diff_id);
+            if !self.index().layers.contains_key(&layer_chain_id) {
+                self.unpack(archive.content(path)?, &chain_ids, diff_id, blob.as_ref())?;
             }
-            chain.push(next);
+            chain_ids.push(layer_chain_id);
         }
         let mut names = image.names;
         let repo_digest = image.manifest.and_then(|digest| {
@@ -244,44 +245,44 @@ impl Images {
             Some(format!("{}@{digest}", name.name()))
         });
         names.extend(repo_digest.clone());
-        self.add(image.id, Stored { document: image.document, repo_digest, chain, last_used: None }, names)
+        self.add(image.id, StoredImage { document: image.document, repo_digest, chain_ids, last_used: None }, names)
     }
 
-    fn add(&self, id: Digest, image: Stored, names: Vec<String>) -> Result<(), Error> {
+    fn add(&self, id: Digest, image: StoredImage, names: Vec<String>) -> Result<(), Error> {
         let mut index = self.index();
         if !index.images.contains_key(&id) && index.images.len() >= self.inner.options.max_images {
             return Err(Error::TooLarge("the number of images"));
         }
         index.names.extend(names.into_iter().map(|name| (name, id.clone())));
-        let imported = index.images.get(&id).is_some_and(|present| present.last_used.is_none());
-        index.images.insert(id, Stored { last_used: image.last_used.filter(|_| !imported), ..image });
+        let was_imported = index.images.get(&id).is_some_and(|existing| existing.last_used.is_none());
+        index.images.insert(id, StoredImage { last_used: image.last_used.filter(|_| !was_imported), ..image });
         Ok(())
     }
 
-    /// Unpacks a layer on top of `below`, verifies its digests and adds it to the index.
+    /// Unpacks a layer on top of `lower_chain_ids`, verifies its digests and adds it to the index.
     fn unpack(
         &self,
         blob: impl Read,
-        below: &[Digest],
+        lower_chain_ids: &[Digest],
         diff_id: &Digest,
         digest: Option<&Digest>,
     ) -> Result<(), Error> {
-        if below.len() >= self.inner.options.max_layers {
+        if lower_chain_ids.len() >= self.inner.options.max_layers {
             return Err(Error::TooLarge("the number of layers"));
         }
         let missing = || Error::Malformed("a layer below is missing".into());
         let lower: Vec<PathBuf> = {
             let index = self.index();
             let path = |layer| index.layers.get(layer).map(|layer| layer.path.clone()).ok_or_else(missing);
-            below.iter().map(path).collect::<Result<_, _>>()?
+            lower_chain_ids.iter().map(path).collect::<Result<_, _>>()?
         };
-        let chain = chain_id(below.last(), diff_id);
-        let number = self.inner.temporary.fetch_add(1, Ordering::Relaxed);
-        let temporary = Temporary(self.inner.directory.join(format!("new-{number}")));
-        fs::create_dir(&temporary.0).context("create a layer's directory")?;
-        fs::set_permissions(&temporary.0, std::os::unix::fs::PermissionsExt::from_mode(0o755))
+        let layer_chain_id = chain_id(lower_chain_ids.last(), diff_id);
+        let temp_id = self.inner.next_temp_id.fetch_add(1, Ordering::Relaxed);
+        let temp_dir = TempDir(self.inner.layers_dir.join(format!("new-{temp_id}")));
+        fs::create_dir(&temp_dir.0).context("create a layer's directory")?;
+        fs::set_permissions(&temp_dir.0, std::os::unix::fs::PermissionsExt::from_mode(0o755))
             .context("create a layer's directory")?;
-        let unpacked = layer::unpack(blob, &temporary.0, &lower, &self.inner.options)?;
+        let unpacked = layer::unpack(blob, &temp_dir.0, &lower, &self.inner.options)?;
         for (expected, found) in [(Some(diff_id), unpacked.diff_id), (digest, unpacked.blob)] {
             if let Some(expected) = expected
                 && *expected != found
@@ -289,9 +290,9 @@ impl Images {
                 return Err(Error::Digest { expected: expected.clone(), found });
             }
         }
-        let path = self.inner.directory.join(&chain.hex()[..NAME_DIGITS]);
-        fs::rename(&temporary.0, &path).context("add a layer")?;
-        self.index().layers.insert(chain, Layer { path, size: unpacked.size });
+        let path = self.inner.layers_dir.join(&layer_chain_id.hex()[..LAYER_NAME_HEX_DIGITS]);
+        fs::rename(&temp_dir.0, &path).context("add a layer")?;
+        self.index().layers.insert(layer_chain_id, Layer { path, size: unpacked.size });
         Ok(())
     }
 
@@ -302,24 +303,24 @@ impl Images {
 }
 
 /// Length of a layer's directory name. All layer names of an image must fit in one page of mount options.
-const NAME_DIGITS: usize = 24;
+const LAYER_NAME_HEX_DIGITS: usize = 24;
 
 impl Index {
     /// Removes the least recently used image that may be collected. Returns whether there was one.
     fn remove_oldest(&mut self, in_use: &HashSet<PathBuf>, min_age: Duration) -> bool {
         let candidates = self.images.iter().filter_map(|(id, image)| {
-            let top = image.chain.last().and_then(|layer| self.layers.get(layer));
+            let top_layer = image.chain_ids.last().and_then(|layer| self.layers.get(layer));
             let last_used = image.last_used.filter(|time| time.elapsed() >= min_age)?;
-            top.is_none_or(|layer| !in_use.contains(&layer.path)).then(|| (last_used, id.clone()))
+            top_layer.is_none_or(|layer| !in_use.contains(&layer.path)).then(|| (last_used, id.clone()))
         });
         candidates.min().and_then(|(_, id)| self.images.remove(&id)).is_some()
     }
 
-    fn layers(&self, image: &Stored) -> Option<Vec<&Layer>> {
-        image.chain.iter().map(|layer| self.layers.get(layer)).collect()
+    fn layers(&self, image: &StoredImage) -> Option<Vec<&Layer>> {
+        image.chain_ids.iter().map(|layer| self.layers.get(layer)).collect()
     }
 
-    fn prepared(&self, id: &Digest) -> Option<PreparedImage> {
+    fn prepared_image(&self, id: &Digest) -> Option<PreparedImage> {
         let image = self.images.get(id)?;
         let layers = self.layers(image)?;
         Some(PreparedImage {
@@ -339,17 +340,17 @@ impl Index {
 }
 
 /// Computes a layer's chain ID, as defined by the OCI image specification.
-fn chain_id(below: Option<&Digest>, diff_id: &Digest) -> Digest {
-    match below {
+fn chain_id(parent: Option<&Digest>, diff_id: &Digest) -> Digest {
+    match parent {
         None => diff_id.clone(),
-        Some(below) => Digest::of(format!("{below} {diff_id}").as_bytes()),
+        Some(parent) => Digest::of(format!("{parent} {diff_id}").as_bytes()),
     }
 }
 
 /// A directory that is removed on drop unless it has been renamed.
-struct Temporary(PathBuf);
+struct TempDir(PathBuf);
 
-impl Drop for Temporary {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }

@@ -11,9 +11,9 @@ use super::layer::unpack;
 use super::{Digest, Error, ImageOptions, Images, PullPolicy, Reference};
 
 /// Builds tar archives, including malformed ones.
-pub(super) struct Tar(tar::Builder<Vec<u8>>);
+pub(super) struct TarBuilder(tar::Builder<Vec<u8>>);
 
-impl Tar {
+impl TarBuilder {
     pub(super) fn new() -> Self {
         Self(tar::Builder::new(Vec::new()))
     }
@@ -61,7 +61,7 @@ impl Tar {
         self
     }
 
-    pub(super) fn done(self) -> Vec<u8> {
+    pub(super) fn build(self) -> Vec<u8> {
         self.0.into_inner().unwrap()
     }
 }
@@ -92,12 +92,12 @@ impl Layers {
 }
 
 fn is_root() -> bool {
-    Tar::owner().0 == 0
+    TarBuilder::owner().0 == 0
 }
 
 #[test]
 fn unpack_preserves_files_links_and_modes() {
-    let archive = Tar::new()
+    let archive = TarBuilder::new()
         .directory("etc/", 0o711)
         .file("./etc/motd", b"hello")
         .link(tar::EntryType::Link, "etc/again", "etc/motd")
@@ -105,21 +105,21 @@ fn unpack_preserves_files_links_and_modes() {
         .file("deep/down/file", b"x")
         .file("etc/motd2", b"first")
         .file("etc/motd2", b"second")
-        .done();
-    for packed in [archive.clone(), gzip(&archive)] {
+        .build();
+    for layer_blob in [archive.clone(), gzip(&archive)] {
         let directory = tempfile::tempdir().unwrap();
-        let unpacked = unpack(&packed[..], directory.path(), &[], &ImageOptions::default()).unwrap();
-        assert_eq!(unpacked.blob, Digest::of(&packed));
+        let unpacked = unpack(&layer_blob[..], directory.path(), &[], &ImageOptions::default()).unwrap();
+        assert_eq!(unpacked.blob, Digest::of(&layer_blob));
         assert_eq!(unpacked.diff_id, Digest::of(&archive));
         assert_eq!(unpacked.size, 5 + 1 + 5 + 6);
-        let at = |path: &str| directory.path().join(path);
-        assert_eq!(fs::read(at("etc/motd")).unwrap(), b"hello");
-        assert_eq!(fs::read(at("etc/motd2")).unwrap(), b"second");
-        assert_eq!(fs::metadata(at("etc/motd")).unwrap().ino(), fs::metadata(at("etc/again")).unwrap().ino());
-        assert_eq!(fs::metadata(at("etc/motd")).unwrap().mtime(), 1_700_000_000);
-        assert_eq!(fs::metadata(at("etc")).unwrap().mode() & 0o7777, 0o711);
-        assert_eq!(fs::read_link(at("etc/link")).unwrap(), Path::new("/etc/motd"));
-        assert_eq!(fs::metadata(at("deep/down")).unwrap().mode() & 0o7777, 0o755);
+        let path_of = |path: &str| directory.path().join(path);
+        assert_eq!(fs::read(path_of("etc/motd")).unwrap(), b"hello");
+        assert_eq!(fs::read(path_of("etc/motd2")).unwrap(), b"second");
+        assert_eq!(fs::metadata(path_of("etc/motd")).unwrap().ino(), fs::metadata(path_of("etc/again")).unwrap().ino());
+        assert_eq!(fs::metadata(path_of("etc/motd")).unwrap().mtime(), 1_700_000_000);
+        assert_eq!(fs::metadata(path_of("etc")).unwrap().mode() & 0o7777, 0o711);
+        assert_eq!(fs::read_link(path_of("etc/link")).unwrap(), Path::new("/etc/motd"));
+        assert_eq!(fs::metadata(path_of("deep/down")).unwrap().mode() & 0o7777, 0o755);
     }
 }
 
@@ -127,21 +127,21 @@ fn unpack_preserves_files_links_and_modes() {
 fn nothing_is_written_outside_of_the_layer() {
     let outside = tempfile::tempdir().unwrap();
     let outside_path = outside.path().to_str().unwrap();
-    let up = Tar::new().file("../escaped", b"x").done();
-    let up_link = Tar::new().link(tar::EntryType::Link, "passwd", "../../etc/passwd").done();
-    for archive in [up, up_link] {
+    let escaping_file = TarBuilder::new().file("../escaped", b"x").build();
+    let escaping_link = TarBuilder::new().link(tar::EntryType::Link, "passwd", "../../etc/passwd").build();
+    for archive in [escaping_file, escaping_link] {
         let error = Layers::new().add(&archive).unwrap_err();
         assert!(matches!(error, Error::Malformed(_)), "{error:?}");
     }
     // Absolute paths and symlinks resolve within the layer.
     let mut layers = Layers::new();
-    let archive = Tar::new()
+    let archive = TarBuilder::new()
         .file("/absolute", b"x")
         .link(tar::EntryType::Symlink, "out", outside_path)
         .file("out/file", b"x")
         .link(tar::EntryType::Symlink, "dots", "../../../../..")
         .file("dots/under", b"x")
-        .done();
+        .build();
     let path = layers.add(&archive).unwrap();
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
     assert!(path.join("absolute").exists());
@@ -149,18 +149,18 @@ fn nothing_is_written_outside_of_the_layer() {
     assert!(path.join(outside_path.trim_start_matches('/')).join("file").exists());
     // A hard link to a symlink does not follow the symlink.
     fs::write(outside.path().join("secret"), b"s").unwrap();
-    let archive = Tar::new()
+    let archive = TarBuilder::new()
         .link(tar::EntryType::Symlink, "way", &format!("{outside_path}/secret"))
         .link(tar::EntryType::Link, "stolen", "way")
-        .done();
+        .build();
     let path = layers.add(&archive).unwrap();
     assert!(fs::symlink_metadata(path.join("stolen")).unwrap().is_symlink());
     // A symlink loop is an error.
-    let symlink_loop = Tar::new()
+    let symlink_loop = TarBuilder::new()
         .link(tar::EntryType::Symlink, "a", "b")
         .link(tar::EntryType::Symlink, "b", "a")
         .file("a/file", b"x")
-        .done();
+        .build();
     assert!(
         matches!(layers.add(&symlink_loop), Err(Error::Io { source, .. }) if source.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error()))
     );
@@ -169,14 +169,14 @@ fn nothing_is_written_outside_of_the_layer() {
 #[test]
 fn implied_directories_inherit_from_lower_layers() {
     let mut layers = Layers::new();
-    let below = Tar::new()
+    let lower_layer = TarBuilder::new()
         .directory("tmp/", 0o1777)
         .directory("usr/", 0o755)
         .directory("usr/lib/", 0o750)
         .link(tar::EntryType::Symlink, "lib", "usr/lib")
-        .done();
-    layers.add(&below).unwrap();
-    let path = layers.add(&Tar::new().file("tmp/file", b"x").file("lib/file", b"x").done()).unwrap();
+        .build();
+    layers.add(&lower_layer).unwrap();
+    let path = layers.add(&TarBuilder::new().file("tmp/file", b"x").file("lib/file", b"x").build()).unwrap();
     assert_eq!(fs::metadata(path.join("tmp")).unwrap().mode() & 0o7777, 0o1777);
     assert_eq!(fs::read_link(path.join("lib")).unwrap(), Path::new("usr/lib"));
     assert!(path.join("usr/lib/file").exists());
@@ -189,8 +189,8 @@ fn oci_whiteouts_become_overlayfs_whiteouts() {
         return; // Creating whiteouts requires root.
     }
     let mut layers = Layers::new();
-    layers.add(&Tar::new().file("a", b"1").file("dir/old", b"1").file("gone/file", b"1").done()).unwrap();
-    let archive = Tar::new()
+    layers.add(&TarBuilder::new().file("a", b"1").file("dir/old", b"1").file("gone/file", b"1").build()).unwrap();
+    let archive = TarBuilder::new()
         .file(".wh.a", b"")
         .file("dir/.wh..wh..opq", b"")
         .file("dir/new", b"2")
@@ -198,7 +198,7 @@ fn oci_whiteouts_become_overlayfs_whiteouts() {
         .directory("gone/", 0o755)
         .file("gone/other", b"2")
         .file(".wh..wh.plnk", b"")
-        .done();
+        .build();
     let path = layers.add(&archive).unwrap();
     let whiteout = fs::symlink_metadata(path.join("a")).unwrap();
     assert!(whiteout.file_type().is_char_device() && whiteout.rdev() == 0);
@@ -209,11 +209,11 @@ fn oci_whiteouts_become_overlayfs_whiteouts() {
     }
     assert!(!path.join(".wh..wh.plnk").exists());
     // Check the merged overlay, with another layer that restores a deleted file.
-    layers.add(&Tar::new().file("a", b"3").done()).unwrap();
-    let view = Overlay::mount(&layers);
-    assert_eq!(fs::read(view.path().join("a")).unwrap(), b"3");
+    layers.add(&TarBuilder::new().file("a", b"3").build()).unwrap();
+    let merged = Overlay::mount(&layers);
+    assert_eq!(fs::read(merged.path().join("a")).unwrap(), b"3");
     let names = |directory: &str| {
-        let entries = fs::read_dir(view.path().join(directory)).unwrap();
+        let entries = fs::read_dir(merged.path().join(directory)).unwrap();
         entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect::<Vec<_>>()
     };
     assert_eq!(names("dir"), ["new"]);
@@ -224,12 +224,12 @@ struct Overlay(tempfile::TempDir);
 
 impl Overlay {
     fn mount(layers: &Layers) -> Self {
-        let view = tempfile::tempdir().unwrap();
+        let merged = tempfile::tempdir().unwrap();
         let lower: Vec<_> = layers.paths.iter().rev().map(|path| path.to_str().unwrap()).collect();
         let options = std::ffi::CString::new(format!("lowerdir={}", lower.join(":"))).unwrap();
         let flags = rustix::mount::MountFlags::RDONLY;
-        rustix::mount::mount("overlay", view.path(), "overlay", flags, options.as_c_str()).unwrap();
-        Self(view)
+        rustix::mount::mount("overlay", merged.path(), "overlay", flags, options.as_c_str()).unwrap();
+        Self(merged)
     }
 
     fn path(&self) -> &Path {
@@ -245,19 +245,28 @@ impl Drop for Overlay {
 
 #[test]
 fn sizes_and_counts_are_bounded() {
-    let archive = Tar::new().file("a", &[0; 5000]).file("b", b"x").done();
-    let try_with = |options: &ImageOptions, packed: &[u8]| {
+    let archive = TarBuilder::new().file("a", &[0; 5000]).file("b", b"x").build();
+    let unpack_error = |options: &ImageOptions, layer_blob: &[u8]| {
         let directory = tempfile::tempdir().unwrap();
-        unpack(packed, directory.path(), &[], options).err()
+        unpack(layer_blob, directory.path(), &[], options).err()
     };
-    let bounded = |change: fn(&mut ImageOptions)| {
+    let options_with = |change: fn(&mut ImageOptions)| {
         let mut options = ImageOptions::default();
         change(&mut options);
         options
     };
-    assert!(matches!(try_with(&bounded(|o| o.max_unpacked_bytes = 4000), &archive), Some(Error::TooLarge(_))));
-    assert!(matches!(try_with(&bounded(|o| o.max_layer_entries = 1), &archive), Some(Error::TooLarge(_))));
-    assert!(matches!(try_with(&bounded(|o| o.max_layer_bytes = 4000), &archive), Some(Error::Io { .. })));
+    assert!(matches!(
+        unpack_error(&options_with(|options| options.max_unpacked_bytes = 4000), &archive),
+        Some(Error::TooLarge(_))
+    ));
+    assert!(matches!(
+        unpack_error(&options_with(|options| options.max_layer_entries = 1), &archive),
+        Some(Error::TooLarge(_))
+    ));
+    assert!(matches!(
+        unpack_error(&options_with(|options| options.max_layer_bytes = 4000), &archive),
+        Some(Error::Io { .. })
+    ));
     // A decompression bomb that consists of a long file name.
     let mut long = tar::Header::new_gnu();
     long.set_entry_type(tar::EntryType::GNULongName);
@@ -266,26 +275,27 @@ fn sizes_and_counts_are_bounded() {
     long.set_cksum();
     let mut bomb = long.as_bytes().to_vec();
     bomb.resize(bomb.len() + (64 << 20), b'a');
-    assert!(try_with(&bounded(|o| o.max_unpacked_bytes = 1 << 20), &gzip(&bomb)).is_some());
-    assert!(matches!(try_with(&ImageOptions::default(), &[0x28, 0xb5, 0x2f, 0xfd]), Some(Error::Malformed(_))));
-    let packed = gzip(&archive);
-    assert!(try_with(&ImageOptions::default(), &packed[..packed.len() / 2]).is_some());
+    assert!(unpack_error(&options_with(|options| options.max_unpacked_bytes = 1 << 20), &gzip(&bomb)).is_some());
+    // A zstd magic number without a frame.
+    assert!(matches!(unpack_error(&ImageOptions::default(), &[0x28, 0xb5, 0x2f, 0xfd]), Some(Error::Malformed(_))));
+    let layer_blob = gzip(&archive);
+    assert!(unpack_error(&ImageOptions::default(), &layer_blob[..layer_blob.len() / 2]).is_some());
 }
 
 #[test]
 fn references_are_normalized_and_validated() {
-    let full = |text: &str| Reference::parse(text, "docker.io").map(|name| name.to_string()).ok();
+    let normalize = |text: &str| Reference::parse(text, "docker.io").map(|name| name.to_string()).ok();
     let digest = format!("sha256:{}", "a".repeat(64));
-    assert_eq!(full("busybox").as_deref(), Some("docker.io/library/busybox:latest"));
-    assert_eq!(full("team/app:1.2").as_deref(), Some("docker.io/team/app:1.2"));
-    assert_eq!(full("localhost:5000/app").as_deref(), Some("localhost:5000/app:latest"));
-    assert_eq!(full("registry.k8s.io/pause:3.9").as_deref(), Some("registry.k8s.io/pause:3.9"));
+    assert_eq!(normalize("busybox").as_deref(), Some("docker.io/library/busybox:latest"));
+    assert_eq!(normalize("team/app:1.2").as_deref(), Some("docker.io/team/app:1.2"));
+    assert_eq!(normalize("localhost:5000/app").as_deref(), Some("localhost:5000/app:latest"));
+    assert_eq!(normalize("registry.k8s.io/pause:3.9").as_deref(), Some("registry.k8s.io/pause:3.9"));
     let with_digest = format!("app:1@{digest}");
-    assert_eq!(full(&with_digest), Some(format!("docker.io/library/app@{digest}")));
+    assert_eq!(normalize(&with_digest), Some(format!("docker.io/library/app@{digest}")));
     let long = "a".repeat(300);
     let bad = ["", "UPPER", "a//b", "../etc", "a:", "a:b c", "a@sha256:12", "h:99999/a", "a/../b", ".a", &long];
     for text in bad {
-        assert_eq!(full(text), None, "{text:?}");
+        assert_eq!(normalize(text), None, "{text:?}");
     }
 }
 
@@ -299,7 +309,7 @@ fn only_lowercase_sha256_digests_are_accepted() {
 }
 
 /// Returns the configuration and manifest of an image with these uncompressed layers.
-pub(super) fn documents(layers: &[Vec<u8>], blobs: &[Vec<u8>]) -> (Vec<u8>, Vec<u8>) {
+pub(super) fn config_and_manifest(layers: &[Vec<u8>], blobs: &[Vec<u8>]) -> (Vec<u8>, Vec<u8>) {
     let diff_ids: Vec<_> = layers.iter().map(|layer| Digest::of(layer)).collect();
     let config = json!({
         "architecture": oci::ARCHITECTURE, "os": "linux",
@@ -321,26 +331,26 @@ fn archive_file(archive: &[u8]) -> File {
     file
 }
 
-fn blob(digest: &Digest) -> String {
+fn blob_path(digest: &Digest) -> String {
     format!("blobs/sha256/{}", digest.hex())
 }
 
 #[tokio::test]
 async fn an_oci_layout_is_imported_with_its_names() {
-    let layers = vec![Tar::new().file("a", b"1").done(), Tar::new().file("b", b"2").done()];
+    let layers = vec![TarBuilder::new().file("a", b"1").build(), TarBuilder::new().file("b", b"2").build()];
     let blobs = vec![gzip(&layers[0]), layers[1].clone()];
-    let (config, manifest) = documents(&layers, &blobs);
+    let (config, manifest) = config_and_manifest(&layers, &blobs);
     let entry = |name: &str| {
         json!({ "digest": Digest::of(&manifest), "size": manifest.len(),
             "annotations": { "org.opencontainers.image.ref.name": name } })
     };
     let index = json!({ "schemaVersion": 2, "manifests": [entry("example.org/app:1"), entry("example.org/app:2")] });
     // The index comes after the blobs that it references.
-    let mut archive = Tar::new().file("oci-layout", b"{}");
+    let mut archive = TarBuilder::new().file("oci-layout", b"{}");
     for content in blobs.iter().chain([&config, &manifest]) {
-        archive = archive.file(&blob(&Digest::of(content)), content);
+        archive = archive.file(&blob_path(&Digest::of(content)), content);
     }
-    let archive = archive.file("index.json", index.to_string().as_bytes()).done();
+    let archive = archive.file("index.json", index.to_string().as_bytes()).build();
     let directory = tempfile::tempdir().unwrap();
     let images = Images::open(directory.path(), ImageOptions::default()).unwrap();
     let imported = images.import_archive(archive_file(&archive)).await.unwrap();
@@ -366,20 +376,20 @@ async fn an_oci_layout_is_imported_with_its_names() {
 }
 
 #[tokio::test]
-async fn a_saved_archive_is_imported_and_shares_layers() {
-    let layer = Tar::new().file("a", b"1").done();
-    let (config, _) = documents(std::slice::from_ref(&layer), &[]);
+async fn docker_save_archive_is_imported_and_shares_layers() {
+    let layer = TarBuilder::new().file("a", b"1").build();
+    let (config, _) = config_and_manifest(std::slice::from_ref(&layer), &[]);
     let config_name = format!("{}.json", Digest::of(&config).hex());
-    let saved = json!([
+    let docker_manifest = json!([
         { "Config": config_name, "RepoTags": ["app:1"], "Layers": ["one/layer.tar"] },
         { "Config": config_name, "RepoTags": null, "Layers": ["two/layer.tar"] },
     ]);
-    let archive = Tar::new()
+    let archive = TarBuilder::new()
         .file("one/layer.tar", &layer)
         .link(tar::EntryType::Symlink, "two/layer.tar", "../one/layer.tar")
         .file(&config_name, &config)
-        .file("manifest.json", saved.to_string().as_bytes())
-        .done();
+        .file("manifest.json", docker_manifest.to_string().as_bytes())
+        .build();
     let directory = tempfile::tempdir().unwrap();
     let images = Images::open(directory.path(), ImageOptions::default()).unwrap();
     images.import_archive(archive_file(&archive)).await.unwrap();
@@ -390,18 +400,22 @@ async fn a_saved_archive_is_imported_and_shares_layers() {
 
 #[tokio::test]
 async fn corrupt_archive_is_rejected_and_cleaned_up() {
-    let layer = Tar::new().file("a", b"1").done();
-    let other = Tar::new().file("a", b"2").done();
-    let (config, _) = documents(std::slice::from_ref(&layer), &[]);
-    let saved =
+    let layer = TarBuilder::new().file("a", b"1").build();
+    let other = TarBuilder::new().file("a", b"2").build();
+    let (config, _) = config_and_manifest(std::slice::from_ref(&layer), &[]);
+    let docker_manifest =
         |config: &str| json!([{ "Config": config, "RepoTags": ["app:1"], "Layers": ["layer.tar"] }]).to_string();
-    let right = format!("{}.json", Digest::of(&config).hex());
-    let wrong = format!("{}.json", Digest::of(b"other").hex());
-    let changed_layer =
-        Tar::new().file("layer.tar", &other).file(&right, &config).file("manifest.json", saved(&right).as_bytes());
-    let changed_config =
-        Tar::new().file("layer.tar", &layer).file(&wrong, &config).file("manifest.json", saved(&wrong).as_bytes());
-    for archive in [changed_layer.done(), changed_config.done()] {
+    let correct_name = format!("{}.json", Digest::of(&config).hex());
+    let mismatched_name = format!("{}.json", Digest::of(b"other").hex());
+    let changed_layer = TarBuilder::new()
+        .file("layer.tar", &other)
+        .file(&correct_name, &config)
+        .file("manifest.json", docker_manifest(&correct_name).as_bytes());
+    let changed_config = TarBuilder::new()
+        .file("layer.tar", &layer)
+        .file(&mismatched_name, &config)
+        .file("manifest.json", docker_manifest(&mismatched_name).as_bytes());
+    for archive in [changed_layer.build(), changed_config.build()] {
         let directory = tempfile::tempdir().unwrap();
         let images = Images::open(directory.path(), ImageOptions::default()).unwrap();
         let error = images.import_archive(archive_file(&archive)).await.unwrap_err();
@@ -411,8 +425,11 @@ async fn corrupt_archive_is_rejected_and_cleaned_up() {
     }
     let directory = tempfile::tempdir().unwrap();
     let images = Images::open(directory.path(), ImageOptions::default()).unwrap();
-    let missing = Tar::new().file(&right, &config).file("manifest.json", saved(&right).as_bytes()).done();
-    for archive in [missing, Tar::new().file("x", b"").done(), b"no archive at all".repeat(100)] {
+    let missing = TarBuilder::new()
+        .file(&correct_name, &config)
+        .file("manifest.json", docker_manifest(&correct_name).as_bytes())
+        .build();
+    for archive in [missing, TarBuilder::new().file("x", b"").build(), b"no archive at all".repeat(100)] {
         assert!(matches!(images.import_archive(archive_file(&archive)).await, Err(Error::Malformed(_))));
     }
 }

@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 
+/// Offset 0 in a range is the network address, and offset 1 is the gateway.
+const FIRST_POD_OFFSET: u32 = 2;
+
 /// An IPv4 range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Cidr {
@@ -17,40 +20,40 @@ impl FromStr for Cidr {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let bad = || format!("{text:?} is not an IPv4 range");
-        let (base, prefix) = text.split_once('/').ok_or_else(bad)?;
-        let base: Ipv4Addr = base.parse().map_err(|_| bad())?;
-        let prefix: u8 = prefix.parse().ok().filter(|prefix| *prefix <= 32).ok_or_else(bad)?;
+        let invalid = || format!("{text:?} is not an IPv4 range");
+        let (base, prefix) = text.split_once('/').ok_or_else(invalid)?;
+        let base: Ipv4Addr = base.parse().map_err(|_| invalid())?;
+        let prefix: u8 = prefix.parse().ok().filter(|prefix| *prefix <= 32).ok_or_else(invalid)?;
         let cidr = Self { base, prefix };
         Ok(Self { base: Ipv4Addr::from(u32::from(base) & cidr.mask()), prefix })
     }
 }
 
 impl Cidr {
-    /// The mask as a number.
+    /// Returns the network mask as an integer.
     pub(crate) fn mask(self) -> u32 {
         u32::MAX.checked_shl(32 - u32::from(self.prefix)).unwrap_or(0)
     }
 
-    /// Returns the address at offset `n`, or `None` if it is out of range.
-    pub(crate) fn nth(self, n: u32) -> Option<Ipv4Addr> {
-        let last = !self.mask();
-        (n <= last).then(|| Ipv4Addr::from(u32::from(self.base).wrapping_add(n)))
+    /// Returns the address at `offset`, or `None` if it is out of range.
+    pub(crate) fn nth(self, offset: u32) -> Option<Ipv4Addr> {
+        let last_offset = !self.mask();
+        (offset <= last_offset).then(|| Ipv4Addr::from(u32::from(self.base).wrapping_add(offset)))
     }
 }
 
 /// Allocates the addresses of a range, except the network, gateway and broadcast addresses. Allocation is round-robin,
 /// which delays reuse.
 #[derive(Debug)]
-pub(crate) struct Pool {
+pub(crate) struct AddressPool {
     range: Cidr,
-    taken: BTreeSet<u32>,
-    next: u32,
+    allocated: BTreeSet<u32>,
+    next_offset: u32,
 }
 
-impl Pool {
+impl AddressPool {
     pub(crate) fn new(range: Cidr) -> Self {
-        Self { range, taken: BTreeSet::new(), next: 2 }
+        Self { range, allocated: BTreeSet::new(), next_offset: FIRST_POD_OFFSET }
     }
 
     /// The gateway's address.
@@ -59,13 +62,13 @@ impl Pool {
     }
 
     /// Allocates a free address.
-    pub(crate) fn take(&mut self) -> Option<Ipv4Addr> {
-        let last = !self.range.mask();
-        let count = last.saturating_sub(2);
-        for step in 0..count {
-            let candidate = 2 + (self.next - 2 + step) % count;
-            if self.taken.insert(candidate) {
-                self.next = 2 + (candidate - 1) % count;
+    pub(crate) fn allocate(&mut self) -> Option<Ipv4Addr> {
+        let last_offset = !self.range.mask();
+        let usable_count = last_offset.saturating_sub(FIRST_POD_OFFSET);
+        for step in 0..usable_count {
+            let candidate = FIRST_POD_OFFSET + (self.next_offset - FIRST_POD_OFFSET + step) % usable_count;
+            if self.allocated.insert(candidate) {
+                self.next_offset = FIRST_POD_OFFSET + (candidate - 1) % usable_count;
                 return self.range.nth(candidate);
             }
         }
@@ -73,7 +76,7 @@ impl Pool {
     }
 
     /// Releases an address.
-    pub(crate) fn free(&mut self, address: Ipv4Addr) {
-        self.taken.remove(&u32::from(address).wrapping_sub(u32::from(self.range.base)));
+    pub(crate) fn release(&mut self, address: Ipv4Addr) {
+        self.allocated.remove(&u32::from(address).wrapping_sub(u32::from(self.range.base)));
     }
 }

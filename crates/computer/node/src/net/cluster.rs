@@ -6,7 +6,7 @@ use std::fs;
 use std::io;
 use std::net::Ipv4Addr;
 
-/// The link to the other nodes.
+/// The network interface that connects this node to the other nodes.
 pub(crate) const LINK: &str = "eth1";
 
 /// Configures the cluster link with this node's Pod gateway address.
@@ -16,7 +16,7 @@ pub(crate) const LINK: &str = "eth1";
 /// Pod traffic does not leak to the host's network.
 pub(crate) fn join(cluster_cidr: Cidr, gateway: Ipv4Addr) -> io::Result<()> {
     let mut links = Links::open()?;
-    let Ok(link) = link::index(LINK) else { return links.add_unreachable(cluster_cidr) };
+    let Ok(link_index) = link::index(LINK) else { return links.add_unreachable_route(cluster_cidr) };
     fs::write(format!("/proc/sys/net/ipv4/conf/{LINK}/proxy_arp"), "1")?;
     // Only one node replies for each address, so proxy ARP needs no delay.
     fs::write(format!("/proc/sys/net/ipv4/neigh/{LINK}/proxy_delay"), "0")?;
@@ -24,6 +24,6 @@ pub(crate) fn join(cluster_cidr: Cidr, gateway: Ipv4Addr) -> io::Result<()> {
     // address.
     let [a, b, c, d] = gateway.octets();
     links.set_hardware_address(LINK, [2, 0, a, b, c, d])?;
-    links.add_address(link, gateway, cluster_cidr.prefix)?;
-    links.up(LINK)
+    links.add_address(link_index, gateway, cluster_cidr.prefix)?;
+    links.bring_up(LINK)
 }

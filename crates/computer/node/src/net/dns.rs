@@ -4,14 +4,23 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 /// Maximum size of a UDP response without EDNS.
-const UDP_LIMIT: usize = 512;
-const TTL: u32 = 5;
-const A: u16 = 1;
-const CNAME: u16 = 5;
-const AAAA: u16 = 28;
-const SRV: u16 = 33;
-const OPT: u16 = 41;
-const ANY: u16 = 255;
+const DEFAULT_MAX_UDP_BYTES: usize = 512;
+const TTL_SECONDS: u32 = 5;
+const HEADER_BYTES: usize = 12;
+/// The QR bit in the third byte of the header.
+const RESPONSE_FLAG: u8 = 0x80;
+/// A compression pointer to the name in the question, which directly follows the header.
+const QUESTION_NAME_POINTER: [u8; 2] = [0xc0, 12];
+const NO_ERROR: u8 = 0;
+const FORMAT_ERROR: u8 = 1;
+const NXDOMAIN: u8 = 3;
+const CLASS_IN: u16 = 1;
+const TYPE_A: u16 = 1;
+const TYPE_CNAME: u16 = 5;
+const TYPE_AAAA: u16 = 28;
+const TYPE_SRV: u16 = 33;
+const TYPE_OPT: u16 = 41;
+const TYPE_ANY: u16 = 255;
 
 /// An endpoint behind a headless Service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,9 +59,9 @@ pub(crate) struct Record {
 /// The records of the cluster domain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Zone {
-    /// Such as `cluster.local`, lower case.
+    /// The cluster domain in lower case, such as `cluster.local`.
     pub(crate) domain: String,
-    /// By namespace and name.
+    /// The Services, keyed by namespace and name.
     pub(crate) services: BTreeMap<(String, String), Record>,
 }
 
@@ -71,72 +80,76 @@ pub(crate) enum Outcome {
 enum RecordSet {
     Addresses(Vec<Ipv4Addr>),
     Alias(String),
-    /// Port and target names with their addresses.
+    /// SRV records, each with a port, a target name and the target's address.
     Ports(Vec<(u16, String, Ipv4Addr)>),
 }
 
-struct Query {
+struct Question {
     name: String,
-    kind: u16,
+    record_type: u16,
     /// The offset after the question section.
     end: usize,
-    udp_limit: usize,
+    max_udp_bytes: usize,
 }
 
-/// Answers a query from the zone. `udp` bounds the answer's size.
-pub(crate) fn answer(query: &[u8], zone: &Zone, udp: bool) -> Outcome {
-    if query.len() < 12 || query[2] & 0x80 != 0 {
+/// Answers a query from the zone. A UDP response is truncated to the client's size limit.
+pub(crate) fn handle_query(query: &[u8], zone: &Zone, is_udp: bool) -> Outcome {
+    if query.len() < HEADER_BYTES || query[2] & RESPONSE_FLAG != 0 {
         return Outcome::Drop;
     }
-    let Some(question) = parse(query) else {
-        return Outcome::Reply(reply(query, 12, 1, &[], 0, false));
+    let Some(question) = parse_question(query) else {
+        return Outcome::Reply(build_response(query, HEADER_BYTES, FORMAT_ERROR, &[], 0, false));
     };
-    let limit = if udp { question.udp_limit } else { usize::from(u16::MAX) };
+    let max_bytes = if is_udp { question.max_udp_bytes } else { usize::from(u16::MAX) };
     let name = question.name.to_ascii_lowercase();
-    let Some(inner) = strip_domain(&name, &zone.domain) else { return Outcome::Forward };
-    let Some(found) = zone.find(inner) else {
-        return Outcome::Reply(reply(query, question.end, 3, &[], 0, false));
+    let Some(relative_name) = strip_domain(&name, &zone.domain) else { return Outcome::Forward };
+    let Some(record_set) = zone.find(relative_name) else {
+        return Outcome::Reply(build_response(query, question.end, NXDOMAIN, &[], 0, false));
     };
     let mut records = Vec::new();
-    match found {
-        RecordSet::Addresses(addresses) if matches!(question.kind, A | ANY) => {
-            records.extend(addresses.iter().map(|address| record(&[0xc0, 12], A, &address.octets())));
+    match record_set {
+        RecordSet::Addresses(addresses) if matches!(question.record_type, TYPE_A | TYPE_ANY) => {
+            records.extend(
+                addresses.iter().map(|address| encode_record(&QUESTION_NAME_POINTER, TYPE_A, &address.octets())),
+            );
         }
-        RecordSet::Alias(target) if matches!(question.kind, A | AAAA | CNAME | ANY) => {
-            records.extend(encode_name(&target).map(|target| record(&[0xc0, 12], CNAME, &target)));
+        RecordSet::Alias(target) if matches!(question.record_type, TYPE_A | TYPE_AAAA | TYPE_CNAME | TYPE_ANY) => {
+            records
+                .extend(encode_name(&target).map(|target| encode_record(&QUESTION_NAME_POINTER, TYPE_CNAME, &target)));
         }
-        RecordSet::Ports(ports) if matches!(question.kind, SRV | ANY) => {
+        RecordSet::Ports(ports) if matches!(question.record_type, TYPE_SRV | TYPE_ANY) => {
             for (port, target, _) in &ports {
                 let weight = u16::try_from(100 / ports.len().max(1)).unwrap_or(1);
                 if let Some(target) = encode_name(target) {
+                    // SRV data: priority 0, weight, port and target.
                     let mut data = vec![0, 0];
                     data.extend_from_slice(&weight.to_be_bytes());
                     data.extend_from_slice(&port.to_be_bytes());
                     data.extend_from_slice(&target);
-                    records.push(record(&[0xc0, 12], SRV, &data));
+                    records.push(encode_record(&QUESTION_NAME_POINTER, TYPE_SRV, &data));
                 }
             }
         }
         _ => {}
     }
     let mut answers = Vec::new();
-    let mut count = 0u16;
+    let mut answer_count = 0u16;
     let mut truncated = false;
     for bytes in records {
-        if question.end + answers.len() + bytes.len() > limit {
+        if question.end + answers.len() + bytes.len() > max_bytes {
             truncated = true;
             break;
         }
         answers.extend(bytes);
-        count += 1;
+        answer_count += 1;
     }
-    Outcome::Reply(reply(query, question.end, 0, &answers, count, truncated))
+    Outcome::Reply(build_response(query, question.end, NO_ERROR, &answers, answer_count, truncated))
 }
 
 /// Builds an empty response with an error code.
-pub(crate) fn failure(query: &[u8], code: u8) -> Option<Vec<u8>> {
-    let question = parse(query)?;
-    Some(reply(query, question.end, code, &[], 0, false))
+pub(crate) fn error_response(query: &[u8], response_code: u8) -> Option<Vec<u8>> {
+    let question = parse_question(query)?;
+    Some(build_response(query, question.end, response_code, &[], 0, false))
 }
 
 impl Zone {
@@ -148,7 +161,7 @@ impl Zone {
             // Empty non-terminals exist but have no records.
             [] | ["svc" | "pod"] => Some(RecordSet::Addresses(Vec::new())),
             [namespace, "svc"] => {
-                let exists = self.services.keys().any(|(found, _)| found == namespace);
+                let exists = self.services.keys().any(|(candidate, _)| candidate == namespace);
                 exists.then(|| RecordSet::Addresses(Vec::new()))
             }
             [address, _, "pod"] => {
@@ -156,26 +169,36 @@ impl Zone {
             }
             [name, namespace, "svc"] => Some(match &service(name, namespace)?.target {
                 Target::Address(address) => RecordSet::Addresses(vec![*address]),
-                Target::Headless(endpoints) => RecordSet::Addresses(endpoints.iter().map(|e| e.address).collect()),
+                Target::Headless(endpoints) => {
+                    RecordSet::Addresses(endpoints.iter().map(|endpoint| endpoint.address).collect())
+                }
                 Target::Name(name) => RecordSet::Alias(name.clone()),
             }),
             [port, protocol, name, namespace, "svc"] if port.starts_with('_') && protocol.starts_with('_') => {
                 let record = service(name, namespace)?;
-                let port =
-                    record.ports.iter().find(|found| found.name == port[1..] && found.protocol == &protocol[1..])?.port;
-                let base = format!("{name}.{namespace}.svc.{}", self.domain);
+                let port = record
+                    .ports
+                    .iter()
+                    .find(|candidate| candidate.name == port[1..] && candidate.protocol == &protocol[1..])?
+                    .port;
+                let service_name = format!("{name}.{namespace}.svc.{}", self.domain);
                 Some(RecordSet::Ports(match &record.target {
-                    Target::Address(address) => vec![(port, base, *address)],
-                    Target::Headless(endpoints) => {
-                        endpoints.iter().map(|e| (port, format!("{}.{base}", e.label()), e.address)).collect()
-                    }
+                    Target::Address(address) => vec![(port, service_name, *address)],
+                    Target::Headless(endpoints) => endpoints
+                        .iter()
+                        .map(|endpoint| (port, format!("{}.{service_name}", endpoint.label()), endpoint.address))
+                        .collect(),
                     Target::Name(_) => return None,
                 }))
             }
             [host, name, namespace, "svc"] => match &service(name, namespace)?.target {
                 Target::Headless(endpoints) => {
-                    let found: Vec<_> = endpoints.iter().filter(|e| e.label() == *host).map(|e| e.address).collect();
-                    (!found.is_empty()).then_some(RecordSet::Addresses(found))
+                    let addresses: Vec<_> = endpoints
+                        .iter()
+                        .filter(|endpoint| endpoint.label() == *host)
+                        .map(|endpoint| endpoint.address)
+                        .collect();
+                    (!addresses.is_empty()).then_some(RecordSet::Addresses(addresses))
                 }
                 _ => None,
             },
@@ -196,21 +219,26 @@ fn strip_domain<'a>(name: &'a str, domain: &str) -> Option<&'a str> {
     if rest.is_empty() { Some(rest) } else { rest.strip_suffix('.') }
 }
 
-fn parse(query: &[u8]) -> Option<Query> {
-    let word = |offset: usize| query.get(offset..offset + 2).map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
-    if word(4)? != 1 {
+fn parse_question(query: &[u8]) -> Option<Question> {
+    let read_u16 = |offset: usize| query.get(offset..offset + 2).map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
+    // The message must contain exactly one question.
+    if read_u16(4)? != 1 {
         return None;
     }
-    let (name, after) = parse_name(query, 12)?;
-    let kind = word(after)?;
-    let end = after + 4;
+    let (name, name_end) = parse_name(query, HEADER_BYTES)?;
+    let record_type = read_u16(name_end)?;
+    let end = name_end + 4;
     if query.len() < end {
         return None;
     }
     // An EDNS OPT record after the question gives the client's UDP size limit.
-    let extended = word(10)? > 0 && query.get(end) == Some(&0) && word(end + 1) == Some(OPT);
-    let udp_limit = if extended { usize::from(word(end + 3)?).clamp(UDP_LIMIT, 4096) } else { UDP_LIMIT };
-    Some(Query { name, kind, end, udp_limit })
+    let has_edns = read_u16(10)? > 0 && query.get(end) == Some(&0) && read_u16(end + 1) == Some(TYPE_OPT);
+    let max_udp_bytes = if has_edns {
+        usize::from(read_u16(end + 3)?).clamp(DEFAULT_MAX_UDP_BYTES, 4096)
+    } else {
+        DEFAULT_MAX_UDP_BYTES
+    };
+    Some(Question { name, record_type, end, max_udp_bytes })
 }
 
 fn parse_name(message: &[u8], mut offset: usize) -> Option<(String, usize)> {
@@ -244,24 +272,31 @@ fn encode_name(name: &str) -> Option<Vec<u8>> {
     (bytes.len() <= 255).then_some(bytes)
 }
 
-fn record(name: &[u8], kind: u16, data: &[u8]) -> Vec<u8> {
+fn encode_record(name: &[u8], record_type: u16, data: &[u8]) -> Vec<u8> {
     let mut bytes = name.to_vec();
-    bytes.extend_from_slice(&kind.to_be_bytes());
-    bytes.extend_from_slice(&1u16.to_be_bytes());
-    bytes.extend_from_slice(&TTL.to_be_bytes());
+    bytes.extend_from_slice(&record_type.to_be_bytes());
+    bytes.extend_from_slice(&CLASS_IN.to_be_bytes());
+    bytes.extend_from_slice(&TTL_SECONDS.to_be_bytes());
     bytes.extend_from_slice(&u16::try_from(data.len()).unwrap_or(u16::MAX).to_be_bytes());
     bytes.extend_from_slice(data);
     bytes
 }
 
-fn reply(query: &[u8], question_end: usize, code: u8, records: &[u8], count: u16, truncated: bool) -> Vec<u8> {
+fn build_response(
+    query: &[u8],
+    question_end: usize,
+    response_code: u8,
+    records: &[u8],
+    answer_count: u16,
+    truncated: bool,
+) -> Vec<u8> {
     let mut bytes = query[..question_end].to_vec();
     // Set QR, AA and RA, and copy the opcode and RD from the query.
     bytes[2] = 0x84 | (query[2] & 0x79) | if truncated { 2 } else { 0 };
-    bytes[3] = 0x80 | code;
-    let questions: u16 = u16::from(question_end > 12);
-    bytes[4..6].copy_from_slice(&questions.to_be_bytes());
-    bytes[6..8].copy_from_slice(&count.to_be_bytes());
+    bytes[3] = 0x80 | response_code;
+    let question_count: u16 = u16::from(question_end > HEADER_BYTES);
+    bytes[4..6].copy_from_slice(&question_count.to_be_bytes());
+    bytes[6..8].copy_from_slice(&answer_count.to_be_bytes());
     bytes[8..12].fill(0);
     bytes.extend_from_slice(records);
     bytes

@@ -1,6 +1,6 @@
 //! Serves cluster DNS over UDP and TCP, and forwards other queries upstream.
 
-use super::dns::{Outcome, Zone, answer, failure};
+use super::dns::{Outcome, Zone, error_response, handle_query};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -9,8 +9,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 
-const SERVER_FAILURE: u8 = 2;
-const NO_SUCH_NAME: u8 = 3;
+const SERVFAIL: u8 = 2;
+const NXDOMAIN: u8 = 3;
 
 /// Limits of the server.
 #[derive(Clone, Copy, Debug)]
@@ -45,12 +45,17 @@ impl SharedZone {
 
 /// Serves until a listening socket fails.
 pub(crate) async fn serve(udp: UdpSocket, tcp: TcpListener, zone: SharedZone, options: DnsOptions) -> io::Result<()> {
-    let slots = Arc::new(Semaphore::new(options.max_concurrent));
-    tokio::try_join!(serve_udp(udp, zone.clone(), options, slots.clone()), serve_tcp(tcp, zone, options, slots))?;
+    let permits = Arc::new(Semaphore::new(options.max_concurrent));
+    tokio::try_join!(serve_udp(udp, zone.clone(), options, permits.clone()), serve_tcp(tcp, zone, options, permits))?;
     Ok(())
 }
 
-async fn serve_udp(socket: UdpSocket, zone: SharedZone, options: DnsOptions, slots: Arc<Semaphore>) -> io::Result<()> {
+async fn serve_udp(
+    socket: UdpSocket,
+    zone: SharedZone,
+    options: DnsOptions,
+    permits: Arc<Semaphore>,
+) -> io::Result<()> {
     let socket = Arc::new(socket);
     let mut buffer = vec![0; 4096];
     loop {
@@ -61,17 +66,17 @@ async fn serve_udp(socket: UdpSocket, zone: SharedZone, options: DnsOptions, slo
             Err(error) => return Err(error),
         };
         let query = &buffer[..length];
-        match answer(query, &zone.get(), true) {
+        match handle_query(query, &zone.get(), true) {
             Outcome::Reply(reply) => drop(socket.send_to(&reply, client).await),
             Outcome::Drop => {}
             Outcome::Forward => {
-                let Ok(slot) = slots.clone().try_acquire_owned() else { continue };
+                let Ok(permit) = permits.clone().try_acquire_owned() else { continue };
                 let (socket, query) = (socket.clone(), query.to_vec());
                 runtime::spawn(async move {
                     if let Some(reply) = forward(&query, &options).await {
                         let _ = socket.send_to(&reply, client).await;
                     }
-                    drop(slot);
+                    drop(permit);
                 });
             }
         }
@@ -82,20 +87,20 @@ async fn serve_tcp(
     listener: TcpListener,
     zone: SharedZone,
     options: DnsOptions,
-    slots: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 ) -> io::Result<()> {
     loop {
         let (stream, _) = listener.accept().await?;
-        let Ok(slot) = slots.clone().try_acquire_owned() else { continue };
+        let Ok(permit) = permits.clone().try_acquire_owned() else { continue };
         let zone = zone.clone();
         runtime::spawn(async move {
-            let _ = serve_client(stream, &zone, &options).await;
-            drop(slot);
+            let _ = serve_tcp_client(stream, &zone, &options).await;
+            drop(permit);
         });
     }
 }
 
-async fn serve_client(mut stream: TcpStream, zone: &SharedZone, options: &DnsOptions) -> io::Result<()> {
+async fn serve_tcp_client(mut stream: TcpStream, zone: &SharedZone, options: &DnsOptions) -> io::Result<()> {
     loop {
         let query = tokio::time::timeout(options.timeout, async {
             let length = stream.read_u16().await?;
@@ -104,7 +109,7 @@ async fn serve_client(mut stream: TcpStream, zone: &SharedZone, options: &DnsOpt
             io::Result::Ok(query)
         })
         .await??;
-        let reply = match answer(&query, &zone.get(), false) {
+        let reply = match handle_query(&query, &zone.get(), false) {
             Outcome::Reply(reply) => Some(reply),
             Outcome::Drop => None,
             Outcome::Forward => forward(&query, options).await,
@@ -117,7 +122,7 @@ async fn serve_client(mut stream: TcpStream, zone: &SharedZone, options: &DnsOpt
 
 /// Returns the upstream resolver's response, or an error response.
 async fn forward(query: &[u8], options: &DnsOptions) -> Option<Vec<u8>> {
-    let Some(resolver) = options.resolver else { return failure(query, NO_SUCH_NAME) };
+    let Some(resolver) = options.resolver else { return error_response(query, NXDOMAIN) };
     let exchange = async {
         let socket = UdpSocket::bind((std::net::Ipv4Addr::UNSPECIFIED, 0)).await?;
         socket.connect(resolver).await?;
@@ -125,6 +130,7 @@ async fn forward(query: &[u8], options: &DnsOptions) -> Option<Vec<u8>> {
         let mut buffer = vec![0; 4096];
         loop {
             let length = socket.recv(&mut buffer).await?;
+            // Accept only a response that has a complete header and the query's ID.
             if length >= 12 && buffer[..2] == query[..2] {
                 buffer.truncate(length);
                 return io::Result::Ok(buffer);
@@ -133,6 +139,6 @@ async fn forward(query: &[u8], options: &DnsOptions) -> Option<Vec<u8>> {
     };
     match tokio::time::timeout(options.timeout, exchange).await {
         Ok(Ok(reply)) => Some(reply),
-        _ => failure(query, SERVER_FAILURE),
+        _ => error_response(query, SERVFAIL),
     }
 }

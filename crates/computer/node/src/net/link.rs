@@ -6,24 +6,38 @@ use rustix::net::{AddressFamily, SocketType, netdevice, socket};
 use std::io;
 use std::net::Ipv4Addr;
 
-const NEW_LINK: u16 = 16;
-const DELETE_LINK: u16 = 17;
-const NEW_ADDRESS: u16 = 20;
-const NEW_ROUTE: u16 = 24;
+const NETLINK_ROUTE: isize = 0;
+const AF_INET: u8 = 2;
+const RTM_NEWLINK: u16 = 16;
+const RTM_DELLINK: u16 = 17;
+const RTM_NEWADDR: u16 = 20;
+const RTM_NEWROUTE: u16 = 24;
 /// A locally administered MAC address. It can be constant, because bridges never share a network segment.
-const BRIDGE_ADDRESS: [u8; 6] = [2, 0, 0, 0, 0, 1];
+const BRIDGE_MAC: [u8; 6] = [2, 0, 0, 0, 0, 1];
 
 const IFLA_ADDRESS: u16 = 1;
 const IFLA_IFNAME: u16 = 3;
 const IFLA_MASTER: u16 = 10;
 const IFLA_LINKINFO: u16 = 18;
 const IFLA_NET_NS_FD: u16 = 28;
-const UP: u32 = 1;
+const IFLA_INFO_KIND: u16 = 1;
+const IFLA_INFO_DATA: u16 = 2;
+const VETH_INFO_PEER: u16 = 1;
+const IFA_ADDRESS: u16 = 1;
+const IFA_LOCAL: u16 = 2;
+const RTA_DST: u16 = 1;
+const RTA_GATEWAY: u16 = 5;
+const RT_TABLE_MAIN: u8 = 254;
+const RTPROT_BOOT: u8 = 3;
+const RTN_UNICAST: u8 = 1;
+const RTN_UNREACHABLE: u8 = 7;
+const IFF_UP: u32 = 1;
 
 /// An rtnetlink connection in the calling thread's network namespace.
 #[derive(Debug)]
 pub(crate) struct Links(Connection);
 
+/// Encodes a `struct ifinfomsg` that sets `flags` and leaves the other flags unchanged.
 fn link_header(flags: u32) -> [u8; 16] {
     let mut header = [0; 16];
     header[8..12].copy_from_slice(&flags.to_ne_bytes());
@@ -33,25 +47,25 @@ fn link_header(flags: u32) -> [u8; 16] {
 
 /// Returns the index of a link in the calling thread's network namespace.
 pub(crate) fn index(name: &str) -> io::Result<u32> {
-    let probe = socket(AddressFamily::INET, SocketType::DGRAM, None)?;
-    Ok(netdevice::name_to_index(&probe, name)?)
+    let ioctl_socket = socket(AddressFamily::INET, SocketType::DGRAM, None)?;
+    Ok(netdevice::name_to_index(&ioctl_socket, name)?)
 }
 
 impl Links {
     pub(crate) fn open() -> io::Result<Self> {
-        Connection::open(0).map(Self)
+        Connection::open(NETLINK_ROUTE).map(Self)
     }
 
     /// Sets a link up.
-    pub(crate) fn up(&mut self, name: &str) -> io::Result<()> {
-        let mut message = Message::new(NEW_LINK, 0);
-        message.raw(&link_header(UP)).string(IFLA_IFNAME, name);
+    pub(crate) fn bring_up(&mut self, name: &str) -> io::Result<()> {
+        let mut message = Message::new(RTM_NEWLINK, 0);
+        message.raw(&link_header(IFF_UP)).string(IFLA_IFNAME, name);
         self.0.request(message)
     }
 
     /// Gives a link a hardware address.
     pub(crate) fn set_hardware_address(&mut self, name: &str, address: [u8; 6]) -> io::Result<()> {
-        let mut message = Message::new(NEW_LINK, 0);
+        let mut message = Message::new(RTM_NEWLINK, 0);
         message.raw(&link_header(0)).string(IFLA_IFNAME, name).attribute(IFLA_ADDRESS, &address);
         self.0.request(message)
     }
@@ -59,23 +73,29 @@ impl Links {
     /// Adds a bridge and brings it up. Sets its MAC address, which would otherwise be taken from a port and change when
     /// that port is removed.
     pub(crate) fn add_bridge(&mut self, name: &str) -> io::Result<()> {
-        let mut message = Message::new(NEW_LINK, flag::CREATE | flag::EXCLUSIVE);
-        message.raw(&link_header(UP)).string(IFLA_IFNAME, name).attribute(IFLA_ADDRESS, &BRIDGE_ADDRESS);
+        let mut message = Message::new(RTM_NEWLINK, flag::CREATE | flag::EXCLUSIVE);
+        message.raw(&link_header(IFF_UP)).string(IFLA_IFNAME, name).attribute(IFLA_ADDRESS, &BRIDGE_MAC);
         message.nested(IFLA_LINKINFO, |info| {
-            info.string(1, "bridge");
+            info.string(IFLA_INFO_KIND, "bridge");
         });
         self.0.request(message)
     }
 
-    /// Adds a veth pair: `name` is attached to the bridge and up, and `peer` is in `namespace`.
-    pub(crate) fn add_pair(&mut self, name: &str, bridge: u32, peer: &str, namespace: i32) -> io::Result<()> {
-        let mut message = Message::new(NEW_LINK, flag::CREATE | flag::EXCLUSIVE);
-        message.raw(&link_header(UP)).string(IFLA_IFNAME, name).number(IFLA_MASTER, bridge);
+    /// Adds a veth pair: `name` is attached to the bridge and up, and `peer` is in `namespace_fd`.
+    pub(crate) fn add_veth_pair(
+        &mut self,
+        name: &str,
+        bridge_index: u32,
+        peer: &str,
+        namespace_fd: i32,
+    ) -> io::Result<()> {
+        let mut message = Message::new(RTM_NEWLINK, flag::CREATE | flag::EXCLUSIVE);
+        message.raw(&link_header(IFF_UP)).string(IFLA_IFNAME, name).native_u32(IFLA_MASTER, bridge_index);
         message.nested(IFLA_LINKINFO, |info| {
-            info.string(1, "veth").nested(2, |data| {
-                data.nested(1, |other| {
-                    other.raw(&link_header(0)).string(IFLA_IFNAME, peer);
-                    other.attribute(IFLA_NET_NS_FD, &namespace.to_ne_bytes());
+            info.string(IFLA_INFO_KIND, "veth").nested(IFLA_INFO_DATA, |data| {
+                data.nested(VETH_INFO_PEER, |peer_info| {
+                    peer_info.raw(&link_header(0)).string(IFLA_IFNAME, peer);
+                    peer_info.attribute(IFLA_NET_NS_FD, &namespace_fd.to_ne_bytes());
                 });
             });
         });
@@ -84,56 +104,62 @@ impl Links {
 
     /// Removes a link, and its peer with it.
     pub(crate) fn remove(&mut self, name: &str) -> io::Result<()> {
-        let mut message = Message::new(DELETE_LINK, 0);
+        let mut message = Message::new(RTM_DELLINK, 0);
         message.raw(&link_header(0)).string(IFLA_IFNAME, name);
         self.0.request(message)
     }
 
     /// Adds an address to a link.
-    pub(crate) fn add_address(&mut self, link: u32, address: Ipv4Addr, prefix: u8) -> io::Result<()> {
-        let mut message = Message::new(NEW_ADDRESS, flag::CREATE | flag::EXCLUSIVE);
-        let mut header = [2, prefix, 0, 0, 0, 0, 0, 0];
-        header[4..].copy_from_slice(&link.to_ne_bytes());
-        message.raw(&header).attribute(2, &address.octets()).attribute(1, &address.octets());
+    pub(crate) fn add_address(&mut self, link_index: u32, address: Ipv4Addr, prefix: u8) -> io::Result<()> {
+        let mut message = Message::new(RTM_NEWADDR, flag::CREATE | flag::EXCLUSIVE);
+        // `struct ifaddrmsg`: family, prefix length, flags, scope and link index.
+        let mut header = [AF_INET, prefix, 0, 0, 0, 0, 0, 0];
+        header[4..].copy_from_slice(&link_index.to_ne_bytes());
+        message.raw(&header).attribute(IFA_LOCAL, &address.octets()).attribute(IFA_ADDRESS, &address.octets());
         self.0.request(message)
     }
 
     /// Adds the default route.
     pub(crate) fn add_default_route(&mut self, gateway: Ipv4Addr) -> io::Result<()> {
-        let mut message = Message::new(NEW_ROUTE, flag::CREATE | flag::EXCLUSIVE);
-        message.raw(&[2, 0, 0, 0, 254, 3, 0, 1, 0, 0, 0, 0]).attribute(5, &gateway.octets());
+        let mut message = Message::new(RTM_NEWROUTE, flag::CREATE | flag::EXCLUSIVE);
+        // `struct rtmsg`: family, two prefix lengths, TOS, table, protocol, scope, route type and flags.
+        message
+            .raw(&[AF_INET, 0, 0, 0, RT_TABLE_MAIN, RTPROT_BOOT, 0, RTN_UNICAST, 0, 0, 0, 0])
+            .attribute(RTA_GATEWAY, &gateway.octets());
         self.0.request(message)
     }
 
     /// Adds an `unreachable` route. More specific routes take precedence.
-    pub(crate) fn add_unreachable(&mut self, range: Cidr) -> io::Result<()> {
-        let mut message = Message::new(NEW_ROUTE, flag::CREATE | flag::EXCLUSIVE);
-        message.raw(&[2, range.prefix, 0, 0, 254, 3, 0, 7, 0, 0, 0, 0]).attribute(1, &range.base.octets());
+    pub(crate) fn add_unreachable_route(&mut self, range: Cidr) -> io::Result<()> {
+        let mut message = Message::new(RTM_NEWROUTE, flag::CREATE | flag::EXCLUSIVE);
+        message
+            .raw(&[AF_INET, range.prefix, 0, 0, RT_TABLE_MAIN, RTPROT_BOOT, 0, RTN_UNREACHABLE, 0, 0, 0, 0])
+            .attribute(RTA_DST, &range.base.octets());
         self.0.request(message)
     }
 }
 
-/// Addresses of a machine on user-mode networking.
+/// The addresses of the uplink, which is QEMU's user-mode network.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct HostNetwork {
+pub(crate) struct UplinkConfig {
     pub(crate) address: Ipv4Addr,
     /// Prefix length in bits.
     pub(crate) prefix: u8,
-    /// The host.
+    /// The default gateway, which is also the host's address.
     pub(crate) gateway: Ipv4Addr,
 }
 
-impl Default for HostNetwork {
+impl Default for UplinkConfig {
     fn default() -> Self {
         Self { address: Ipv4Addr::new(10, 0, 2, 15), prefix: 24, gateway: Ipv4Addr::new(10, 0, 2, 2) }
     }
 }
 
 /// Configures the loopback interface, the uplink and the default route.
-pub(crate) fn set_up_host(network: &HostNetwork) -> io::Result<()> {
+pub(crate) fn set_up_uplink(network: &UplinkConfig) -> io::Result<()> {
     let mut links = Links::open()?;
-    links.up("lo")?;
+    links.bring_up("lo")?;
     links.add_address(index("eth0")?, network.address, network.prefix)?;
-    links.up("eth0")?;
+    links.bring_up("eth0")?;
     links.add_default_route(network.gateway)
 }

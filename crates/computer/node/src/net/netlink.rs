@@ -12,9 +12,9 @@ pub(crate) mod flag {
     pub(crate) const APPEND: u16 = 0x800;
 }
 
-const HEADER: usize = 16;
-const NESTED: u16 = 0x8000;
-const ERROR: u16 = 2;
+const HEADER_BYTES: usize = 16;
+const NLA_F_NESTED: u16 = 0x8000;
+const NLMSG_ERROR: u16 = 2;
 
 /// A netlink message builder.
 #[derive(Clone, Debug)]
@@ -23,7 +23,7 @@ pub(crate) struct Message(Vec<u8>);
 impl Message {
     /// Starts a request with this message type and flags.
     pub(crate) fn new(kind: u16, flags: u16) -> Self {
-        let mut bytes = vec![0; HEADER];
+        let mut bytes = vec![0; HEADER_BYTES];
         bytes[4..6].copy_from_slice(&kind.to_ne_bytes());
         bytes[6..8].copy_from_slice(&(flags | flag::REQUEST).to_ne_bytes());
         Self(bytes)
@@ -54,7 +54,7 @@ impl Message {
     }
 
     /// Appends a number in the machine's byte order.
-    pub(crate) fn number(&mut self, kind: u16, value: u32) -> &mut Self {
+    pub(crate) fn native_u32(&mut self, kind: u16, value: u32) -> &mut Self {
         self.attribute(kind, &value.to_ne_bytes())
     }
 
@@ -70,7 +70,7 @@ impl Message {
         write(self);
         let length = u16::try_from(self.0.len() - start).expect("nested attributes here are short");
         self.0[start..start + 2].copy_from_slice(&length.to_ne_bytes());
-        self.0[start + 2..start + 4].copy_from_slice(&(kind | NESTED).to_ne_bytes());
+        self.0[start + 2..start + 4].copy_from_slice(&(kind | NLA_F_NESTED).to_ne_bytes());
         self
     }
 
@@ -121,9 +121,9 @@ impl Connection {
     /// connection must not be used again after an error.
     pub(crate) fn transaction(&mut self, begin: Message, messages: Vec<Message>, end: Message) -> io::Result<()> {
         let mut bytes = Vec::new();
-        let count = messages.len();
+        let message_count = messages.len();
         for (index, mut message) in std::iter::once(begin).chain(messages).chain([end]).enumerate() {
-            if index == count {
+            if index == message_count {
                 message.add_flags(flag::ACK);
             }
             self.sequence += 1;
@@ -153,16 +153,18 @@ impl Connection {
 
 /// Returns the acknowledgement of `sequence` in a datagram, or the first error of any request.
 pub(crate) fn parse_ack(mut data: &[u8], sequence: u32) -> Option<io::Result<()>> {
-    while let Some(header) = data.get(..HEADER) {
-        let word = |at: usize| u32::from_ne_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
-        let length = (word(0) as usize).clamp(HEADER, data.len());
-        if u16::from_ne_bytes([header[4], header[5]]) == ERROR {
-            let code = data.get(HEADER..HEADER + 4)?;
+    while let Some(header) = data.get(..HEADER_BYTES) {
+        let read_u32 = |offset: usize| {
+            u32::from_ne_bytes([header[offset], header[offset + 1], header[offset + 2], header[offset + 3]])
+        };
+        let length = (read_u32(0) as usize).clamp(HEADER_BYTES, data.len());
+        if u16::from_ne_bytes([header[4], header[5]]) == NLMSG_ERROR {
+            let code = data.get(HEADER_BYTES..HEADER_BYTES + 4)?;
             let code = i32::from_ne_bytes([code[0], code[1], code[2], code[3]]);
             if code != 0 {
                 return Some(Err(io::Error::from_raw_os_error(code.wrapping_neg())));
             }
-            if word(8) == sequence {
+            if read_u32(8) == sequence {
                 return Some(Ok(()));
             }
         }

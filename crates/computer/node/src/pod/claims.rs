@@ -11,27 +11,27 @@ use std::path::{Path, PathBuf};
 
 /// The path on the node that backs a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Backing {
+pub(crate) enum BackingPath {
     Host(HostPath),
     /// An existing directory to which the Pod's `fsGroup` is applied.
     Local {
         path: PathBuf,
         /// Whether `fsGroupChangePolicy` is `Always`.
-        always: bool,
+        always_chown: bool,
     },
 }
 
 /// The source of a PersistentVolume.
 #[derive(Debug, PartialEq, Eq)]
 enum Source {
-    /// A path that the node has.
-    Path(Backing),
+    /// A path on the node's file system.
+    Path(BackingPath),
     /// A disk that the node must attach.
     Disk { handle: String, mount_options: Vec<String> },
 }
 
 /// Returns the name of a volume's claim, if it has one.
-pub(crate) fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
+pub(crate) fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
     if let Some(source) = &volume.persistent_volume_claim {
         return Some(source.claim_name.clone());
     }
@@ -40,36 +40,36 @@ pub(crate) fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
 }
 
 /// Resolves a claim of a Pod to a path on the node, and attaches its disk if it has one.
-pub(crate) async fn find(context: &Context, pod: &Pod, claim: &str) -> Result<Backing, String> {
+pub(crate) async fn resolve(context: &Context, pod: &Pod, claim_name: &str) -> Result<BackingPath, String> {
     let client = &context.client;
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let failed = |reason: String| format!("error processing PVC {namespace}/{claim}: {reason}");
+    let pvc_error = |reason: String| format!("error processing PVC {namespace}/{claim_name}: {reason}");
     let describe = |error: ClientError| runtime::error_chain(&error).to_string();
-    let found = client.get::<PersistentVolumeClaim>(namespace, claim).await;
-    let found = found.map_err(|error| failed(format!("failed to fetch PVC from API server: {}", describe(error))))?;
-    let volume = volume_of(found.as_ref(), claim).map_err(failed)?;
-    let found_volume = client.get::<PersistentVolume>("", volume).await;
-    let found_volume = found_volume
-        .map_err(|error| failed(format!("failed to fetch PV {volume} from API server: {}", describe(error))))?
-        .ok_or_else(|| failed(format!("failed to fetch PV {volume} from API server: not found")))?;
-    match source(pod, found.as_ref(), &found_volume).map_err(failed)? {
+    let pvc = client.get::<PersistentVolumeClaim>(namespace, claim_name).await;
+    let pvc = pvc.map_err(|error| pvc_error(format!("failed to fetch PVC from API server: {}", describe(error))))?;
+    let pv_name = bound_volume_name(pvc.as_ref(), claim_name).map_err(pvc_error)?;
+    let pv = client.get::<PersistentVolume>("", pv_name).await;
+    let pv = pv
+        .map_err(|error| pvc_error(format!("failed to fetch PV {pv_name} from API server: {}", describe(error))))?
+        .ok_or_else(|| pvc_error(format!("failed to fetch PV {pv_name} from API server: not found")))?;
+    match volume_source(pod, pvc.as_ref(), &pv).map_err(pvc_error)? {
         Source::Path(backing) => Ok(backing),
         Source::Disk { handle, mount_options } => {
-            let persistent = context.persistent.as_ref().ok_or("this node cannot attach disks")?;
+            let persistent = context.persistent_volumes.as_ref().ok_or("this node cannot attach disks")?;
             let path = persistent.acquire(pod, &handle, mount_options).await;
-            Ok(local(pod, path.map_err(|error| failed(runtime::error_chain(&*error)))?))
+            Ok(local_backing(pod, path.map_err(|error| pvc_error(runtime::error_chain(&*error)))?))
         }
     }
 }
 
-fn local(pod: &Pod, path: PathBuf) -> Backing {
+fn local_backing(pod: &Pod, path: PathBuf) -> BackingPath {
     let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     let policy = security.and_then(|security| security.fs_group_change_policy.as_deref());
-    Backing::Local { path, always: policy != Some("OnRootMismatch") }
+    BackingPath::Local { path, always_chown: policy != Some("OnRootMismatch") }
 }
 
-/// The volume that a claim is bound to.
-fn volume_of<'a>(claim: Option<&'a PersistentVolumeClaim>, name: &str) -> Result<&'a str, String> {
+/// Returns the name of the PersistentVolume to which a claim is bound.
+fn bound_volume_name<'a>(claim: Option<&'a PersistentVolumeClaim>, name: &str) -> Result<&'a str, String> {
     let Some(claim) = claim else {
         return Err(format!("failed to fetch PVC from API server: persistentvolumeclaims {name:?} not found"));
     };
@@ -83,32 +83,36 @@ fn volume_of<'a>(claim: Option<&'a PersistentVolumeClaim>, name: &str) -> Result
     volume.ok_or_else(|| "PVC has empty pvc.Spec.VolumeName".to_owned())
 }
 
-fn source(pod: &Pod, claim: Option<&PersistentVolumeClaim>, volume: &PersistentVolume) -> Result<Source, String> {
+fn volume_source(
+    pod: &Pod,
+    claim: Option<&PersistentVolumeClaim>,
+    volume: &PersistentVolume,
+) -> Result<Source, String> {
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     let Some(spec) = &volume.spec else { return Err(format!("PV {name} has no spec")) };
-    let claimant = spec.claim_ref.as_ref().and_then(|claim| claim.uid.as_deref());
-    if claimant.is_none() || claimant != claim.and_then(|claim| claim.metadata.uid.as_deref()) {
+    let bound_claim_uid = spec.claim_ref.as_ref().and_then(|claim| claim.uid.as_deref());
+    if bound_claim_uid.is_none() || bound_claim_uid != claim.and_then(|claim| claim.metadata.uid.as_deref()) {
         return Err(format!("found PV object {name} that is not bound to the claim"));
     }
     if spec.volume_mode.as_deref() == Some("Block") {
         return Err(format!("PV {name} is a block device, which this node does not support"));
     }
     if let Some(source) = &spec.host_path {
-        return Ok(Source::Path(Backing::Host(HostPath::of(source))));
+        return Ok(Source::Path(BackingPath::Host(HostPath::of(source))));
     }
     if let Some(source) = &spec.local {
-        return Ok(Source::Path(local(pod, source.path.clone().into())));
+        return Ok(Source::Path(local_backing(pod, source.path.clone().into())));
     }
     if let Some(source) = spec.csi.as_ref().filter(|source| source.driver == DRIVER) {
         let mount_options = spec.mount_options.clone().unwrap_or_default();
         return Ok(Source::Disk { handle: source.volume_handle.clone(), mount_options });
     }
-    let kind = kind_of(spec);
+    let kind = source_field_name(spec);
     Err(format!("PV {name} is of the kind {kind}, which this node does not support; use the default StorageClass"))
 }
 
 /// Returns the name of the volume source field, such as `nfs`.
-fn kind_of(spec: &PersistentVolumeSpec) -> String {
+fn source_field_name(spec: &PersistentVolumeSpec) -> String {
     const NON_SOURCE_FIELDS: [&str; 9] = [
         "accessModes",
         "capacity",
@@ -121,29 +125,29 @@ fn kind_of(spec: &PersistentVolumeSpec) -> String {
         "volumeMode",
     ];
     let fields = serde_json::to_value(spec).unwrap_or_default();
-    let source = fields.as_object().into_iter().flatten().map(|(field, _)| field);
-    source
+    let field_names = fields.as_object().into_iter().flatten().map(|(field, _)| field);
+    field_names
         .into_iter()
         .find(|field| !NON_SOURCE_FIELDS.contains(&field.as_str()))
         .cloned()
         .unwrap_or_else(|| "unknown".to_owned())
 }
 
-impl Backing {
+impl BackingPath {
     /// Prepares the backing path and creates the symlink `link` to it. Blocks.
-    pub(crate) fn mount(&self, link: &Path, group: Option<u32>) -> io::Result<()> {
+    pub(crate) fn mount(&self, link: &Path, fs_group: Option<u32>) -> io::Result<()> {
         let path = match self {
             Self::Host(host) => {
                 host.prepare()?;
                 &host.path
             }
-            Self::Local { path, always } => {
+            Self::Local { path, always_chown } => {
                 if !path.is_dir() {
                     let reason = if path.exists() { "is not a directory" } else { "does not exist" };
                     return Err(io::Error::other(format!("path {:?} {reason}", path.display().to_string())));
                 }
-                if let Some(group) = group {
-                    apply_fs_group(path, group, *always)?;
+                if let Some(fs_group) = fs_group {
+                    apply_fs_group(path, fs_group, *always_chown)?;
                 }
                 path
             }
@@ -177,41 +181,47 @@ mod tests {
     fn claim_names_are_derived_from_volumes() {
         let pod = pod();
         let volumes = pod.spec.as_ref().unwrap().volumes.as_ref().unwrap();
-        let claims: Vec<_> = volumes.iter().map(|volume| claim_of(&pod, volume)).collect();
+        let claims: Vec<_> = volumes.iter().map(|volume| claim_name(&pod, volume)).collect();
         assert_eq!(claims, [Some("data".into()), Some("p-b".into()), None]);
     }
 
     #[test]
     fn only_a_bound_claim_has_a_volume() {
-        assert_eq!(volume_of(Some(&claim("Bound", "v")), "data"), Ok("v"));
-        assert_eq!(volume_of(Some(&claim("Pending", "")), "data").unwrap_err(), "PVC is not bound");
-        assert!(volume_of(None, "data").unwrap_err().ends_with("persistentvolumeclaims \"data\" not found"));
+        assert_eq!(bound_volume_name(Some(&claim("Bound", "v")), "data"), Ok("v"));
+        assert_eq!(bound_volume_name(Some(&claim("Pending", "")), "data").unwrap_err(), "PVC is not bound");
+        assert!(bound_volume_name(None, "data").unwrap_err().ends_with("persistentvolumeclaims \"data\" not found"));
     }
 
     #[test]
     fn supported_sources_resolve_and_others_are_rejected() {
-        let of = |source: Value, uid: &str| {
+        let resolve_source = |source: Value, uid: &str| {
             let mut volume = json!({"metadata": {"name": "v"}, "spec": {"claimRef": {"uid": uid}, "capacity": {}}});
             volume["spec"].as_object_mut().unwrap().extend(source.as_object().unwrap().clone());
-            super::source(&pod(), Some(&claim("Bound", "v")), &test_support::from_value(volume).unwrap())
+            super::volume_source(&pod(), Some(&claim("Bound", "v")), &test_support::from_value(volume).unwrap())
         };
         let host = HostPath { path: "/x".into(), type_: String::new() };
-        assert_eq!(of(json!({"hostPath": {"path": "/x"}}), "c"), Ok(Source::Path(Backing::Host(host))));
+        assert_eq!(resolve_source(json!({"hostPath": {"path": "/x"}}), "c"), Ok(Source::Path(BackingPath::Host(host))));
         assert_eq!(
-            of(json!({"local": {"path": "/x"}}), "c"),
-            Ok(Source::Path(Backing::Local { path: "/x".into(), always: true }))
+            resolve_source(json!({"local": {"path": "/x"}}), "c"),
+            Ok(Source::Path(BackingPath::Local { path: "/x".into(), always_chown: true }))
         );
-        let other = of(json!({"nfs": {"server": "s", "path": "/"}}), "c").unwrap_err();
-        assert_eq!(other, "PV v is of the kind nfs, which this node does not support; use the default StorageClass");
-        assert!(of(json!({"local": {"path": "/x"}}), "another").unwrap_err().contains("not bound to the claim"));
-        assert!(of(json!({"local": {"path": "/x"}, "volumeMode": "Block"}), "c").unwrap_err().contains("block device"));
+        let error = resolve_source(json!({"nfs": {"server": "s", "path": "/"}}), "c").unwrap_err();
+        assert_eq!(error, "PV v is of the kind nfs, which this node does not support; use the default StorageClass");
+        assert!(
+            resolve_source(json!({"local": {"path": "/x"}}), "another").unwrap_err().contains("not bound to the claim")
+        );
+        assert!(
+            resolve_source(json!({"local": {"path": "/x"}, "volumeMode": "Block"}), "c")
+                .unwrap_err()
+                .contains("block device")
+        );
     }
 
     #[test]
-    fn a_mounted_claim_is_a_link() {
+    fn mounting_a_claim_creates_a_symlink() {
         let dir = tempfile::tempdir().unwrap();
         let (data, link) = (dir.path().join("data"), dir.path().join("pod/volumes/a"));
-        let local = Backing::Local { path: data.clone(), always: false };
+        let local = BackingPath::Local { path: data.clone(), always_chown: false };
         assert!(local.mount(&link, None).unwrap_err().to_string().ends_with("does not exist"));
         fs::create_dir(&data).unwrap();
         fs::write(data.join("file"), "kept").unwrap();

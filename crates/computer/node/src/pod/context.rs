@@ -1,9 +1,9 @@
 //! The state that Pod workers share, and the contents of a Pod's `/etc` files.
 
 use super::engine::Engine;
-use super::env::{References, RuntimeInfo};
+use super::env::{ReferenceKind, ReferencedObjects, RuntimeInfo};
 use super::persistent::PersistentVolumes;
-use super::views::Views;
+use super::views::PodViews;
 use crate::events::Recorder;
 use crate::net::pods::PodNetworks;
 use crate::net::services::ServicesHandle;
@@ -17,31 +17,31 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PodOptions {
     /// Capacity of a worker's report channel.
-    pub(crate) reports: usize,
+    pub(crate) report_channel_capacity: usize,
     /// How long a starting Pod waits for the initial Service rules.
-    pub(crate) services_wait: Duration,
+    pub(crate) service_sync_timeout: Duration,
     /// How often ConfigMap, Secret and other generated volumes are refreshed.
-    pub(crate) refresh: Duration,
+    pub(crate) volume_refresh_interval: Duration,
     /// How often disk usage is checked.
-    pub(crate) disk: Duration,
+    pub(crate) disk_check_interval: Duration,
     /// Delay before retrying a write to the API server.
-    pub(crate) retry: Duration,
-    /// Running for this long resets a container's crash backoff.
-    pub(crate) stable_after: Duration,
+    pub(crate) retry_delay: Duration,
+    /// A container that runs for at least this long has its crash backoff reset.
+    pub(crate) backoff_reset_after: Duration,
     /// Maximum size of a termination message, in bytes.
-    pub(crate) max_message: u64,
+    pub(crate) max_termination_message_bytes: u64,
 }
 
 impl Default for PodOptions {
     fn default() -> Self {
         Self {
-            reports: 64,
-            services_wait: Duration::from_secs(10),
-            refresh: Duration::from_secs(90),
-            disk: Duration::from_secs(10),
-            retry: Duration::from_secs(1),
-            stable_after: Duration::from_secs(600),
-            max_message: 4096,
+            report_channel_capacity: 64,
+            service_sync_timeout: Duration::from_secs(10),
+            volume_refresh_interval: Duration::from_secs(90),
+            disk_check_interval: Duration::from_secs(10),
+            retry_delay: Duration::from_secs(1),
+            backoff_reset_after: Duration::from_secs(600),
+            max_termination_message_bytes: 4096,
         }
     }
 }
@@ -51,28 +51,28 @@ pub(crate) struct Context {
     pub(crate) client: Client,
     pub(crate) engine: Arc<dyn Engine>,
     /// If `None`, Pods get no network namespace, IPC namespace or shared memory.
-    pub(crate) networks: Option<Arc<PodNetworks>>,
+    pub(crate) pod_networks: Option<Arc<PodNetworks>>,
     pub(crate) services: Option<ServicesHandle>,
     /// `None` if the node cannot attach disks.
-    pub(crate) persistent: Option<Arc<PersistentVolumes>>,
+    pub(crate) persistent_volumes: Option<Arc<PersistentVolumes>>,
     pub(crate) recorder: Recorder,
-    pub(crate) views: Views,
+    pub(crate) pod_views: PodViews,
     pub(crate) options: PodOptions,
-    pub(crate) node: String,
-    pub(crate) host: String,
-    pub(crate) domain: String,
-    pub(crate) dns: String,
-    pub(crate) cpus: i64,
-    pub(crate) memory: i64,
-    /// Pods' volumes and files.
-    pub(crate) root: PathBuf,
+    pub(crate) node_name: String,
+    pub(crate) host_ip: String,
+    pub(crate) cluster_domain: String,
+    pub(crate) cluster_dns: String,
+    pub(crate) node_cpus: i64,
+    pub(crate) node_memory_bytes: i64,
+    /// The parent of the per-Pod directories, which hold volumes and `/etc` files.
+    pub(crate) pods_dir: PathBuf,
     pub(crate) log_root: PathBuf,
 }
 
 impl Context {
     /// The directory of a Pod.
     pub(crate) fn pod_dir(&self, uid: &str) -> PathBuf {
-        self.root.join(uid)
+        self.pods_dir.join(uid)
     }
 
     /// The directory of a Pod's volume.
@@ -81,31 +81,31 @@ impl Context {
     }
 
     /// Returns the runtime values for a Pod's downward API.
-    pub(crate) fn runtime_info(&self, address: Option<std::net::Ipv4Addr>) -> RuntimeInfo {
+    pub(crate) fn runtime_info(&self, pod_ip: Option<std::net::Ipv4Addr>) -> RuntimeInfo {
         RuntimeInfo {
-            host: self.host.clone(),
-            address: address.map_or_else(|| self.host.clone(), |address| address.to_string()),
-            node: self.node.clone(),
-            node_cpus: self.cpus,
-            node_memory: self.memory,
+            host_ip: self.host_ip.clone(),
+            pod_ip: pod_ip.map_or_else(|| self.host_ip.clone(), |pod_ip| pod_ip.to_string()),
+            node_name: self.node_name.clone(),
+            node_cpus: self.node_cpus,
+            node_memory_bytes: self.node_memory_bytes,
         }
     }
 
-    /// Fetches ConfigMaps (`false`) and Secrets (`true`) by name. Missing objects are recorded as `None`.
-    pub(crate) async fn references(
+    /// Fetches ConfigMaps and Secrets by name. Missing objects are recorded as `None`.
+    pub(crate) async fn fetch_references(
         &self,
         namespace: &str,
-        names: impl IntoIterator<Item = (bool, String)>,
-    ) -> Result<References, ClientError> {
-        let mut references = References::default();
+        names: impl IntoIterator<Item = (ReferenceKind, String)>,
+    ) -> Result<ReferencedObjects, ClientError> {
+        let mut references = ReferencedObjects::default();
         let names: std::collections::BTreeSet<_> = names.into_iter().collect();
-        for (secret, name) in names {
-            if secret {
-                let found = self.client.get::<Secret>(namespace, &name).await?;
-                references.secrets.insert(name, found);
+        for (kind, name) in names {
+            if kind == ReferenceKind::Secret {
+                let object = self.client.get::<Secret>(namespace, &name).await?;
+                references.secrets.insert(name, object);
             } else {
-                let found = self.client.get::<ConfigMap>(namespace, &name).await?;
-                references.config_maps.insert(name, found);
+                let object = self.client.get::<ConfigMap>(namespace, &name).await?;
+                references.config_maps.insert(name, object);
             }
         }
         Ok(references)
@@ -117,19 +117,19 @@ pub(crate) fn uses_host_network(pod: &Pod) -> bool {
     pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true)
 }
 
-/// A Pod's host name.
-pub(crate) fn hostname(pod: &Pod, node: &str) -> String {
+/// Returns a Pod's host name, truncated to the 63 characters of a DNS label.
+pub(crate) fn hostname(pod: &Pod, node_name: &str) -> String {
     let spec = pod.spec.as_ref();
     if uses_host_network(pod) {
-        return node.to_owned();
+        return node_name.to_owned();
     }
     let name = spec.and_then(|spec| spec.hostname.as_deref()).filter(|name| !name.is_empty());
     let name = name.or(pod.metadata.name.as_deref()).unwrap_or_default();
     name.chars().take(63).collect::<String>().trim_end_matches(['-', '.']).to_owned()
 }
 
-/// `/etc/hosts` of a Pod.
-pub(crate) fn hosts_file(pod: &Pod, address: &str, hostname: &str, domain: &str) -> String {
+/// Returns the content of a Pod's `/etc/hosts`.
+pub(crate) fn hosts_file(pod: &Pod, pod_ip: &str, hostname: &str, cluster_domain: &str) -> String {
     use std::fmt::Write;
     let spec = pod.spec.as_ref();
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -138,8 +138,10 @@ pub(crate) fn hosts_file(pod: &Pod, address: &str, hostname: &str, domain: &str)
     );
     let subdomain = spec.and_then(|spec| spec.subdomain.as_deref()).filter(|name| !name.is_empty());
     let _ = match subdomain {
-        Some(sub) => writeln!(text, "{address}\t{hostname}.{sub}.{namespace}.svc.{domain}\t{hostname}"),
-        None => writeln!(text, "{address}\t{hostname}"),
+        Some(subdomain) => {
+            writeln!(text, "{pod_ip}\t{hostname}.{subdomain}.{namespace}.svc.{cluster_domain}\t{hostname}")
+        }
+        None => writeln!(text, "{pod_ip}\t{hostname}"),
     };
     for alias in spec.and_then(|spec| spec.host_aliases.as_deref()).unwrap_or_default() {
         let _ = writeln!(text, "{}\t{}", alias.ip, alias.hostnames.as_deref().unwrap_or_default().join("\t"));
@@ -147,8 +149,8 @@ pub(crate) fn hosts_file(pod: &Pod, address: &str, hostname: &str, domain: &str)
     text
 }
 
-/// Returns a Pod's `/etc/resolv.conf`. `node` is the content of the node's file.
-pub(crate) fn resolv_conf(pod: &Pod, dns: &str, domain: &str, node: &str) -> String {
+/// Returns the content of a Pod's `/etc/resolv.conf`, according to its `dnsPolicy`.
+pub(crate) fn resolv_conf(pod: &Pod, cluster_dns: &str, cluster_domain: &str, node_resolv_conf: &str) -> String {
     let spec = pod.spec.as_ref();
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let policy = spec.and_then(|spec| spec.dns_policy.as_deref()).unwrap_or("ClusterFirst");
@@ -157,11 +159,15 @@ pub(crate) fn resolv_conf(pod: &Pod, dns: &str, domain: &str, node: &str) -> Str
     let mut options = Vec::new();
     match policy {
         "None" => {}
-        "Default" => return with_config(pod, node),
-        "ClusterFirst" if uses_host_network(pod) => return with_config(pod, node),
+        "Default" => return merge_dns_config(pod, node_resolv_conf),
+        "ClusterFirst" if uses_host_network(pod) => return merge_dns_config(pod, node_resolv_conf),
         _ => {
-            servers.push(dns.to_owned());
-            search = vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.to_owned()];
+            servers.push(cluster_dns.to_owned());
+            search = vec![
+                format!("{namespace}.svc.{cluster_domain}"),
+                format!("svc.{cluster_domain}"),
+                cluster_domain.to_owned(),
+            ];
             options.push("ndots:5".to_owned());
         }
     }
@@ -175,11 +181,11 @@ pub(crate) fn resolv_conf(pod: &Pod, dns: &str, domain: &str, node: &str) -> Str
     if !options.is_empty() {
         text.push_str(&format!("options {}\n", options.join(" ")));
     }
-    with_config(pod, &text)
+    merge_dns_config(pod, &text)
 }
 
 /// Merges the Pod's `dnsConfig` into a `resolv.conf`.
-fn with_config(pod: &Pod, text: &str) -> String {
+fn merge_dns_config(pod: &Pod, text: &str) -> String {
     let Some(config) = pod.spec.as_ref().and_then(|spec| spec.dns_config.as_ref()) else { return text.to_owned() };
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     for server in config.nameservers.iter().flatten() {
@@ -188,18 +194,18 @@ fn with_config(pod: &Pod, text: &str) -> String {
             lines.push(line);
         }
     }
-    let mut extend = |key: &str, words: Vec<String>| {
-        if words.is_empty() {
+    let mut extend = |key: &str, values: Vec<String>| {
+        if values.is_empty() {
             return;
         }
         match lines.iter_mut().find(|line| line.starts_with(key)) {
             Some(line) => {
-                for word in words {
+                for value in values {
                     line.push(' ');
-                    line.push_str(&word);
+                    line.push_str(&value);
                 }
             }
-            None => lines.push(format!("{key} {}", words.join(" "))),
+            None => lines.push(format!("{key} {}", values.join(" "))),
         }
     };
     extend("search", config.searches.clone().unwrap_or_default());

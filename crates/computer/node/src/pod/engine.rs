@@ -22,9 +22,14 @@ pub(crate) trait Engine: Send + Sync + 'static {
     /// Starts a container.
     async fn start(&self, spec: &ContainerSpec) -> Result<Started, String>;
     /// Starts a Pod's pause container and returns its ID.
-    async fn pause(&self, pod_uid: String, network: Option<PathBuf>, log: PathBuf) -> Result<String, String>;
+    async fn start_pause_container(
+        &self,
+        pod_uid: String,
+        network_namespace: Option<PathBuf>,
+        log_path: PathBuf,
+    ) -> Result<String, String>;
     /// Returns the path of a running container's namespace, such as `pid`.
-    fn namespace(&self, id: &str, kind: &str) -> Result<PathBuf, String>;
+    fn namespace_path(&self, id: &str, kind: &str) -> Result<PathBuf, String>;
     /// Returns the directory of a container's writable layer.
     fn writable_layer(&self, id: &str) -> Option<PathBuf>;
     /// Waits for a container to exit. Returns `None` if the container is unknown.
@@ -36,5 +41,5 @@ pub(crate) trait Engine: Send + Sync + 'static {
     /// Removes an exited container.
     async fn remove(&self, id: &str);
     /// Runs a command in a container and returns its exit code and output.
-    async fn run(&self, id: &str, command: Vec<String>, limit: Duration) -> Result<(i32, String), String>;
+    async fn exec(&self, id: &str, command: Vec<String>, timeout: Duration) -> Result<(i32, String), String>;
 }

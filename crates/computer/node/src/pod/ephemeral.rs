@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod};
 
 /// The ephemeral containers of a Pod.
-pub(crate) fn ephemeral(pod: &Pod) -> impl Iterator<Item = &EphemeralContainer> {
+pub(crate) fn ephemeral_containers(pod: &Pod) -> impl Iterator<Item = &EphemeralContainer> {
     pod.spec.iter().flat_map(|spec| spec.ephemeral_containers.iter().flatten())
 }
 

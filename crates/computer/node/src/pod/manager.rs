@@ -2,8 +2,8 @@
 
 use super::context::Context;
 use super::disk;
-use super::worker::{self, Desired};
-use crate::watch::{Change, WatchOptions, follow};
+use super::worker::{self, DesiredPod};
+use crate::watch::{Change, WatchOptions, list_and_watch};
 use controller_runtime::ListOptions;
 use k8s_openapi::api::core::v1::Pod;
 use std::collections::{HashMap, HashSet};
@@ -15,80 +15,80 @@ use tokio::time::MissedTickBehavior;
 /// Watches the node's Pods, forwards changes to their workers and checks disk usage. Runs until cancelled.
 pub(crate) async fn run(context: Arc<Context>) {
     let (sender, mut changes) = mpsc::channel(64);
-    let selector = ListOptions::fields(format!("spec.nodeName={}", context.node));
-    let watcher = follow::<Pod>(context.client.clone(), selector, WatchOptions::default(), sender);
-    let workers = async {
-        let mut pods: HashMap<String, watch::Sender<Desired>> = HashMap::new();
-        let mut tasks = JoinSet::new();
-        let mut uids: HashMap<Id, String> = HashMap::new();
-        let mut disk_check_timer = tokio::time::interval(context.options.disk);
+    let selector = ListOptions::fields(format!("spec.nodeName={}", context.node_name));
+    let watcher = list_and_watch::<Pod>(context.client.clone(), selector, WatchOptions::default(), sender);
+    let dispatch = async {
+        let mut desired_by_uid: HashMap<String, watch::Sender<DesiredPod>> = HashMap::new();
+        let mut worker_tasks = JoinSet::new();
+        let mut uid_by_task: HashMap<Id, String> = HashMap::new();
+        let mut disk_check_timer = tokio::time::interval(context.options.disk_check_interval);
         disk_check_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut disk_checks = JoinSet::new();
         loop {
             tokio::select! {
-                _ = disk_check_timer.tick(), if disk_checks.is_empty() && !pods.is_empty() => {
-                    let all: Vec<_> = pods.values().map(|desired| desired.borrow().pod.clone()).collect();
+                _ = disk_check_timer.tick(), if disk_checks.is_empty() && !desired_by_uid.is_empty() => {
+                    let current_pods: Vec<_> = desired_by_uid.values().map(|desired| desired.borrow().pod.clone()).collect();
                     let context = context.clone();
-                    disk_checks.spawn_blocking(move || disk::find_evictions(&context, &all));
+                    disk_checks.spawn_blocking(move || disk::find_evictions(&context, &current_pods));
                 }
-                Some(evicted) = disk_checks.join_next() => for (uid, message) in evicted.unwrap_or_default() {
-                    if let Some(desired) = pods.get(&uid) {
-                        desired.send_modify(|desired| desired.evicted = Some(message));
+                Some(evictions) = disk_checks.join_next() => for (uid, message) in evictions.unwrap_or_default() {
+                    if let Some(desired) = desired_by_uid.get(&uid) {
+                        desired.send_modify(|desired| desired.eviction_message = Some(message));
                     }
                 },
                 change = changes.recv() => match change {
                     None => return,
-                    Some(Change::Applied(pod)) => update_or_spawn(&context, &mut pods, &mut tasks, &mut uids, pod),
-                    Some(Change::Deleted(pod)) => mark_gone(&pods, pod.metadata.uid.as_deref().unwrap_or_default()),
-                    Some(Change::Listed(all)) => {
-                        let seen: HashSet<String> = all.iter().filter_map(|pod| pod.metadata.uid.clone()).collect();
-                        for uid in pods.keys().filter(|uid| !seen.contains(*uid)) {
-                            mark_gone(&pods, uid);
+                    Some(Change::Applied(pod)) => update_or_spawn(&context, &mut desired_by_uid, &mut worker_tasks, &mut uid_by_task, pod),
+                    Some(Change::Deleted(pod)) => mark_removed_from_api(&desired_by_uid, pod.metadata.uid.as_deref().unwrap_or_default()),
+                    Some(Change::Listed(listed)) => {
+                        let listed_uids: HashSet<String> = listed.iter().filter_map(|pod| pod.metadata.uid.clone()).collect();
+                        for uid in desired_by_uid.keys().filter(|uid| !listed_uids.contains(*uid)) {
+                            mark_removed_from_api(&desired_by_uid, uid);
                         }
-                        for pod in all {
-                            update_or_spawn(&context, &mut pods, &mut tasks, &mut uids, pod);
+                        for pod in listed {
+                            update_or_spawn(&context, &mut desired_by_uid, &mut worker_tasks, &mut uid_by_task, pod);
                         }
                     }
                 },
-                Some(ended) = tasks.join_next_with_id() => {
-                    let id = match ended {
+                Some(joined) = worker_tasks.join_next_with_id() => {
+                    let id = match joined {
                         Ok((id, ())) => id,
                         Err(error) => {
                             tracing::error!(%error, "a Pod's worker failed");
                             error.id()
                         }
                     };
-                    if let Some(uid) = uids.remove(&id) {
-                        pods.remove(&uid);
+                    if let Some(uid) = uid_by_task.remove(&id) {
+                        desired_by_uid.remove(&uid);
                     }
                 }
             }
         }
     };
-    tokio::join!(watcher, workers);
+    tokio::join!(watcher, dispatch);
 }
 
-fn mark_gone(pods: &HashMap<String, watch::Sender<Desired>>, uid: &str) {
-    if let Some(desired) = pods.get(uid) {
-        desired.send_modify(|desired| desired.gone = true);
+fn mark_removed_from_api(desired_by_uid: &HashMap<String, watch::Sender<DesiredPod>>, uid: &str) {
+    if let Some(desired) = desired_by_uid.get(uid) {
+        desired.send_modify(|desired| desired.removed_from_api = true);
     }
 }
 
 fn update_or_spawn(
     context: &Arc<Context>,
-    pods: &mut HashMap<String, watch::Sender<Desired>>,
-    tasks: &mut JoinSet<()>,
-    uids: &mut HashMap<Id, String>,
+    desired_by_uid: &mut HashMap<String, watch::Sender<DesiredPod>>,
+    worker_tasks: &mut JoinSet<()>,
+    uid_by_task: &mut HashMap<Id, String>,
     pod: Pod,
 ) {
     let Some(uid) = pod.metadata.uid.clone() else { return };
     let pod = Arc::new(pod);
-    if let Some(desired) = pods.get(&uid) {
+    if let Some(desired) = desired_by_uid.get(&uid) {
         desired.send_modify(|desired| desired.pod = pod);
         return;
     }
-    let (sender, receiver) = watch::channel(Desired { pod, gone: false, evicted: None });
-    let task = tasks.spawn(worker::run(context.clone(), receiver));
-    uids.insert(task.id(), uid.clone());
-    pods.insert(uid, sender);
+    let (sender, receiver) = watch::channel(DesiredPod { pod, removed_from_api: false, eviction_message: None });
+    let task = worker_tasks.spawn(worker::run(context.clone(), receiver));
+    uid_by_task.insert(task.id(), uid.clone());
+    desired_by_uid.insert(uid, sender);
 }

@@ -1,6 +1,6 @@
 //! The observed state of a Pod and its containers.
 
-use super::ephemeral::{as_container, ephemeral};
+use super::ephemeral::{as_container, ephemeral_containers};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use std::borrow::Cow;
@@ -24,19 +24,19 @@ pub(crate) enum Role {
 pub(crate) fn containers(pod: &Pod) -> impl Iterator<Item = (Role, &Container)> {
     let spec = pod.spec.as_ref();
     let init = spec.and_then(|spec| spec.init_containers.as_deref()).unwrap_or_default().iter().map(|container| {
-        let sidecar = container.restart_policy.as_deref() == Some("Always");
-        (if sidecar { Role::Sidecar } else { Role::Init }, container)
+        let is_sidecar = container.restart_policy.as_deref() == Some("Always");
+        (if is_sidecar { Role::Sidecar } else { Role::Init }, container)
     });
     let app = spec.map(|spec| spec.containers.as_slice()).unwrap_or_default();
     init.chain(app.iter().map(|container| (Role::App, container)))
 }
 
 /// Finds a container by name, including ephemeral containers.
-pub(crate) fn container<'a>(pod: &'a Pod, name: &str) -> Option<(Role, Cow<'a, Container>)> {
+pub(crate) fn find_container<'a>(pod: &'a Pod, name: &str) -> Option<(Role, Cow<'a, Container>)> {
     let regular = containers(pod).find(|(_, container)| container.name == name);
     regular.map(|(role, container)| (role, Cow::Borrowed(container))).or_else(|| {
-        let added = ephemeral(pod).find(|container| container.name == name)?;
-        Some((Role::Ephemeral, Cow::Owned(as_container(added))))
+        let ephemeral = ephemeral_containers(pod).find(|container| container.name == name)?;
+        Some((Role::Ephemeral, Cow::Owned(as_container(ephemeral))))
     })
 }
 
@@ -64,14 +64,14 @@ pub(crate) enum Phase {
     /// Being pulled or created.
     Starting {
         /// Whether the image is available. After that, the start cannot be cancelled.
-        pulled: bool,
+        image_pulled: bool,
     },
     Running {
         id: String,
         started_at: Timestamp,
-        /// Its startup probe has succeeded, or it has none.
+        /// Whether the startup probe has succeeded. True if there is no startup probe.
         started: bool,
-        /// Its readiness probe succeeds, or it has none.
+        /// Whether the readiness probe is succeeding. True if there is no readiness probe.
         ready: bool,
         /// A stop has been requested.
         stopping: bool,
@@ -79,15 +79,15 @@ pub(crate) enum Phase {
     Terminated(Terminated),
 }
 
-/// A container as observed.
+/// The observed state of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ContainerState {
     pub(crate) phase: Phase,
     /// The previous termination.
-    pub(crate) last: Option<Terminated>,
-    pub(crate) restarts: u32,
+    pub(crate) last_termination: Option<Terminated>,
+    pub(crate) restart_count: u32,
     /// Number of consecutive failed starts or early exits.
-    pub(crate) failures: u32,
+    pub(crate) consecutive_failures: u32,
     /// The earliest time of the next start.
     pub(crate) retry_at: Option<Timestamp>,
     pub(crate) image_id: String,
@@ -97,9 +97,9 @@ impl Default for ContainerState {
     fn default() -> Self {
         Self {
             phase: Phase::Waiting { reason: String::new(), message: String::new() },
-            last: None,
-            restarts: 0,
-            failures: 0,
+            last_termination: None,
+            restart_count: 0,
+            consecutive_failures: 0,
             retry_at: None,
             image_id: String::new(),
         }
@@ -115,7 +115,7 @@ impl ContainerState {
 
 /// The state of the Pod's network and volumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Sandbox {
+pub(crate) enum SandboxPhase {
     #[default]
     None,
     Creating,
@@ -127,23 +127,23 @@ pub(crate) enum Sandbox {
     Removed,
 }
 
-/// A Pod as observed.
+/// The observed state of a Pod.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PodState {
-    pub(crate) sandbox: Sandbox,
+    pub(crate) sandbox: SandboxPhase,
     pub(crate) sandbox_failures: u32,
-    pub(crate) address: Option<Ipv4Addr>,
+    pub(crate) pod_ip: Option<Ipv4Addr>,
     pub(crate) containers: BTreeMap<String, ContainerState>,
     /// When the node accepted the Pod (`status.startTime`).
     pub(crate) accepted_at: Option<Timestamp>,
     /// The reason and message of a permanent Pod-level failure.
-    pub(crate) failed: Option<(String, String)>,
+    pub(crate) failure: Option<(String, String)>,
     /// The object is gone from the API server.
-    pub(crate) gone: bool,
+    pub(crate) removed_from_api: bool,
     /// The final status is written and the delete request has succeeded. A finalizer may still hold the object.
-    pub(crate) deleted: bool,
+    pub(crate) delete_accepted: bool,
     /// The earliest time to retry the delete request.
-    pub(crate) delete_at: Option<Timestamp>,
+    pub(crate) retry_delete_at: Option<Timestamp>,
 }
 
 impl PodState {

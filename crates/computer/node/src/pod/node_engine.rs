@@ -21,14 +21,14 @@ pub(crate) struct NodeEngine {
     pub(crate) runtime: Runtime,
     pub(crate) images: Arc<ImageManager>,
     /// Becomes true when the preloaded images have been imported.
-    pub(crate) imported: watch::Receiver<bool>,
+    pub(crate) images_imported: watch::Receiver<bool>,
 }
 
 #[async_trait]
 impl Engine for NodeEngine {
     async fn find_image(&self, name: &str) -> Result<Option<PreparedImage>, String> {
         // The image may be in an archive that is still being imported.
-        let _ = self.imported.clone().wait_for(|imported| *imported).await;
+        let _ = self.images_imported.clone().wait_for(|imported| *imported).await;
         self.images.find(name).await.map_err(|error| runtime::error_chain(&*error))
     }
 
@@ -45,11 +45,16 @@ impl Engine for NodeEngine {
         self.runtime.create_and_start(spec).await.map_err(|error| runtime::error_chain(&error).to_string())
     }
 
-    async fn pause(&self, pod_uid: String, network: Option<PathBuf>, log: PathBuf) -> Result<String, String> {
-        Ok(self.start(&pause_container(self.runtime.options(), pod_uid, network, log)).await?.id)
+    async fn start_pause_container(
+        &self,
+        pod_uid: String,
+        network_namespace: Option<PathBuf>,
+        log_path: PathBuf,
+    ) -> Result<String, String> {
+        Ok(self.start(&pause_container(self.runtime.options(), pod_uid, network_namespace, log_path)).await?.id)
     }
 
-    fn namespace(&self, id: &str, kind: &str) -> Result<PathBuf, String> {
+    fn namespace_path(&self, id: &str, kind: &str) -> Result<PathBuf, String> {
         self.runtime.namespace(id, kind).map_err(|error| runtime::error_chain(&error).to_string())
     }
 
@@ -79,13 +84,13 @@ impl Engine for NodeEngine {
         }
     }
 
-    async fn run(&self, id: &str, command: Vec<String>, limit: Duration) -> Result<(i32, String), String> {
+    async fn exec(&self, id: &str, command: Vec<String>, timeout: Duration) -> Result<(i32, String), String> {
         let spec = ExecSpec { command, tty: false, stdin: false };
         let mut session =
             self.runtime.exec(id, &spec).await.map_err(|error| runtime::error_chain(&error).to_string())?;
         let control = session.control();
         let (stdout, stderr) = (session.stdout.take(), session.stderr.take());
-        let read = |stream: Option<crate::container::Reader>| async {
+        let read_output = |stream: Option<crate::container::Reader>| async {
             let mut text = Vec::new();
             if let Some(mut stream) = stream {
                 let _ = (&mut stream).take(MAX_OUTPUT_BYTES).read_to_end(&mut text).await;
@@ -94,16 +99,16 @@ impl Engine for NodeEngine {
             }
             text
         };
-        let work = async { tokio::join!(read(stdout), read(stderr), control.wait()) };
-        match tokio::time::timeout(limit, work).await {
-            Ok((mut out, error, Some(status))) => {
-                out.extend_from_slice(&error);
-                Ok((status.code, String::from_utf8_lossy(&out).into_owned()))
+        let completion = async { tokio::join!(read_output(stdout), read_output(stderr), control.wait()) };
+        match tokio::time::timeout(timeout, completion).await {
+            Ok((mut output, stderr_output, Some(status))) => {
+                output.extend_from_slice(&stderr_output);
+                Ok((status.code, String::from_utf8_lossy(&output).into_owned()))
             }
             Ok(_) => Err("the command's exit status is unavailable".to_owned()),
             Err(_) => {
                 let _ = control.signal(Signal::KILL);
-                Err(format!("command timed out after {limit:?}"))
+                Err(format!("command timed out after {timeout:?}"))
             }
         }
     }

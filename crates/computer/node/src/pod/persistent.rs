@@ -1,7 +1,7 @@
 //! Attaches and mounts the persistent volumes of this node's Pods.
 //!
-//! A volume is mounted once, however many Pods use it. After the last one has stopped, the node unmounts and detaches the
-//! volume, so that another node can have it.
+//! A volume is mounted once, however many Pods use it. After the last one has stopped, the node unmounts and detaches
+//! the volume, so that another node can have it.
 
 mod file_system;
 
@@ -17,65 +17,67 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Outside the directories of Pods, which are removed recursively.
+/// The parent of all volume mount points. It is outside the Pod directories, because those are removed recursively.
 const MOUNT_ROOT: &str = "/run/volumes";
 /// How often mounted volumes are checked for expansion, and failed detachments are retried.
 const SYNC_INTERVAL: Duration = Duration::from_secs(3);
 
+/// The persistent volumes that this node uses.
 pub(crate) struct PersistentVolumes {
     control_plane: ControlPlane,
     recorder: Recorder,
-    /// By volume handle.
+    /// The volumes, keyed by CSI volume handle.
     volumes: Mutex<BTreeMap<String, Volume>>,
 }
 
 #[derive(Default)]
 struct Volume {
-    /// By Pod uid.
-    users: BTreeMap<String, Pod>,
+    /// The Pods that use the volume, keyed by UID.
+    pods: BTreeMap<String, Pod>,
     /// Locked during every operation on the volume.
-    state: Arc<tokio::sync::Mutex<State>>,
+    state: Arc<tokio::sync::Mutex<VolumeState>>,
 }
 
 #[derive(Default)]
-struct State {
-    /// Set before the request, which may take effect although its response is lost.
-    attached: bool,
-    mounted: Option<FileSystem>,
+struct VolumeState {
+    /// Set before the attach request is sent, because the request may take effect even if its response is lost.
+    may_be_attached: bool,
+    file_system: Option<FileSystem>,
     /// The size to which the file system has been grown since it was mounted.
-    bytes: u64,
+    size_bytes: u64,
 }
 
 impl PersistentVolumes {
-    /// Also starts the task that expands and detaches volumes.
+    /// Creates an empty set of volumes, and starts the task that expands and detaches them.
     pub(crate) fn start(control_plane: ControlPlane, recorder: Recorder) -> Arc<Self> {
         let volumes = Arc::new(Self { control_plane, recorder, volumes: Mutex::default() });
-        let synced = volumes.clone();
+        let task_volumes = volumes.clone();
         runtime::spawn(async move {
             loop {
                 tokio::time::sleep(SYNC_INTERVAL).await;
-                for handle in synced.handles(|_| true) {
-                    synced.sync(&handle).await;
+                for handle in task_volumes.matching_handles(|_| true) {
+                    task_volumes.sync(&handle).await;
                 }
             }
         });
         volumes
     }
 
-    /// Mounts a volume for a Pod and returns its directory. The caller calls [`release`](Self::release) even on failure.
+    /// Mounts a volume for a Pod and returns its directory. The caller calls [`release`](Self::release) even on
+    /// failure.
     pub(crate) async fn acquire(&self, pod: &Pod, handle: &str, options: Vec<String>) -> Result<PathBuf, BoxError> {
         let state = {
             let mut volumes = self.volumes();
             let volume = volumes.entry(handle.to_owned()).or_default();
-            let user = Pod { metadata: pod.metadata.clone(), ..Pod::default() };
-            volume.users.insert(pod.metadata.uid.clone().unwrap_or_default(), user);
+            let pod_reference = Pod { metadata: pod.metadata.clone(), ..Pod::default() };
+            volume.pods.insert(pod.metadata.uid.clone().unwrap_or_default(), pod_reference);
             volume.state.clone()
         };
         let mut state = state.lock_owned().await;
-        if let Some(mounted) = state.mounted.clone() {
+        if let Some(mounted) = state.file_system.clone() {
             return blocking(move || mounted.data_directory()).await;
         }
-        state.attached = true;
+        state.may_be_attached = true;
         // The control plane accepts only handles that are plain file names.
         let Attachment { address, bytes } = self.attach(handle).await?;
         let mount_point = Path::new(MOUNT_ROOT).join(handle);
@@ -83,36 +85,37 @@ impl PersistentVolumes {
         blocking(move || {
             let mounted = FileSystem::mount(address, mount_point, &options)?;
             // The next sync retries and reports a failure.
-            state.bytes = mounted.grow(bytes).map_or(0, |()| bytes);
-            state.mounted.insert(mounted).data_directory()
+            state.size_bytes = mounted.grow(bytes).map_or(0, |()| bytes);
+            state.file_system.insert(mounted).data_directory()
         })
         .await
     }
 
     /// Writes the cached data of a Pod's volumes to the host's disk.
     pub(crate) async fn flush(&self, pod_uid: &str) {
-        for handle in self.handles(|volume| volume.users.contains_key(pod_uid)) {
+        for handle in self.matching_handles(|volume| volume.pods.contains_key(pod_uid)) {
             let mount_point = Path::new(MOUNT_ROOT).join(&handle);
             if let Err(error) = blocking(move || file_system::flush(&mount_point)).await {
-                self.warn(&handle, "VolumeFlushFailed", &error);
+                self.record_warning(&handle, "VolumeFlushFailed", &error);
             }
         }
     }
 
     /// Detaches the volumes of a stopped Pod that no other Pod uses.
     pub(crate) async fn release(&self, pod_uid: &str) {
-        for handle in self.handles(|volume| volume.users.remove(pod_uid).is_some() && volume.users.is_empty()) {
+        for handle in self.matching_handles(|volume| volume.pods.remove(pod_uid).is_some() && volume.pods.is_empty()) {
             self.sync(&handle).await;
         }
     }
 
+    /// Detaches a volume if it is unused, and otherwise expands it if necessary.
     async fn sync(&self, handle: &str) {
-        let Some(shared) = self.volumes().get(handle).map(|volume| volume.state.clone()) else { return };
-        let mut state = shared.lock().await;
-        let is_unused = |volume: &Volume| Arc::ptr_eq(&volume.state, &shared) && volume.users.is_empty();
+        let Some(state_lock) = self.volumes().get(handle).map(|volume| volume.state.clone()) else { return };
+        let mut state = state_lock.lock().await;
+        let is_unused = |volume: &Volume| Arc::ptr_eq(&volume.state, &state_lock) && volume.pods.is_empty();
         if !self.volumes().get(handle).is_some_and(is_unused) {
             if let Err(error) = self.expand(handle, &mut state).await {
-                self.warn(handle, "FileSystemResizeFailed", &error);
+                self.record_warning(handle, "FileSystemResizeFailed", &error);
             }
             return;
         }
@@ -126,48 +129,49 @@ impl PersistentVolumes {
         Ok(self.control_plane.call(SERVICE, &Request::Attach { handle: handle.to_owned() }).await?)
     }
 
-    async fn detach(&self, handle: &str, state: &mut State) -> Result<(), BoxError> {
-        if let Some(mounted) = state.mounted.clone() {
+    async fn detach(&self, handle: &str, state: &mut VolumeState) -> Result<(), BoxError> {
+        if let Some(mounted) = state.file_system.clone() {
             // A short-lived Pod may have completed an expansion between two syncs.
-            self.report_size(handle, state.bytes).await;
+            self.report_size(handle, state.size_bytes).await;
             blocking(move || mounted.unmount()).await?;
-            state.mounted = None;
+            state.file_system = None;
         }
-        if state.attached {
+        if state.may_be_attached {
             match self.control_plane.call(SERVICE, &Request::Detach { handle: handle.to_owned() }).await {
                 // An invalid handle was never attached.
                 Err(error) if error.api().is_some_and(|error| error.code == 400) => {}
                 result => result?,
             }
-            state.attached = false;
+            state.may_be_attached = false;
         }
         Ok(())
     }
 
-    async fn expand(&self, handle: &str, state: &mut State) -> Result<(), BoxError> {
-        let Some(mounted) = state.mounted.clone() else { return Ok(()) };
-        if self.report_size(handle, state.bytes).await > Some(state.bytes) {
+    async fn expand(&self, handle: &str, state: &mut VolumeState) -> Result<(), BoxError> {
+        let Some(mounted) = state.file_system.clone() else { return Ok(()) };
+        if self.report_size(handle, state.size_bytes).await > Some(state.size_bytes) {
             let bytes = self.attach(handle).await?.bytes;
             blocking(move || mounted.rescan().and_then(|()| mounted.grow(bytes))).await?;
-            state.bytes = bytes;
+            state.size_bytes = bytes;
             self.report_size(handle, bytes).await;
         }
         Ok(())
     }
 
-    /// Returns the size of the volume, or `None` if the control plane is unavailable.
+    /// Reports the file system's size. Returns the size of the underlying volume, or `None` if the control plane is
+    /// unavailable.
     async fn report_size(&self, handle: &str, bytes: u64) -> Option<u64> {
         self.control_plane.call(SERVICE, &Request::ReportSize { handle: handle.to_owned(), bytes }).await.ok()
     }
 
-    fn warn(&self, handle: &str, reason: &'static str, error: &BoxError) {
-        for pod in self.volumes().get(handle).into_iter().flat_map(|volume| volume.users.values()) {
-            self.recorder.pod(pod, None, true, reason, format!("volume {handle}: {}", error_chain(&**error)));
+    fn record_warning(&self, handle: &str, reason: &'static str, error: &BoxError) {
+        for pod in self.volumes().get(handle).into_iter().flat_map(|volume| volume.pods.values()) {
+            self.recorder.warning(pod, None, reason, format!("volume {handle}: {}", error_chain(&**error)));
         }
     }
 
-    fn handles(&self, select: impl Fn(&mut Volume) -> bool) -> Vec<String> {
-        self.volumes().iter_mut().filter_map(|(handle, volume)| select(volume).then(|| handle.clone())).collect()
+    fn matching_handles(&self, predicate: impl Fn(&mut Volume) -> bool) -> Vec<String> {
+        self.volumes().iter_mut().filter_map(|(handle, volume)| predicate(volume).then(|| handle.clone())).collect()
     }
 
     fn volumes(&self) -> MutexGuard<'_, BTreeMap<String, Volume>> {
@@ -175,7 +179,7 @@ impl PersistentVolumes {
     }
 }
 
-/// Flushes every mounted volume, and returns the first error afterwards.
+/// Flushes every mounted volume, even if some fail. Returns the first error.
 pub(crate) async fn flush_all() -> Result<(), BoxError> {
     blocking(|| {
         let mut result = Ok(());

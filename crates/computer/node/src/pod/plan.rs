@@ -1,7 +1,7 @@
 //! Computes a Pod's next actions from its spec and observed state. Does no I/O and reads no clock.
 
-use super::ephemeral::ephemeral;
-use super::model::{ContainerState, Phase, PodState, Role, Sandbox, containers};
+use super::ephemeral::ephemeral_containers;
+use super::model::{ContainerState, Phase, PodState, Role, SandboxPhase, containers};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 
@@ -13,7 +13,7 @@ pub(crate) enum Action {
     /// Pull, create and start a container.
     Start(String),
     /// Stop a container with a grace period in seconds.
-    Stop { name: String, grace: i64 },
+    Stop { name: String, grace_seconds: i64 },
     /// Cancel a start that is still pulling its image.
     CancelStart(String),
     /// Remove the network and the volumes.
@@ -32,13 +32,13 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    fn wake(&mut self, at: Timestamp) {
-        self.wake_at = Some(self.wake_at.map_or(at, |other| other.min(at)));
+    fn wake_no_later_than(&mut self, due_at: Timestamp) {
+        self.wake_at = Some(self.wake_at.map_or(due_at, |other| other.min(due_at)));
     }
 }
 
 /// The restart backoff after consecutive crashes: none after the first, then ten seconds, doubling up to five minutes.
-pub(crate) fn crash_delay(failures: u32) -> SignedDuration {
+pub(crate) fn crash_backoff(failures: u32) -> SignedDuration {
     match failures {
         0 | 1 => SignedDuration::ZERO,
         n => SignedDuration::from_secs((10 << (n - 2).min(5)).min(300)),
@@ -46,12 +46,12 @@ pub(crate) fn crash_delay(failures: u32) -> SignedDuration {
 }
 
 /// The backoff after consecutive failed starts.
-pub(crate) fn retry_delay(failures: u32) -> SignedDuration {
+pub(crate) fn start_backoff(failures: u32) -> SignedDuration {
     SignedDuration::from_secs((10 << failures.saturating_sub(1).min(5)).min(300))
 }
 
 /// Whether a container is restarted after exiting with `code`.
-pub(crate) fn restarts(policy: &str, role: Role, code: i32) -> bool {
+pub(crate) fn should_restart(policy: &str, role: Role, code: i32) -> bool {
     match (role, policy) {
         (Role::Ephemeral, _) => false,
         (Role::Sidecar, _) | (Role::App, "Always") => true,
@@ -61,38 +61,40 @@ pub(crate) fn restarts(policy: &str, role: Role, code: i32) -> bool {
 }
 
 /// The Pod's restart policy.
-pub(crate) fn policy(pod: &Pod) -> &str {
+pub(crate) fn restart_policy(pod: &Pod) -> &str {
     pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()).unwrap_or("Always")
 }
 
 /// Whether the Pod is being deleted.
 pub(crate) fn is_terminating(pod: &Pod, state: &PodState) -> bool {
-    state.gone || pod.metadata.deletion_timestamp.is_some()
+    state.removed_from_api || pod.metadata.deletion_timestamp.is_some()
 }
 
 /// Whether the Pod has failed or run to completion.
 pub(crate) fn is_finished(pod: &Pod, state: &PodState) -> bool {
-    if state.failed.is_some() {
+    if state.failure.is_some() {
         return true;
     }
-    let policy = policy(pod);
-    let mut apps = 0;
+    let policy = restart_policy(pod);
+    let mut app_count = 0;
     for (role, container) in containers(pod) {
         let state = state.container(&container.name);
         let finished = match &state.phase {
-            Phase::Terminated(ended) => !restarts(policy, role, ended.code),
+            Phase::Terminated(termination) => !should_restart(policy, role, termination.code),
             _ => false,
         };
         match role {
-            Role::Init if finished && matches!(&state.phase, Phase::Terminated(ended) if ended.code != 0) => {
+            Role::Init
+                if finished && matches!(&state.phase, Phase::Terminated(termination) if termination.code != 0) =>
+            {
                 return true;
             }
             Role::App if !finished => return false,
-            Role::App => apps += 1,
+            Role::App => app_count += 1,
             _ => {}
         }
     }
-    apps > 0
+    app_count > 0
 }
 
 /// Caps grace periods, so that deadlines do not overflow.
@@ -102,12 +104,12 @@ pub(super) const MAX_GRACE_SECONDS: i64 = 365 * 24 * 3600;
 pub(crate) const EVICTED: &str = "Evicted";
 
 pub(crate) fn is_evicted(state: &PodState) -> bool {
-    state.failed.as_ref().is_some_and(|(reason, _)| reason == EVICTED)
+    state.failure.as_ref().is_some_and(|(reason, _)| reason == EVICTED)
 }
 
 /// Returns the termination grace period in seconds.
-fn grace(pod: &Pod, state: &PodState) -> i64 {
-    if state.gone || is_evicted(state) {
+fn grace_period_seconds(pod: &Pod, state: &PodState) -> i64 {
+    if state.removed_from_api || is_evicted(state) {
         return 1;
     }
     let spec = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
@@ -115,17 +117,17 @@ fn grace(pod: &Pod, state: &PodState) -> i64 {
 }
 
 /// Decides what to do next.
-pub(crate) fn plan(pod: &Pod, state: &PodState, now: Timestamp) -> Plan {
+pub(crate) fn build_plan(pod: &Pod, state: &PodState, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     if is_terminating(pod, state) {
         stop_all(pod, state, &mut plan);
         if plan.actions.is_empty() && state.is_idle() {
             match state.sandbox {
-                Sandbox::Removed if !state.deleted => match state.delete_at {
-                    Some(at) if at > now => plan.wake(at),
+                SandboxPhase::Removed if !state.delete_accepted => match state.retry_delete_at {
+                    Some(due_at) if due_at > now => plan.wake_no_later_than(due_at),
                     _ => plan.actions.push(Action::Delete),
                 },
-                Sandbox::Removed | Sandbox::Removing | Sandbox::Creating => {}
+                SandboxPhase::Removed | SandboxPhase::Removing | SandboxPhase::Creating => {}
                 _ => plan.actions.push(Action::TearDown),
             }
         }
@@ -133,113 +135,119 @@ pub(crate) fn plan(pod: &Pod, state: &PodState, now: Timestamp) -> Plan {
     }
     if is_finished(pod, state) {
         stop_all(pod, state, &mut plan);
-        if plan.actions.is_empty() && state.is_idle() && matches!(state.sandbox, Sandbox::Ready | Sandbox::Failed(_)) {
+        if plan.actions.is_empty()
+            && state.is_idle()
+            && matches!(state.sandbox, SandboxPhase::Ready | SandboxPhase::Failed(_))
+        {
             plan.actions.push(Action::TearDown);
         }
         return plan;
     }
-    if let (Some(limit), Some(since)) =
+    if let (Some(deadline_seconds), Some(start_time)) =
         (pod.spec.as_ref().and_then(|spec| spec.active_deadline_seconds), state.accepted_at)
     {
-        let deadline = since.checked_add(SignedDuration::from_secs(limit)).unwrap_or(Timestamp::MAX);
+        let deadline = start_time.checked_add(SignedDuration::from_secs(deadline_seconds)).unwrap_or(Timestamp::MAX);
         if now >= deadline {
             let (reason, message) =
                 ("DeadlineExceeded", "Pod was active on the node longer than the specified deadline");
             plan.actions.push(Action::Fail { reason: reason.into(), message: message.into() });
             return plan;
         }
-        plan.wake(deadline);
+        plan.wake_no_later_than(deadline);
     }
     match state.sandbox {
-        Sandbox::None => plan.actions.push(Action::SetUp),
-        Sandbox::Failed(at) if at <= now => plan.actions.push(Action::SetUp),
-        Sandbox::Failed(at) => plan.wake(at),
-        Sandbox::Ready => {
+        SandboxPhase::None => plan.actions.push(Action::SetUp),
+        SandboxPhase::Failed(due_at) if due_at <= now => plan.actions.push(Action::SetUp),
+        SandboxPhase::Failed(due_at) => plan.wake_no_later_than(due_at),
+        SandboxPhase::Ready => {
             start_ephemeral(pod, state, now, &mut plan);
             start_in_order(pod, state, now, &mut plan);
         }
-        Sandbox::Creating | Sandbox::Removing | Sandbox::Removed => {}
+        SandboxPhase::Creating | SandboxPhase::Removing | SandboxPhase::Removed => {}
     }
     plan
 }
 
 /// Starts each ephemeral container once, regardless of the state of the other containers.
 fn start_ephemeral(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) {
-    for container in ephemeral(pod) {
+    for container in ephemeral_containers(pod) {
         let observed = state.container(&container.name);
         if matches!(observed.phase, Phase::Waiting { .. }) {
-            start(&container.name, &observed, now, plan);
+            start_when_due(&container.name, &observed, now, plan);
         }
     }
 }
 
 fn start_in_order(pod: &Pod, state: &PodState, now: Timestamp, plan: &mut Plan) {
-    let policy = policy(pod);
+    let policy = restart_policy(pod);
     for (role, container) in containers(pod) {
         let observed = state.container(&container.name);
         let should_start = match &observed.phase {
             Phase::Waiting { .. } => true,
-            Phase::Terminated(ended) => restarts(policy, role, ended.code),
+            Phase::Terminated(termination) => should_restart(policy, role, termination.code),
             Phase::Starting { .. } | Phase::Running { .. } => false,
         };
         if should_start {
-            start(&container.name, &observed, now, plan);
+            start_when_due(&container.name, &observed, now, plan);
         }
         // Later containers wait until init containers have succeeded and sidecars have started.
-        let passed = match (role, &observed.phase) {
+        let unblocks_next = match (role, &observed.phase) {
             (Role::App | Role::Ephemeral, _) => true,
-            (Role::Init, Phase::Terminated(ended)) => ended.code == 0,
+            (Role::Init, Phase::Terminated(termination)) => termination.code == 0,
             (Role::Sidecar, Phase::Running { started, .. }) => *started,
             // A sidecar that crashes after initialization does not block the others.
-            (Role::Sidecar, _) => observed.restarts > 0 && initialized(pod, state),
+            (Role::Sidecar, _) => observed.restart_count > 0 && is_initialized(pod, state),
             (Role::Init, _) => false,
         };
-        if !passed {
+        if !unblocks_next {
             return;
         }
     }
 }
 
 /// Whether an app container has ever started, which implies that initialization is complete.
-pub(crate) fn initialized(pod: &Pod, state: &PodState) -> bool {
+pub(crate) fn is_initialized(pod: &Pod, state: &PodState) -> bool {
     containers(pod).any(|(role, container)| {
         let observed = state.container(&container.name);
         role == Role::App
-            && (observed.is_active() || observed.last.is_some() || matches!(observed.phase, Phase::Terminated(_)))
+            && (observed.is_active()
+                || observed.last_termination.is_some()
+                || matches!(observed.phase, Phase::Terminated(_)))
     })
 }
 
-fn start(name: &str, state: &ContainerState, now: Timestamp, plan: &mut Plan) {
+fn start_when_due(name: &str, state: &ContainerState, now: Timestamp, plan: &mut Plan) {
     match state.retry_at {
-        Some(at) if at > now => plan.wake(at),
+        Some(due_at) if due_at > now => plan.wake_no_later_than(due_at),
         _ => plan.actions.push(Action::Start(name.to_owned())),
     }
 }
 
 /// Stops app, init and ephemeral containers concurrently, then sidecars in reverse order.
 fn stop_all(pod: &Pod, state: &PodState, plan: &mut Plan) {
-    let grace = grace(pod, state);
-    let stop = |name: &str, plan: &mut Plan| match state.container(name).phase {
+    let grace_seconds = grace_period_seconds(pod, state);
+    // Returns whether the container is still starting or running.
+    let stop_if_active = |name: &str, plan: &mut Plan| match state.container(name).phase {
         Phase::Running { stopping: false, .. } => {
-            plan.actions.push(Action::Stop { name: name.to_owned(), grace });
+            plan.actions.push(Action::Stop { name: name.to_owned(), grace_seconds });
             true
         }
-        Phase::Starting { pulled: false } => {
+        Phase::Starting { image_pulled: false } => {
             plan.actions.push(Action::CancelStart(name.to_owned()));
             true
         }
         Phase::Running { .. } | Phase::Starting { .. } => true,
         _ => false,
     };
-    let mut busy = false;
-    let main = containers(pod).filter(|(role, _)| *role != Role::Sidecar).map(|(_, container)| &container.name);
-    for name in main.chain(ephemeral(pod).map(|container| &container.name)) {
-        busy |= stop(name, plan);
+    let mut any_active = false;
+    let non_sidecars = containers(pod).filter(|(role, _)| *role != Role::Sidecar).map(|(_, container)| &container.name);
+    for name in non_sidecars.chain(ephemeral_containers(pod).map(|container| &container.name)) {
+        any_active |= stop_if_active(name, plan);
     }
     let mut sidecars: Vec<_> = containers(pod).filter(|(role, _)| *role == Role::Sidecar).collect();
     while let Some((_, sidecar)) = sidecars.pop()
-        && !busy
+        && !any_active
     {
-        busy |= stop(&sidecar.name, plan);
+        any_active |= stop_if_active(&sidecar.name, plan);
     }
 }

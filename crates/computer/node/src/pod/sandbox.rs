@@ -1,7 +1,7 @@
-//! Sets up and tears down a Pod's sandbox: its network, shared namespaces, `/write_etc_files` files and volumes.
+//! Sets up and tears down a Pod's sandbox: its network, shared namespaces, `/etc` files and volumes.
 
 use super::context::{Context, hostname, hosts_file, resolv_conf, uses_host_network, write_file};
-use super::shared::{self, Pause};
+use super::shared::{self, PauseContainer};
 use super::volumes::{self, Content, Tokens};
 use super::{claims, tmpfs};
 use crate::net::pods::PodNetwork;
@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Cached service account tokens and their refresh times, by volume and path.
-pub(crate) type SandboxTokens = Arc<Mutex<BTreeMap<(String, String), (String, Instant)>>>;
+pub(crate) type TokenCache = Arc<Mutex<BTreeMap<(String, String), (String, Instant)>>>;
 
 /// The resources that a Pod's containers share.
 #[derive(Clone, Debug, Default)]
@@ -21,13 +21,13 @@ pub(crate) struct PodSandbox {
     /// `None` if the Pod uses the node's network.
     pub(crate) network: Option<PodNetwork>,
     /// The pause container, if the Pod shares its PID namespace.
-    pub(crate) pause: Pause,
+    pub(crate) pause: PauseContainer,
 }
 
 /// Sets up the sandbox, and tears it down again on failure.
-pub(crate) async fn set_up(context: &Context, pod: &Pod, tokens: &SandboxTokens) -> Result<PodSandbox, String> {
+pub(crate) async fn set_up(context: &Context, pod: &Pod, token_cache: &TokenCache) -> Result<PodSandbox, String> {
     let mut sandbox = PodSandbox::default();
-    match populate(context, pod, tokens, &mut sandbox).await {
+    match create_resources(context, pod, token_cache, &mut sandbox).await {
         Ok(()) => Ok(sandbox),
         Err(error) => {
             tear_down(context, pod.metadata.uid.as_deref().unwrap_or_default(), sandbox).await;
@@ -36,17 +36,17 @@ pub(crate) async fn set_up(context: &Context, pod: &Pod, tokens: &SandboxTokens)
     }
 }
 
-async fn populate(
+async fn create_resources(
     context: &Context,
     pod: &Pod,
-    tokens: &SandboxTokens,
+    token_cache: &TokenCache,
     sandbox: &mut PodSandbox,
 ) -> Result<(), String> {
     let uid = pod.metadata.uid.clone().unwrap_or_default();
     if let Some(services) = &context.services {
-        services.ready(context.options.services_wait).await;
+        services.wait_until_synced(context.options.service_sync_timeout).await;
     }
-    if let Some(networks) = context.networks.clone() {
+    if let Some(networks) = context.pod_networks.clone() {
         let (uid, needs_network) = (uid.clone(), !uses_host_network(pod));
         let directory = context.pod_dir(&uid);
         let created = runtime::spawn_blocking(move || {
@@ -56,48 +56,51 @@ async fn populate(
         });
         sandbox.network = created.await.map_err(|_| "the network task panicked".to_owned())??;
     }
-    let address = sandbox.network.as_ref().map(|network| network.address);
-    write_etc_files(context, pod, &uid, address).map_err(|error| format!("cannot write the Pod's files: {error}"))?;
-    volumes(context, pod, address, tokens).await
+    let pod_ip = sandbox.network.as_ref().map(|network| network.address);
+    write_etc_files(context, pod, &uid, pod_ip).map_err(|error| format!("cannot write the Pod's files: {error}"))?;
+    sync_volumes(context, pod, pod_ip, token_cache).await
 }
 
-fn write_etc_files(context: &Context, pod: &Pod, uid: &str, address: Option<Ipv4Addr>) -> std::io::Result<()> {
+fn write_etc_files(context: &Context, pod: &Pod, uid: &str, pod_ip: Option<Ipv4Addr>) -> std::io::Result<()> {
     let dir = context.pod_dir(uid).join("etc");
-    let name = hostname(pod, &context.node);
-    let ip = address.map_or_else(|| context.host.clone(), |address| address.to_string());
+    let name = hostname(pod, &context.node_name);
+    let ip = pod_ip.map_or_else(|| context.host_ip.clone(), |pod_ip| pod_ip.to_string());
     write_file(&dir.join("hostname"), &format!("{name}\n"))?;
-    write_file(&dir.join("hosts"), &hosts_file(pod, &ip, &name, &context.domain))?;
-    let node = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-    write_file(&dir.join("resolv.conf"), &resolv_conf(pod, &context.dns, &context.domain, &node))
+    write_file(&dir.join("hosts"), &hosts_file(pod, &ip, &name, &context.cluster_domain))?;
+    let node_resolv_conf = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+    write_file(
+        &dir.join("resolv.conf"),
+        &resolv_conf(pod, &context.cluster_dns, &context.cluster_domain, &node_resolv_conf),
+    )
 }
 
 /// Creates the Pod's volumes or refreshes their files.
-pub(crate) async fn volumes(
+pub(crate) async fn sync_volumes(
     context: &Context,
     pod: &Pod,
-    address: Option<Ipv4Addr>,
-    tokens: &SandboxTokens,
+    pod_ip: Option<Ipv4Addr>,
+    token_cache: &TokenCache,
 ) -> Result<(), String> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let references = context
-        .references(namespace, volumes::referenced_objects(pod))
+        .fetch_references(namespace, volumes::referenced_objects(pod))
         .await
         .map_err(|error| runtime::error_chain(&error).to_string())?;
-    let fresh = fresh_tokens(context, pod, tokens).await?;
-    let runtime_info = context.runtime_info(address);
+    let valid_tokens = fresh_tokens(context, pod, token_cache).await?;
+    let runtime_info = context.runtime_info(pod_ip);
     let spec = pod.spec.as_ref();
-    let group = spec
+    let fs_group = spec
         .and_then(|spec| spec.security_context.as_ref())
         .and_then(|security| security.fs_group)
-        .and_then(|group| u32::try_from(group).ok());
+        .and_then(|fs_group| u32::try_from(fs_group).ok());
     for volume in spec.and_then(|spec| spec.volumes.as_deref()).unwrap_or_default() {
         let dir = context.volume_dir(uid, &volume.name);
-        let content = match claims::claim_of(pod, volume) {
+        let content = match claims::claim_name(pod, volume) {
             // A claim is resolved only once per Pod.
             Some(_) if std::fs::symlink_metadata(&dir).is_ok() => continue,
-            Some(claim) => claims::find(context, pod, &claim).await.map(Content::Claimed),
-            None => volumes::content(pod, volume, &references, &fresh, &runtime_info),
+            Some(claim) => claims::resolve(context, pod, &claim).await.map(Content::Claimed),
+            None => volumes::volume_content(pod, volume, &references, &valid_tokens, &runtime_info),
         };
         let content =
             content.map_err(|error| format!("MountVolume.SetUp failed for volume {:?} : {error}", volume.name))?;
@@ -107,12 +110,13 @@ pub(crate) async fn volumes(
         }
         let name = volume.name.clone();
         // Like the kubelet, do not change the ownership of a claim that the Pod only reads.
-        let group =
-            group.filter(|_| volume.persistent_volume_claim.as_ref().is_none_or(|claim| claim.read_only != Some(true)));
-        let tmpfs_bytes = tmpfs::size(volume, context.memory).filter(|_| context.networks.is_some() && !dir.exists());
+        let fs_group = fs_group
+            .filter(|_| volume.persistent_volume_claim.as_ref().is_none_or(|claim| claim.read_only != Some(true)));
+        let tmpfs_bytes = tmpfs::required_bytes(volume, context.node_memory_bytes)
+            .filter(|_| context.pod_networks.is_some() && !dir.exists());
         let write = move || {
             tmpfs_bytes.map_or(Ok(()), |bytes| tmpfs::mount(&dir, bytes))?;
-            volumes::write(&dir, &content, group)
+            volumes::write_volume(&dir, &content, fs_group)
         };
         runtime::spawn_blocking(write)
             .await
@@ -123,25 +127,26 @@ pub(crate) async fn volumes(
 }
 
 /// Returns the Pod's tokens, renewing those that have reached 80% of their lifetime.
-async fn fresh_tokens(context: &Context, pod: &Pod, tokens: &SandboxTokens) -> Result<Tokens, String> {
-    let mut fresh = Tokens::new();
+async fn fresh_tokens(context: &Context, pod: &Pod, token_cache: &TokenCache) -> Result<Tokens, String> {
+    let mut valid_tokens = Tokens::new();
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let account = pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_deref()).unwrap_or("default");
-    for (volume, source) in volumes::tokens(pod) {
+    let service_account = pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_deref()).unwrap_or("default");
+    for (volume, source) in volumes::token_projections(pod) {
         let key = (volume, source.path.clone());
-        let cached = tokens.lock().unwrap_or_else(PoisonError::into_inner).get(&key).cloned();
-        if let Some((token, until)) = cached
-            && Instant::now() < until
+        let cached = token_cache.lock().unwrap_or_else(PoisonError::into_inner).get(&key).cloned();
+        if let Some((token, refresh_at)) = cached
+            && Instant::now() < refresh_at
         {
-            fresh.insert(key, token);
+            valid_tokens.insert(key, token);
             continue;
         }
-        let seconds = source.expiration_seconds.unwrap_or(3600);
-        let audiences: Vec<&str> = source.audience.iter().map(String::as_str).filter(|a| !a.is_empty()).collect();
+        let lifetime_seconds = source.expiration_seconds.unwrap_or(3600);
+        let audiences: Vec<&str> =
+            source.audience.iter().map(String::as_str).filter(|audience| !audience.is_empty()).collect();
         let request = json!({
             "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
             "spec": {
-                "audiences": audiences, "expirationSeconds": seconds,
+                "audiences": audiences, "expirationSeconds": lifetime_seconds,
                 "boundObjectRef": {
                     "apiVersion": "v1", "kind": "Pod", "name": pod.metadata.name, "uid": pod.metadata.uid,
                 },
@@ -149,23 +154,23 @@ async fn fresh_tokens(context: &Context, pod: &Pod, tokens: &SandboxTokens) -> R
         });
         let accounts = context.client.resource::<ServiceAccount>();
         let response = accounts
-            .create_subresource(namespace, account, "token", &request)
+            .create_subresource(namespace, service_account, "token", &request)
             .await
             .map_err(|error| format!("failed to fetch token: {}", runtime::error_chain(&error)))?;
         let token =
             response["status"]["token"].as_str().ok_or("failed to fetch token: the response has no token")?.to_owned();
-        let refresh_after = Duration::from_secs(u64::try_from(seconds).unwrap_or(3600) / 5 * 4);
+        let refresh_after = Duration::from_secs(u64::try_from(lifetime_seconds).unwrap_or(3600) / 5 * 4);
         let entry = (token.clone(), Instant::now() + refresh_after);
-        tokens.lock().unwrap_or_else(PoisonError::into_inner).insert(key.clone(), entry);
-        fresh.insert(key, token);
+        token_cache.lock().unwrap_or_else(PoisonError::into_inner).insert(key.clone(), entry);
+        valid_tokens.insert(key, token);
     }
-    Ok(fresh)
+    Ok(valid_tokens)
 }
 
 /// Tears down the sandbox. Logs are kept until the Pod object is deleted.
 pub(crate) async fn tear_down(context: &Context, uid: &str, sandbox: PodSandbox) {
     sandbox.pause.remove(context).await;
-    let networks = context.networks.clone();
+    let networks = context.pod_networks.clone();
     let directory = context.pod_dir(uid);
     let _ = runtime::spawn_blocking(move || {
         if let (Some(networks), Some(network)) = (networks, sandbox.network) {
@@ -176,7 +181,7 @@ pub(crate) async fn tear_down(context: &Context, uid: &str, sandbox: PodSandbox)
         let _ = os_linux::tree::remove(&directory.join("volumes"));
     })
     .await;
-    if let Some(persistent) = &context.persistent {
+    if let Some(persistent) = &context.persistent_volumes {
         persistent.release(uid).await;
     }
 }

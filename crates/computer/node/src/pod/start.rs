@@ -1,14 +1,14 @@
 //! Starts a container: pulls its image, builds its spec, starts the process and runs the `postStart` hook.
 
-use super::claims::claim_of;
+use super::claims::claim_name;
 use super::context::{Context, hostname, uses_host_network};
-use super::env::{self, environment, expand, service_variables};
-use super::model::container;
+use super::env::{self, build_environment, expand, service_variables};
+use super::model::find_container;
 use super::probe::{self, Target};
 use super::resources;
 use super::sandbox::PodSandbox;
-use super::shared::{SHM, shared_memory, shared_namespaces};
-use super::volumes::sub_path;
+use super::shared::{SHM_PATH, shared_memory_dir, shared_namespaces};
+use super::volumes::validate_sub_path;
 use super::worker::Report;
 use crate::container::{BindMount, ContainerSpec, Resources, Seccomp, Security, UserSpec, logs};
 use crate::image::{PreparedImage, PullPolicy, pull_secrets};
@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 
 /// A request to start a container.
-pub(crate) struct Job {
+pub(crate) struct StartJob {
     pub(crate) pod: Arc<Pod>,
     pub(crate) name: String,
     pub(crate) attempt: u32,
@@ -32,53 +32,54 @@ pub(crate) struct Job {
 }
 
 /// The Kubernetes reason and message of a failed start.
-struct Failure(&'static str, String);
+struct StartFailure(&'static str, String);
 
 /// Starts a container and reports the result.
-pub(crate) async fn start(context: Arc<Context>, job: Job, reports: mpsc::Sender<Report>) {
+pub(crate) async fn start(context: Arc<Context>, job: StartJob, reports: mpsc::Sender<Report>) {
     let name = job.name.clone();
     let report = match pull_and_start(&context, &job, &reports).await {
         Ok(Some((id, at))) => {
-            let _ = reports.send(Report::Started { name: name.clone(), id: id.clone(), at }).await;
-            hook(&context, &job, &id).await;
+            let _ = reports.send(Report::Started { name: name.clone(), id: id.clone(), started_at: at }).await;
+            run_post_start_hook(&context, &job, &id).await;
             return;
         }
         Ok(None) => Report::Cancelled { name },
-        Err(Failure("StartError", message)) => Report::NotStarted { name, message },
-        Err(Failure(reason, message)) => Report::StartFailed { name, reason, message },
+        Err(StartFailure("StartError", message)) => Report::ProcessStartFailed { name, message },
+        Err(StartFailure(reason, message)) => Report::PreparationFailed { name, reason, message },
     };
     let _ = reports.send(report).await;
 }
 
+/// Returns the container's ID and start time, or `None` if the start was cancelled.
 async fn pull_and_start(
     context: &Context,
-    job: &Job,
+    job: &StartJob,
     reports: &mpsc::Sender<Report>,
-) -> Result<Option<(String, Timestamp)>, Failure> {
+) -> Result<Option<(String, Timestamp)>, StartFailure> {
     let pod = &*job.pod;
-    let Some((_, spec)) = container(pod, &job.name) else {
-        return Err(Failure("CreateContainerConfigError", format!("container {:?} is not in the spec", job.name)));
+    let Some((_, spec)) = find_container(pod, &job.name) else {
+        return Err(StartFailure("CreateContainerConfigError", format!("container {:?} is not in the spec", job.name)));
     };
     let container_name = Some(job.name.as_str());
     let image = tokio::select! {
-        image = pull(context, pod, &spec) => image?,
+        image = ensure_image(context, pod, &spec) => image?,
         () = job.cancel.notified() => return Ok(None),
     };
     let _ = reports.send(Report::Pulled { name: job.name.clone(), image_id: image_id(&image) }).await;
     let result = build_spec(context, job, &spec, image).await;
-    let built = result.map_err(|message| {
-        context.recorder.pod(pod, container_name, true, "Failed", format!("Error: {message}"));
-        Failure("CreateContainerConfigError", message)
+    let runtime_spec = result.map_err(|message| {
+        context.recorder.warning(pod, container_name, "Failed", format!("Error: {message}"));
+        StartFailure("CreateContainerConfigError", message)
     })?;
-    match context.engine.start(&built).await {
+    match context.engine.start(&runtime_spec).await {
         Ok(started) => {
-            context.recorder.pod(pod, container_name, false, "Created", format!("Container created: {}", spec.name));
-            context.recorder.pod(pod, container_name, false, "Started", format!("Container started: {}", spec.name));
+            context.recorder.normal(pod, container_name, "Created", format!("Container created: {}", spec.name));
+            context.recorder.normal(pod, container_name, "Started", format!("Container started: {}", spec.name));
             Ok(Some((started.id, Timestamp::now())))
         }
         Err(message) => {
-            context.recorder.pod(pod, container_name, true, "Failed", format!("Error: {message}"));
-            Err(Failure("StartError", message))
+            context.recorder.warning(pod, container_name, "Failed", format!("Error: {message}"));
+            Err(StartFailure("StartError", message))
         }
     }
 }
@@ -87,42 +88,47 @@ fn image_id(image: &PreparedImage) -> String {
     image.repo_digest.clone().unwrap_or_else(|| image.id.clone())
 }
 
-async fn pull(context: &Context, pod: &Pod, spec: &Container) -> Result<PreparedImage, Failure> {
-    let name = spec.image.as_deref().unwrap_or_default();
+async fn ensure_image(context: &Context, pod: &Pod, spec: &Container) -> Result<PreparedImage, StartFailure> {
+    let image_name = spec.image.as_deref().unwrap_or_default();
     let container_name = Some(spec.name.as_str());
     let policy = match spec.image_pull_policy.as_deref() {
         Some("Always") => PullPolicy::Always,
         Some("Never") => PullPolicy::Never,
         _ => PullPolicy::IfNotPresent,
     };
-    let failed = |error: String| {
-        context.recorder.pod(pod, container_name, true, "Failed", format!("Failed to pull image {name:?}: {error}"));
-        context.recorder.pod(pod, container_name, true, "Failed", "Error: ErrImagePull");
-        Failure("ErrImagePull", format!("failed to pull image {name:?}: {error}"))
+    let pull_failure = |error: String| {
+        context.recorder.warning(
+            pod,
+            container_name,
+            "Failed",
+            format!("Failed to pull image {image_name:?}: {error}"),
+        );
+        context.recorder.warning(pod, container_name, "Failed", "Error: ErrImagePull");
+        StartFailure("ErrImagePull", format!("failed to pull image {image_name:?}: {error}"))
     };
-    let present = match policy {
+    let cached = match policy {
         PullPolicy::Always => None,
-        _ => context.engine.find_image(name).await.map_err(failed)?,
+        _ => context.engine.find_image(image_name).await.map_err(pull_failure)?,
     };
-    if let Some(image) = present {
-        let message = format!("Container image {name:?} already present on machine");
-        context.recorder.pod(pod, container_name, false, "Pulled", message);
+    if let Some(image) = cached {
+        let message = format!("Container image {image_name:?} already present on machine");
+        context.recorder.normal(pod, container_name, "Pulled", message);
         return Ok(image);
     }
     if policy == PullPolicy::Never {
-        let message = format!("Container image {name:?} is not present with pull policy of Never");
-        context.recorder.pod(pod, container_name, true, "ErrImageNeverPull", message.clone());
-        return Err(Failure("ErrImageNeverPull", message));
+        let message = format!("Container image {image_name:?} is not present with pull policy of Never");
+        context.recorder.warning(pod, container_name, "ErrImageNeverPull", message.clone());
+        return Err(StartFailure("ErrImageNeverPull", message));
     }
-    context.recorder.pod(pod, container_name, false, "Pulling", format!("Pulling image {name:?}"));
+    context.recorder.normal(pod, container_name, "Pulling", format!("Pulling image {image_name:?}"));
     let pull_started = std::time::Instant::now();
-    let credentials = pull_secrets::credentials(&read_pull_secrets(context, pod).await, name);
+    let credentials = pull_secrets::credentials(&read_pull_secrets(context, pod).await, image_name);
     let warn = |cause| {
-        context.recorder.pod(pod, container_name, true, "PullRetry", format!("Pulling image {name:?}: {cause}"))
+        context.recorder.warning(pod, container_name, "PullRetry", format!("Pulling image {image_name:?}: {cause}"))
     };
-    let image = context.engine.pull_image(name, credentials, &warn).await.map_err(failed)?;
-    let message = format!("Successfully pulled image {name:?} in {:?}", pull_started.elapsed());
-    context.recorder.pod(pod, container_name, false, "Pulled", message);
+    let image = context.engine.pull_image(image_name, credentials, &warn).await.map_err(pull_failure)?;
+    let message = format!("Successfully pulled image {image_name:?} in {:?}", pull_started.elapsed());
+    context.recorder.normal(pod, container_name, "Pulled", message);
     Ok(image)
 }
 
@@ -136,7 +142,7 @@ async fn read_pull_secrets(context: &Context, pod: &Pod) -> Vec<Secret> {
             secrets.push(secret);
         } else {
             let message = format!("Cannot read the image pull secret {:?}; pulling without it", reference.name);
-            context.recorder.pod(pod, None, true, "FailedToRetrieveImagePullSecret", message);
+            context.recorder.warning(pod, None, "FailedToRetrieveImagePullSecret", message);
         }
     }
     secrets
@@ -144,7 +150,7 @@ async fn read_pull_secrets(context: &Context, pod: &Pod) -> Vec<Secret> {
 
 async fn build_spec(
     context: &Context,
-    job: &Job,
+    job: &StartJob,
     spec: &Container,
     image: PreparedImage,
 ) -> Result<ContainerSpec, String> {
@@ -155,29 +161,29 @@ async fn build_spec(
     let pod_name = pod.metadata.name.clone().unwrap_or_default();
     let runtime_info = context.runtime_info(job.sandbox.network.as_ref().map(|network| network.address));
     let references = context
-        .references(&namespace, env::referenced_objects(spec))
+        .fetch_references(&namespace, env::referenced_objects(spec))
         .await
         .map_err(|error| runtime::error_chain(&error).to_string())?;
-    let services = services(context, pod, &namespace);
-    let variables = environment(pod, spec, &services, &references, &runtime_info)?;
-    let known: BTreeMap<String, String> = variables.iter().cloned().collect();
-    let expanded = |words: &Option<Vec<String>>| -> Vec<String> {
-        words.iter().flatten().map(|word| expand(word, &known)).collect()
+    let service_links = service_link_variables(context, pod, &namespace);
+    let variables = build_environment(pod, spec, &service_links, &references, &runtime_info)?;
+    let variables_by_name: BTreeMap<String, String> = variables.iter().cloned().collect();
+    let expand_all = |arguments: &Option<Vec<String>>| -> Vec<String> {
+        arguments.iter().flatten().map(|argument| expand(argument, &variables_by_name)).collect()
     };
-    let host = hostname(pod, &context.node);
-    let (command, args) = (expanded(&spec.command), expanded(&spec.args));
+    let pod_hostname = hostname(pod, &context.node_name);
+    let (command, args) = (expand_all(&spec.command), expand_all(&spec.args));
     // Later entries take precedence, so the Pod can override HOSTNAME.
-    let mut environment = vec![("HOSTNAME".to_owned(), host.clone())];
+    let mut environment = vec![("HOSTNAME".to_owned(), pod_hostname.clone())];
     environment.extend(variables);
-    let (user, security) = security(pod, spec, &image)?;
+    let (user, security) = resolve_security(pod, spec, &image)?;
     let shared_namespaces = shared_namespaces(context, pod, &spec.name, &job.sandbox).await?;
-    let limits = resources::limits(spec);
+    let limits = resources::cgroup_limits(spec);
     let log_path = logs::path(&context.log_root, &namespace, &pod_name, &uid, &spec.name, job.attempt);
     let mounts = {
         let (pod, spec) = (job.pod.clone(), spec.clone());
-        let (root, attempt) = (context.pod_dir(&uid), job.attempt);
-        let memory = shared_memory(context, &pod);
-        runtime::spawn_blocking(move || mounts(&root, memory, &pod, &spec, attempt, &known))
+        let (pod_dir, attempt) = (context.pod_dir(&uid), job.attempt);
+        let shm_dir = shared_memory_dir(context, &pod);
+        runtime::spawn_blocking(move || prepare_mounts(&pod_dir, shm_dir, &pod, &spec, attempt, &variables_by_name))
             .await
             .map_err(|_| "the mounts could not be prepared".to_owned())??
     };
@@ -191,7 +197,7 @@ async fn build_spec(
         env: environment,
         working_dir: spec.working_dir.as_ref().filter(|dir| !dir.is_empty()).map(PathBuf::from),
         user,
-        hostname: host,
+        hostname: pod_hostname,
         network_namespace: job.sandbox.network.as_ref().map(|network| network.namespace.clone()),
         ipc_namespace: shared_namespaces.ipc,
         pid_namespace: shared_namespaces.pid,
@@ -199,11 +205,12 @@ async fn build_spec(
         resources: Resources {
             cpu_shares: Some(limits.cpu_shares),
             cpu_quota: limits.cpu_quota,
-            memory_limit: limits.memory,
+            memory_limit: limits.memory_bytes,
             pids_limit: None,
-            oom_score_adj: Some(resources::oom_score(pod, spec, context.memory)),
+            oom_score_adj: Some(resources::oom_score(pod, spec, context.node_memory_bytes)),
         },
-        read_only_root: spec.security_context.as_ref().and_then(|s| s.read_only_root_filesystem) == Some(true),
+        read_only_root: spec.security_context.as_ref().and_then(|settings| settings.read_only_root_filesystem)
+            == Some(true),
         security,
         tty: spec.tty == Some(true),
         stdin: spec.stdin == Some(true),
@@ -219,18 +226,18 @@ fn sysctls(spec: &k8s_openapi::api::core::v1::PodSpec) -> BTreeMap<String, Strin
 }
 
 /// Returns the Pod's service link variables.
-fn services(context: &Context, pod: &Pod, namespace: &str) -> Vec<(String, String)> {
+fn service_link_variables(context: &Context, pod: &Pod, namespace: &str) -> Vec<(String, String)> {
     let Some(services) = &context.services else { return Vec::new() };
-    let links = pod.spec.as_ref().and_then(|spec| spec.enable_service_links) != Some(false);
-    services.with(|known| {
+    let links_enabled = pod.spec.as_ref().and_then(|spec| spec.enable_service_links) != Some(false);
+    services.with_cache(|cache| {
         let mut variables = Vec::new();
-        for service in known.in_namespace("default") {
+        for service in cache.in_namespace("default") {
             if service.metadata.name.as_deref() == Some("kubernetes") {
                 variables.extend(service_variables(service));
             }
         }
-        if links {
-            for service in known.in_namespace(namespace) {
+        if links_enabled {
+            for service in cache.in_namespace(namespace) {
                 if namespace != "default" || service.metadata.name.as_deref() != Some("kubernetes") {
                     variables.extend(service_variables(service));
                 }
@@ -240,16 +247,24 @@ fn services(context: &Context, pod: &Pod, namespace: &str) -> Vec<(String, Strin
     })
 }
 
-fn security(pod: &Pod, spec: &Container, image: &PreparedImage) -> Result<(UserSpec, Security), String> {
+fn resolve_security(pod: &Pod, spec: &Container, image: &PreparedImage) -> Result<(UserSpec, Security), String> {
     let pod_level = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     let container_level = spec.security_context.as_ref();
     // Map out-of-range IDs to a value that the runtime rejects.
-    let number = |id: i64| u32::try_from(id).unwrap_or(u32::MAX);
-    let id = |container_level: Option<i64>, pod_level: Option<i64>| container_level.or(pod_level).map(number);
-    let uid = id(container_level.and_then(|c| c.run_as_user), pod_level.and_then(|c| c.run_as_user));
-    let gid = id(container_level.and_then(|c| c.run_as_group), pod_level.and_then(|c| c.run_as_group));
-    let non_root =
-        container_level.and_then(|c| c.run_as_non_root).or(pod_level.and_then(|c| c.run_as_non_root)) == Some(true);
+    let to_id = |id: i64| u32::try_from(id).unwrap_or(u32::MAX);
+    let effective_id = |container_level: Option<i64>, pod_level: Option<i64>| container_level.or(pod_level).map(to_id);
+    let uid = effective_id(
+        container_level.and_then(|settings| settings.run_as_user),
+        pod_level.and_then(|settings| settings.run_as_user),
+    );
+    let gid = effective_id(
+        container_level.and_then(|settings| settings.run_as_group),
+        pod_level.and_then(|settings| settings.run_as_group),
+    );
+    let non_root = container_level
+        .and_then(|settings| settings.run_as_non_root)
+        .or(pod_level.and_then(|settings| settings.run_as_non_root))
+        == Some(true);
     if non_root {
         let user = image.config.user.split(':').next().unwrap_or_default();
         match (uid, user) {
@@ -266,20 +281,24 @@ fn security(pod: &Pod, spec: &Container, image: &PreparedImage) -> Result<(UserS
             _ => {}
         }
     }
-    let mut groups: Vec<u32> =
-        pod_level.iter().flat_map(|c| c.supplemental_groups.iter().flatten()).map(|id| number(*id)).collect();
-    groups.extend(pod_level.and_then(|c| c.fs_group).map(number));
-    let capabilities = container_level.and_then(|c| c.capabilities.as_ref());
+    let mut groups: Vec<u32> = pod_level
+        .iter()
+        .flat_map(|settings| settings.supplemental_groups.iter().flatten())
+        .map(|id| to_id(*id))
+        .collect();
+    groups.extend(pod_level.and_then(|settings| settings.fs_group).map(to_id));
+    let capabilities = container_level.and_then(|settings| settings.capabilities.as_ref());
     let names = |list: Option<&Vec<String>>| list.cloned().unwrap_or_default();
-    let profile =
-        container_level.and_then(|c| c.seccomp_profile.as_ref()).or(pod_level.and_then(|c| c.seccomp_profile.as_ref()));
-    let privileged = container_level.and_then(|c| c.privileged) == Some(true);
+    let profile = container_level
+        .and_then(|settings| settings.seccomp_profile.as_ref())
+        .or(pod_level.and_then(|settings| settings.seccomp_profile.as_ref()));
+    let privileged = container_level.and_then(|settings| settings.privileged) == Some(true);
     let security = Security {
-        add_capabilities: names(capabilities.and_then(|c| c.add.as_ref())),
-        drop_capabilities: names(capabilities.and_then(|c| c.drop.as_ref())),
-        no_new_privileges: container_level.and_then(|c| c.allow_privilege_escalation) == Some(false),
+        add_capabilities: names(capabilities.and_then(|settings| settings.add.as_ref())),
+        drop_capabilities: names(capabilities.and_then(|settings| settings.drop.as_ref())),
+        no_new_privileges: container_level.and_then(|settings| settings.allow_privilege_escalation) == Some(false),
         privileged,
-        unmasked: container_level.and_then(|c| c.proc_mount.as_deref()) == Some("Unmasked"),
+        unmasked: container_level.and_then(|settings| settings.proc_mount.as_deref()) == Some("Unmasked"),
         seccomp: match profile.map(|profile| profile.type_.as_str()) {
             Some("RuntimeDefault") if !privileged => Seccomp::RuntimeDefault,
             _ => Seccomp::Unconfined,
@@ -289,17 +308,17 @@ fn security(pod: &Pod, spec: &Container, image: &PreparedImage) -> Result<(UserS
 }
 
 /// The file that a container writes its termination message to.
-pub(crate) fn message_file(root: &Path, container: &str, attempt: u32) -> PathBuf {
-    root.join("containers").join(container).join(format!("{attempt}.message"))
+pub(crate) fn termination_message_file(pod_dir: &Path, container: &str, attempt: u32) -> PathBuf {
+    pod_dir.join("containers").join(container).join(format!("{attempt}.message"))
 }
 
-fn mounts(
-    root: &Path,
-    memory: Option<PathBuf>,
+fn prepare_mounts(
+    pod_dir: &Path,
+    shm_dir: Option<PathBuf>,
     pod: &Pod,
     spec: &Container,
     attempt: u32,
-    known: &BTreeMap<String, String>,
+    variables_by_name: &BTreeMap<String, String>,
 ) -> Result<Vec<BindMount>, String> {
     let mut mounts = Vec::new();
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
@@ -307,46 +326,46 @@ fn mounts(
     let volume_mounts = spec.volume_mounts.as_deref().unwrap_or_default();
     for (file, target) in [("hosts", "/etc/hosts"), ("hostname", "/etc/hostname"), ("resolv.conf", "/etc/resolv.conf")]
     {
-        let shared = file == "hosts" && uses_host_network(pod);
-        if !shared && !volume_mounts.iter().any(|mount| mount.mount_path == target) {
-            mounts.push(writable_bind(root.join("etc").join(file), target));
+        let skip_for_host_network = file == "hosts" && uses_host_network(pod);
+        if !skip_for_host_network && !volume_mounts.iter().any(|mount| mount.mount_path == target) {
+            mounts.push(writable_bind(pod_dir.join("etc").join(file), target));
         }
     }
-    if let Some(memory) = memory.filter(|_| !volume_mounts.iter().any(|mount| mount.mount_path == SHM)) {
-        mounts.push(writable_bind(memory, SHM));
+    if let Some(shm_dir) = shm_dir.filter(|_| !volume_mounts.iter().any(|mount| mount.mount_path == SHM_PATH)) {
+        mounts.push(writable_bind(shm_dir, SHM_PATH));
     }
-    let message = message_file(root, &spec.name, attempt);
-    let failed = |error: std::io::Error| error.to_string();
-    if let Some(parent) = message.parent() {
-        std::fs::create_dir_all(parent).map_err(failed)?;
+    let message_path = termination_message_file(pod_dir, &spec.name, attempt);
+    let to_message = |error: std::io::Error| error.to_string();
+    if let Some(parent) = message_path.parent() {
+        std::fs::create_dir_all(parent).map_err(to_message)?;
     }
-    std::fs::write(&message, b"").map_err(failed)?;
-    std::fs::set_permissions(&message, std::os::unix::fs::PermissionsExt::from_mode(0o666)).map_err(failed)?;
+    std::fs::write(&message_path, b"").map_err(to_message)?;
+    std::fs::set_permissions(&message_path, std::os::unix::fs::PermissionsExt::from_mode(0o666)).map_err(to_message)?;
     let target = spec.termination_message_path.as_deref().unwrap_or("/dev/termination-log");
-    mounts.push(writable_bind(message, target));
+    mounts.push(writable_bind(message_path, target));
     for mount in volume_mounts {
         let volume =
             volumes.get(mount.name.as_str()).ok_or_else(|| format!("volume {:?} does not exist", mount.name))?;
-        let volume_dir = root.join("volumes").join(&mount.name);
+        let volume_dir = pod_dir.join("volumes").join(&mount.name);
         let dir = match &volume.host_path {
             Some(host) => PathBuf::from(&host.path),
             // Resolve the symlink to the claim's backing path.
-            None if claim_of(pod, volume).is_some() => volume_dir.canonicalize().map_err(failed)?,
+            None if claim_name(pod, volume).is_some() => volume_dir.canonicalize().map_err(to_message)?,
             None => volume_dir,
         };
-        let sub = match &mount.sub_path_expr {
-            Some(expression) => expand(expression, known),
+        let relative_path = match &mount.sub_path_expr {
+            Some(expression) => expand(expression, variables_by_name),
             None => mount.sub_path.clone().unwrap_or_default(),
         };
         let always_read_only = volume.config_map.is_some()
             || volume.secret.is_some()
             || volume.projected.is_some()
             || volume.downward_api.is_some();
-        let claimed = volume.persistent_volume_claim.as_ref();
-        let always_read_only = always_read_only || claimed.is_some_and(|claim| claim.read_only == Some(true));
+        let pvc_source = volume.persistent_volume_claim.as_ref();
+        let always_read_only = always_read_only || pvc_source.is_some_and(|claim| claim.read_only == Some(true));
         mounts.push(BindMount {
             source: dir,
-            sub_path: sub_path(&sub)?,
+            sub_path: validate_sub_path(&relative_path)?,
             target: Path::new("/").join(&mount.mount_path),
             read_only: always_read_only || mount.read_only == Some(true),
         });
@@ -359,26 +378,25 @@ fn writable_bind(source: PathBuf, target: &str) -> BindMount {
 }
 
 /// Runs the `postStart` hook, and kills the container if it fails.
-async fn hook(context: &Context, job: &Job, id: &str) {
-    let Some((_, spec)) = container(&job.pod, &job.name) else { return };
+async fn run_post_start_hook(context: &Context, job: &StartJob, id: &str) {
+    let Some((_, spec)) = find_container(&job.pod, &job.name) else { return };
     let Some(hook) = spec.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref()) else { return };
-    let address = address(context, job.sandbox.network.as_ref());
-    let target = Target { id, address: &address, ports: spec.ports.as_deref() };
-    if let Err(message) = probe::hook(&*context.engine, hook, &target, Duration::from_secs(600)).await {
+    let pod_ip = pod_ip(context, job.sandbox.network.as_ref());
+    let target = Target { container_id: id, pod_ip: &pod_ip, ports: spec.ports.as_deref() };
+    if let Err(message) = probe::run_hook(&*context.engine, hook, &target, Duration::from_secs(600)).await {
         let container_name = Some(job.name.as_str());
-        context.recorder.pod(
+        context.recorder.warning(
             &job.pod,
             container_name,
-            true,
             "FailedPostStartHook",
             format!("PostStartHook failed: {message}"),
         );
-        context.recorder.pod(&job.pod, container_name, false, "Killing", "FailedPostStartHook");
+        context.recorder.normal(&job.pod, container_name, "Killing", "FailedPostStartHook");
         context.engine.kill(id);
     }
 }
 
 /// The address at which a Pod's containers are reached.
-pub(crate) fn address(context: &Context, network: Option<&PodNetwork>) -> String {
-    network.map_or_else(|| context.host.clone(), |network| network.address.to_string())
+pub(crate) fn pod_ip(context: &Context, network: Option<&PodNetwork>) -> String {
+    network.map_or_else(|| context.host_ip.clone(), |network| network.address.to_string())
 }

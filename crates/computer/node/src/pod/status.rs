@@ -1,47 +1,49 @@
 //! Computes a Pod's status from its spec and observed state. Does no I/O and reads no clock.
 
-use super::ephemeral::{as_container, ephemeral};
-use super::model::{ContainerState, Phase, PodState, Role, Sandbox, Terminated, containers};
-use super::plan::{crash_delay, initialized, is_evicted, is_finished, is_terminating, policy, restarts};
+use super::ephemeral::{as_container, ephemeral_containers};
+use super::model::{ContainerState, Phase, PodState, Role, SandboxPhase, Terminated, containers};
+use super::plan::{
+    crash_backoff, is_evicted, is_finished, is_initialized, is_terminating, restart_policy, should_restart,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use serde_json::{Value, json};
 
 /// Formats a time in RFC 3339 format, in whole seconds.
-pub(crate) fn time(at: Timestamp) -> String {
+pub(crate) fn format_time(at: Timestamp) -> String {
     Timestamp::from_second(at.as_second()).unwrap_or(at).to_string()
 }
 
-/// Builds the Pod's status. `host` is the node's IP address.
-pub(crate) fn status(pod: &Pod, state: &PodState, host: &str, now: Timestamp) -> Value {
-    let phase = phase(pod, state);
-    let mut init = Vec::new();
-    let mut app = Vec::new();
-    let mut unready = Vec::new();
+/// Builds the Pod's `status` as JSON.
+pub(crate) fn build_status(pod: &Pod, state: &PodState, host_ip: &str, now: Timestamp) -> Value {
+    let phase = pod_phase(pod, state);
+    let mut init_statuses = Vec::new();
+    let mut app_statuses = Vec::new();
+    let mut unready_containers = Vec::new();
     for (role, container) in containers(pod) {
         let observed = state.container(&container.name);
         let status = container_status(pod, state, role, container, &observed);
         if role != Role::Init && status["ready"] != true {
-            unready.push(container.name.clone());
+            unready_containers.push(container.name.clone());
         }
-        if role == Role::App { &mut app } else { &mut init }.push(status);
+        if role == Role::App { &mut app_statuses } else { &mut init_statuses }.push(status);
     }
-    let own_network = pod.spec.as_ref().and_then(|spec| spec.host_network) != Some(true);
-    let address = if own_network { state.address.map(|a| a.to_string()) } else { Some(host.to_owned()) };
+    let has_pod_network = pod.spec.as_ref().and_then(|spec| spec.host_network) != Some(true);
+    let pod_ip = if has_pod_network { state.pod_ip.map(|ip| ip.to_string()) } else { Some(host_ip.to_owned()) };
     let mut status = json!({
         "phase": phase,
-        "conditions": conditions(pod, state, phase, &unready, now),
-        "hostIP": host, "hostIPs": [{"ip": host}],
-        "containerStatuses": app,
+        "conditions": build_conditions(pod, state, phase, &unready_containers, now),
+        "hostIP": host_ip, "hostIPs": [{"ip": host_ip}],
+        "containerStatuses": app_statuses,
     });
     // The API server sets the QoS class on creation.
-    if let Some(class) = pod.status.as_ref().and_then(|status| status.qos_class.clone()) {
-        status["qosClass"] = class.into();
+    if let Some(qos_class) = pod.status.as_ref().and_then(|status| status.qos_class.clone()) {
+        status["qosClass"] = qos_class.into();
     }
-    if !init.is_empty() {
-        status["initContainerStatuses"] = init.into();
+    if !init_statuses.is_empty() {
+        status["initContainerStatuses"] = init_statuses.into();
     }
-    let ephemeral_statuses = ephemeral(pod).map(|container| {
+    let ephemeral_statuses = ephemeral_containers(pod).map(|container| {
         let observed = state.container(&container.name);
         container_status(pod, state, Role::Ephemeral, &as_container(container), &observed)
     });
@@ -49,14 +51,14 @@ pub(crate) fn status(pod: &Pod, state: &PodState, host: &str, now: Timestamp) ->
     if !ephemeral_statuses.is_empty() {
         status["ephemeralContainerStatuses"] = ephemeral_statuses.into();
     }
-    if let Some(address) = address {
-        status["podIP"] = address.clone().into();
-        status["podIPs"] = json!([{"ip": address}]);
+    if let Some(pod_ip) = pod_ip {
+        status["podIP"] = pod_ip.clone().into();
+        status["podIPs"] = json!([{"ip": pod_ip}]);
     }
     if let Some(accepted) = state.accepted_at {
-        status["startTime"] = time(accepted).into();
+        status["startTime"] = format_time(accepted).into();
     }
-    if let Some((reason, message)) = &state.failed {
+    if let Some((reason, message)) = &state.failure {
         status["reason"] = reason.clone().into();
         status["message"] = message.clone().into();
     }
@@ -67,28 +69,29 @@ pub(crate) fn status(pod: &Pod, state: &PodState, host: &str, now: Timestamp) ->
 }
 
 /// The Pod's phase.
-pub(crate) fn phase(pod: &Pod, state: &PodState) -> &'static str {
-    let ending = is_terminating(pod, state) || is_finished(pod, state);
-    if ending && state.is_idle() {
-        let has_started =
-            |observed: &ContainerState| matches!(observed.phase, Phase::Terminated(_)) || observed.last.is_some();
+pub(crate) fn pod_phase(pod: &Pod, state: &PodState) -> &'static str {
+    let is_ending = is_terminating(pod, state) || is_finished(pod, state);
+    if is_ending && state.is_idle() {
+        let has_started = |observed: &ContainerState| {
+            matches!(observed.phase, Phase::Terminated(_)) || observed.last_termination.is_some()
+        };
         let succeeded =
             containers(pod).filter(|(role, _)| *role != Role::Sidecar).all(|(role, container)| {
                 match &state.container(&container.name).phase {
-                    Phase::Terminated(ended) => ended.code == 0,
+                    Phase::Terminated(termination) => termination.code == 0,
                     _ => role == Role::Init,
                 }
             });
-        let any = state.containers.values().any(has_started);
-        return if succeeded && state.failed.is_none() && any { "Succeeded" } else { "Failed" };
+        let any_started = state.containers.values().any(has_started);
+        return if succeeded && state.failure.is_none() && any_started { "Succeeded" } else { "Failed" };
     }
-    if state.failed.is_some() {
+    if state.failure.is_some() {
         return "Running";
     }
     let apps = containers(pod).filter(|(role, _)| *role == Role::App);
     let never_started = apps.into_iter().any(|(_, container)| {
         let observed = state.container(&container.name);
-        observed.last.is_none() && matches!(observed.phase, Phase::Waiting { .. } | Phase::Starting { .. })
+        observed.last_termination.is_none() && matches!(observed.phase, Phase::Waiting { .. } | Phase::Starting { .. })
     });
     if never_started { "Pending" } else { "Running" }
 }
@@ -102,33 +105,34 @@ fn container_status(
 ) -> Value {
     let mut started = false;
     let mut ready = false;
-    let mut id = observed.last.as_ref().map(|last| last.id.clone()).unwrap_or_default();
-    let mut last = observed.last.as_ref();
-    let backing_off = |ended: &Terminated| {
+    let mut id =
+        observed.last_termination.as_ref().map(|last_termination| last_termination.id.clone()).unwrap_or_default();
+    let mut last_termination = observed.last_termination.as_ref();
+    let is_backing_off = |termination: &Terminated| {
         !is_terminating(pod, state)
             && !is_finished(pod, state)
-            && restarts(policy(pod), role, ended.code)
-            && observed.failures > 1
+            && should_restart(restart_policy(pod), role, termination.code)
+            && observed.consecutive_failures > 1
     };
-    let current = match &observed.phase {
-        Phase::Waiting { reason, message } => waiting(&waiting_reason(pod, state, role, reason), message),
-        Phase::Starting { .. } => match &observed.last {
+    let current_state = match &observed.phase {
+        Phase::Waiting { reason, message } => waiting_state(&waiting_reason(pod, state, role, reason), message),
+        Phase::Starting { .. } => match &observed.last_termination {
             // The kubelet reports the last termination until the container is running again.
-            Some(ended) => terminated(ended),
-            None => waiting(&waiting_reason(pod, state, role, ""), ""),
+            Some(termination) => terminated_state(termination),
+            None => waiting_state(&waiting_reason(pod, state, role, ""), ""),
         },
-        Phase::Running { id: running, started_at, started: passed, ready: is_ready, .. } => {
-            id.clone_from(running);
-            started = *passed;
-            ready = *passed && *is_ready;
-            json!({"running": {"startedAt": time(*started_at)}})
+        Phase::Running { id: running_id, started_at, started: startup_passed, ready: is_ready, .. } => {
+            id.clone_from(running_id);
+            started = *startup_passed;
+            ready = *startup_passed && *is_ready;
+            json!({"running": {"startedAt": format_time(*started_at)}})
         }
-        Phase::Terminated(ended) => {
-            id.clone_from(&ended.id);
-            ready = role == Role::Init && ended.code == 0;
-            if backing_off(ended) {
-                last = Some(ended);
-                let delay = seconds(crash_delay(observed.failures).as_secs());
+        Phase::Terminated(termination) => {
+            id.clone_from(&termination.id);
+            ready = role == Role::Init && termination.code == 0;
+            if is_backing_off(termination) {
+                last_termination = Some(termination);
+                let delay = format_duration(crash_backoff(observed.consecutive_failures).as_secs());
                 let name = pod.metadata.name.as_deref().unwrap_or_default();
                 let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
                 let uid = pod.metadata.uid.as_deref().unwrap_or_default();
@@ -136,16 +140,16 @@ fn container_status(
                     "back-off {delay} restarting failed container={} pod={name}_{namespace}({uid})",
                     container.name
                 );
-                waiting("CrashLoopBackOff", &message)
+                waiting_state("CrashLoopBackOff", &message)
             } else {
-                terminated(ended)
+                terminated_state(termination)
             }
         }
     };
     let mut status = json!({
         "name": container.name, "image": container.image.clone().unwrap_or_default(), "imageID": observed.image_id,
-        "ready": ready, "restartCount": observed.restarts, "state": current,
-        "lastState": last.map_or_else(|| json!({}), terminated),
+        "ready": ready, "restartCount": observed.restart_count, "state": current_state,
+        "lastState": last_termination.map_or_else(|| json!({}), terminated_state),
     });
     // Ephemeral containers are never ready.
     if role == Role::Ephemeral {
@@ -159,8 +163,8 @@ fn container_status(
     status
 }
 
-fn seconds(total: i64) -> String {
-    match (total / 60, total % 60) {
+fn format_duration(total_seconds: i64) -> String {
+    match (total_seconds / 60, total_seconds % 60) {
         (0, seconds) => format!("{seconds}s"),
         (minutes, seconds) => format!("{minutes}m{seconds}s"),
     }
@@ -173,13 +177,13 @@ pub(super) fn waiting_reason(pod: &Pod, state: &PodState, role: Role, reason: &s
     }
     let has_init = containers(pod).any(|(role, _)| role != Role::App);
     let initializing = match role {
-        Role::App | Role::Ephemeral => has_init && !init_done(pod, state),
+        Role::App | Role::Ephemeral => has_init && !is_init_complete(pod, state),
         _ => true,
     };
     if initializing { "PodInitializing" } else { "ContainerCreating" }.to_owned()
 }
 
-fn waiting(reason: &str, message: &str) -> Value {
+fn waiting_state(reason: &str, message: &str) -> Value {
     if message.is_empty() {
         json!({"waiting": {"reason": reason}})
     } else {
@@ -187,26 +191,26 @@ fn waiting(reason: &str, message: &str) -> Value {
     }
 }
 
-fn terminated(ended: &Terminated) -> Value {
-    let mut inner = json!({
-        "exitCode": ended.code, "reason": ended.reason,
-        "startedAt": time(ended.started_at), "finishedAt": time(ended.finished_at),
+fn terminated_state(termination: &Terminated) -> Value {
+    let mut details = json!({
+        "exitCode": termination.code, "reason": termination.reason,
+        "startedAt": format_time(termination.started_at), "finishedAt": format_time(termination.finished_at),
     });
-    if !ended.id.is_empty() {
-        inner["containerID"] = format!("socialweb-node://{}", ended.id).into();
+    if !termination.id.is_empty() {
+        details["containerID"] = format!("socialweb-node://{}", termination.id).into();
     }
-    if !ended.message.is_empty() {
-        inner["message"] = ended.message.clone().into();
+    if !termination.message.is_empty() {
+        details["message"] = termination.message.clone().into();
     }
-    json!({"terminated": inner})
+    json!({"terminated": details})
 }
 
 /// Whether all init containers have succeeded and all sidecars have started.
-fn init_done(pod: &Pod, state: &PodState) -> bool {
-    initialized(pod, state)
+fn is_init_complete(pod: &Pod, state: &PodState) -> bool {
+    is_initialized(pod, state)
         || containers(pod).all(|(role, container)| match (role, &state.container(&container.name).phase) {
             (Role::App | Role::Ephemeral, _) => true,
-            (Role::Init, Phase::Terminated(ended)) => ended.code == 0,
+            (Role::Init, Phase::Terminated(termination)) => termination.code == 0,
             (Role::Sidecar, Phase::Running { started, .. }) => *started,
             _ => false,
         })
@@ -228,20 +232,20 @@ impl Condition {
     }
 }
 
-fn conditions(pod: &Pod, state: &PodState, phase: &str, unready: &[String], now: Timestamp) -> Value {
+fn build_conditions(pod: &Pod, state: &PodState, phase: &str, unready_containers: &[String], now: Timestamp) -> Value {
     let old = pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
     let terminal_reason = match phase {
         "Succeeded" => Some("PodCompleted"),
         "Failed" => Some("PodFailed"),
         _ => None,
     };
-    let names = format!("[{}]", unready.join(" "));
+    let unready_list = format!("[{}]", unready_containers.join(" "));
     let containers_ready = match terminal_reason {
         Some(reason) => Condition::unmet(reason, None),
-        None if unready.is_empty() => Condition::met(),
-        None => Condition::unmet("ContainersNotReady", Some(format!("containers with unready status: {names}"))),
+        None if unready_containers.is_empty() => Condition::met(),
+        None => Condition::unmet("ContainersNotReady", Some(format!("containers with unready status: {unready_list}"))),
     };
-    let gates: Vec<&str> = pod
+    let unmet_gates: Vec<&str> = pod
         .spec
         .iter()
         .flat_map(|spec| spec.readiness_gates.iter().flatten())
@@ -251,27 +255,27 @@ fn conditions(pod: &Pod, state: &PodState, phase: &str, unready: &[String], now:
     let ready = match terminal_reason {
         Some(reason) => Condition::unmet(reason, None),
         None if !containers_ready.status => Condition::unmet("ContainersNotReady", containers_ready.message.clone()),
-        None if gates.is_empty() => Condition::met(),
+        None if unmet_gates.is_empty() => Condition::met(),
         None => Condition::unmet(
             "ReadinessGatesNotReady",
-            Some(format!("the status of pod readiness gate {:?} is not \"True\", but False", gates[0])),
+            Some(format!("the status of pod readiness gate {:?} is not \"True\", but False", unmet_gates[0])),
         ),
     };
-    let done = init_done(pod, state);
-    let initialized = if done || phase == "Succeeded" {
+    let init_complete = is_init_complete(pod, state);
+    let initialized = if init_complete || phase == "Succeeded" {
         Condition { status: true, reason: terminal_reason.filter(|_| phase == "Succeeded"), message: None }
     } else {
-        let waiting: Vec<String> = containers(pod)
+        let incomplete: Vec<String> = containers(pod)
             .filter(|(role, container)| {
                 *role != Role::App
-                    && !matches!(&state.container(&container.name).phase, Phase::Terminated(ended) if ended.code == 0)
+                    && !matches!(&state.container(&container.name).phase, Phase::Terminated(termination) if termination.code == 0)
             })
             .map(|(_, container)| container.name.clone())
             .collect();
-        let message = format!("containers with incomplete status: [{}]", waiting.join(" "));
+        let message = format!("containers with incomplete status: [{}]", incomplete.join(" "));
         Condition::unmet("ContainersNotInitialized", Some(message))
     };
-    let sandbox = Condition { status: state.sandbox == Sandbox::Ready, reason: None, message: None };
+    let sandbox = Condition { status: state.sandbox == SandboxPhase::Ready, reason: None, message: None };
     let standard = [
         ("PodReadyToStartContainers", sandbox),
         ("Initialized", initialized),
@@ -279,18 +283,18 @@ fn conditions(pod: &Pod, state: &PodState, phase: &str, unready: &[String], now:
         ("ContainersReady", containers_ready),
         ("PodScheduled", Condition::met()),
     ];
-    let message = state.failed.as_ref().filter(|_| is_evicted(state)).map(|(_, message)| message.clone());
-    let evicted = message.map(|message| {
+    let message = state.failure.as_ref().filter(|_| is_evicted(state)).map(|(_, message)| message.clone());
+    let disruption_target = message.map(|message| {
         let condition = Condition { status: true, reason: Some("TerminationByKubelet"), message: Some(message) };
         ("DisruptionTarget", condition)
     });
-    let rendered = standard.into_iter().chain(evicted).map(|(kind, condition)| {
+    let rendered = standard.into_iter().chain(disruption_target).map(|(kind, condition)| {
         let status_text = if condition.status { "True" } else { "False" };
         let unchanged = old.iter().find(|old| old.type_ == kind && old.status == status_text);
-        let since = unchanged.and_then(|old| old.last_transition_time.as_ref()).map_or(now, |time| time.0);
+        let transition_time = unchanged.and_then(|old| old.last_transition_time.as_ref()).map_or(now, |time| time.0);
         // Explicit nulls make the patch clear an earlier reason and message.
         let mut value = json!({
-            "type": kind, "status": status_text, "lastTransitionTime": time(since),
+            "type": kind, "status": status_text, "lastTransitionTime": format_time(transition_time),
             "reason": condition.reason, "message": condition.message,
         });
         if let Some(generation) = pod.metadata.generation {

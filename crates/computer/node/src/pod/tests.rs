@@ -1,16 +1,16 @@
 //! Tests of Pod plans, statuses, environments and volumes.
 
-use super::env::{References, RuntimeInfo, environment, expand, service_variables};
-use super::model::{ContainerState, Phase, PodState, Sandbox, Terminated};
-use super::plan::{Action, Plan, crash_delay, plan};
+use super::env::{ReferencedObjects, RuntimeInfo, build_environment, expand, service_variables};
+use super::model::{ContainerState, Phase, PodState, SandboxPhase, Terminated};
+use super::plan::{Action, Plan, build_plan, crash_backoff};
 use super::resources::oom_score;
-use super::status::status;
-use super::volumes::{Content, content, sub_path, write};
+use super::status::build_status;
+use super::volumes::{Content, validate_sub_path, volume_content, write_volume};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
-fn at(second: i64) -> Timestamp {
+fn at_second(second: i64) -> Timestamp {
     Timestamp::from_second(1_800_000_000 + second).unwrap()
 }
 
@@ -21,183 +21,193 @@ fn pod(spec: Value) -> Pod {
     .unwrap()
 }
 
-fn simple(policy: &str) -> Pod {
+fn single_container_pod(policy: &str) -> Pod {
     pod(json!({"restartPolicy": policy, "containers": [{"name": "c", "image": "i"}]}))
 }
 
-fn ready(containers: &[(&str, Phase)]) -> PodState {
+/// Returns the state of a Pod whose sandbox is ready and whose containers are in these phases.
+fn state_with(containers: &[(&str, Phase)]) -> PodState {
     let containers = containers
         .iter()
         .map(|(name, phase)| ((*name).to_owned(), ContainerState { phase: phase.clone(), ..ContainerState::default() }))
         .collect();
-    PodState { sandbox: Sandbox::Ready, containers, accepted_at: Some(at(0)), ..PodState::default() }
+    PodState { sandbox: SandboxPhase::Ready, containers, accepted_at: Some(at_second(0)), ..PodState::default() }
 }
 
-fn ended(code: i32) -> Phase {
+fn exited(code: i32) -> Phase {
     Phase::Terminated(Terminated {
         id: "id".into(),
         code,
         signal: None,
         reason: if code == 0 { "Completed" } else { "Error" }.into(),
         message: String::new(),
-        started_at: at(0),
-        finished_at: at(1),
+        started_at: at_second(0),
+        finished_at: at_second(1),
     })
 }
 
 fn running() -> Phase {
-    Phase::Running { id: "id".into(), started_at: at(0), started: true, ready: true, stopping: false }
+    Phase::Running { id: "id".into(), started_at: at_second(0), started: true, ready: true, stopping: false }
 }
 
-fn start(name: &str) -> Vec<Action> {
+fn start_action(name: &str) -> Vec<Action> {
     vec![Action::Start(name.into())]
 }
 
 #[test]
 fn containers_start_in_order_and_follow_the_restart_policy() {
-    let init = pod(json!({
+    let pod_with_init = pod(json!({
         "restartPolicy": "Never",
         "initContainers": [{"name": "a"}, {"name": "s", "restartPolicy": "Always"}],
         "containers": [{"name": "c"}, {"name": "d"}],
     }));
-    let starting = Phase::Starting { pulled: false };
+    let starting = Phase::Starting { image_pulled: false };
     for (case, pod, state, actions) in [
-        ("nothing yet", &simple("Always"), PodState::default(), vec![Action::SetUp]),
-        ("set up", &simple("Always"), ready(&[]), start("c")),
-        ("starting", &simple("Always"), ready(&[("c", starting)]), vec![]),
-        ("running", &simple("Always"), ready(&[("c", running())]), vec![]),
-        ("always", &simple("Always"), ready(&[("c", ended(0))]), start("c")),
-        ("on failure", &simple("OnFailure"), ready(&[("c", ended(1))]), start("c")),
-        ("success", &simple("OnFailure"), ready(&[("c", ended(0))]), vec![Action::TearDown]),
-        ("never", &simple("Never"), ready(&[("c", ended(1))]), vec![Action::TearDown]),
-        ("first init", &init, ready(&[]), start("a")),
-        ("init failed", &init, ready(&[("a", ended(1))]), vec![Action::TearDown]),
-        ("sidecar", &init, ready(&[("a", ended(0))]), start("s")),
+        ("nothing yet", &single_container_pod("Always"), PodState::default(), vec![Action::SetUp]),
+        ("set up", &single_container_pod("Always"), state_with(&[]), start_action("c")),
+        ("starting", &single_container_pod("Always"), state_with(&[("c", starting)]), vec![]),
+        ("running", &single_container_pod("Always"), state_with(&[("c", running())]), vec![]),
+        ("always", &single_container_pod("Always"), state_with(&[("c", exited(0))]), start_action("c")),
+        ("on failure", &single_container_pod("OnFailure"), state_with(&[("c", exited(1))]), start_action("c")),
+        ("success", &single_container_pod("OnFailure"), state_with(&[("c", exited(0))]), vec![Action::TearDown]),
+        ("never", &single_container_pod("Never"), state_with(&[("c", exited(1))]), vec![Action::TearDown]),
+        ("first init", &pod_with_init, state_with(&[]), start_action("a")),
+        ("init failed", &pod_with_init, state_with(&[("a", exited(1))]), vec![Action::TearDown]),
+        ("sidecar", &pod_with_init, state_with(&[("a", exited(0))]), start_action("s")),
         (
             "apps",
-            &init,
-            ready(&[("a", ended(0)), ("s", running())]),
+            &pod_with_init,
+            state_with(&[("a", exited(0)), ("s", running())]),
             vec![Action::Start("c".into()), Action::Start("d".into())],
         ),
         (
             "sidecar stops after the apps",
-            &init,
-            ready(&[("a", ended(0)), ("s", running()), ("c", ended(0)), ("d", ended(0))]),
-            vec![Action::Stop { name: "s".into(), grace: 30 }],
+            &pod_with_init,
+            state_with(&[("a", exited(0)), ("s", running()), ("c", exited(0)), ("d", exited(0))]),
+            vec![Action::Stop { name: "s".into(), grace_seconds: 30 }],
         ),
     ] {
-        assert_eq!(plan(pod, &state, at(10)).actions, actions, "{case}");
+        assert_eq!(build_plan(pod, &state, at_second(10)).actions, actions, "{case}");
     }
 }
 
 #[test]
 fn crashes_delay_the_next_start() {
-    let delays: Vec<i64> = (0..10).map(|n| crash_delay(n).as_secs()).collect();
+    let delays: Vec<i64> = (0..10).map(|n| crash_backoff(n).as_secs()).collect();
     assert_eq!(delays, [0, 0, 10, 20, 40, 80, 160, 300, 300, 300]);
-    let mut state = ready(&[("c", ended(1))]);
-    state.containers.get_mut("c").unwrap().retry_at = Some(at(20));
-    let early = plan(&simple("Always"), &state, at(10));
-    assert_eq!((early.actions, early.wake_at), (vec![], Some(at(20))));
-    assert_eq!(plan(&simple("Always"), &state, at(20)).actions, start("c"));
+    let mut state = state_with(&[("c", exited(1))]);
+    state.containers.get_mut("c").unwrap().retry_at = Some(at_second(20));
+    let early = build_plan(&single_container_pod("Always"), &state, at_second(10));
+    assert_eq!((early.actions, early.wake_at), (vec![], Some(at_second(20))));
+    assert_eq!(build_plan(&single_container_pod("Always"), &state, at_second(20)).actions, start_action("c"));
 }
 
 #[test]
 fn terminating_pod_is_stopped_torn_down_and_deleted() {
-    let mut pod = simple("Always");
-    pod.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(at(5)));
+    let mut pod = single_container_pod("Always");
+    pod.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(at_second(5)));
     pod.metadata.deletion_grace_period_seconds = Some(7);
-    let stop = vec![Action::Stop { name: "c".into(), grace: 7 }];
-    assert_eq!(plan(&pod, &ready(&[("c", running())]), at(5)).actions, stop);
-    let pulling = ready(&[("c", Phase::Starting { pulled: false })]);
-    assert_eq!(plan(&pod, &pulling, at(5)).actions, [Action::CancelStart("c".into())]);
-    let creating = ready(&[("c", Phase::Starting { pulled: true })]);
-    assert_eq!(plan(&pod, &creating, at(5)).actions, []);
-    let mut state = ready(&[("c", ended(137))]);
-    assert_eq!(plan(&pod, &state, at(5)).actions, [Action::TearDown]);
-    state.sandbox = Sandbox::Removed;
-    assert_eq!(plan(&pod, &state, at(5)).actions, [Action::Delete]);
-    state.delete_at = Some(at(6));
-    assert_eq!(plan(&pod, &state, at(5)), Plan { actions: vec![], wake_at: Some(at(6)) });
-    assert_eq!(plan(&pod, &state, at(6)).actions, [Action::Delete]);
-    state.deleted = true;
-    assert_eq!(plan(&pod, &state, at(5)).actions, []);
+    let stop = vec![Action::Stop { name: "c".into(), grace_seconds: 7 }];
+    assert_eq!(build_plan(&pod, &state_with(&[("c", running())]), at_second(5)).actions, stop);
+    let pulling = state_with(&[("c", Phase::Starting { image_pulled: false })]);
+    assert_eq!(build_plan(&pod, &pulling, at_second(5)).actions, [Action::CancelStart("c".into())]);
+    let creating = state_with(&[("c", Phase::Starting { image_pulled: true })]);
+    assert_eq!(build_plan(&pod, &creating, at_second(5)).actions, []);
+    let mut state = state_with(&[("c", exited(137))]);
+    assert_eq!(build_plan(&pod, &state, at_second(5)).actions, [Action::TearDown]);
+    state.sandbox = SandboxPhase::Removed;
+    assert_eq!(build_plan(&pod, &state, at_second(5)).actions, [Action::Delete]);
+    state.retry_delete_at = Some(at_second(6));
+    assert_eq!(build_plan(&pod, &state, at_second(5)), Plan { actions: vec![], wake_at: Some(at_second(6)) });
+    assert_eq!(build_plan(&pod, &state, at_second(6)).actions, [Action::Delete]);
+    state.delete_accepted = true;
+    assert_eq!(build_plan(&pod, &state, at_second(5)).actions, []);
 }
 
 #[test]
 fn ephemeral_container_runs_once_and_does_not_affect_the_pod() {
     let pod = |policy: &str| {
-        let added = json!([{"name": "e", "image": "i"}]);
-        pod(json!({"restartPolicy": policy, "containers": [{"name": "c"}], "ephemeralContainers": added}))
+        let ephemeral = json!([{"name": "e", "image": "i"}]);
+        pod(json!({"restartPolicy": policy, "containers": [{"name": "c"}], "ephemeralContainers": ephemeral}))
     };
-    let always = pod("Always");
-    let stop = |name: &str| Action::Stop { name: name.into(), grace: 30 };
+    let restarting_pod = pod("Always");
+    let stop = |name: &str| Action::Stop { name: name.into(), grace_seconds: 30 };
     for (case, pod, state, actions) in [
-        ("added", &always, ready(&[("c", running())]), start("e")),
-        ("running", &always, ready(&[("c", running()), ("e", running())]), vec![]),
-        ("failed", &always, ready(&[("c", running()), ("e", ended(1))]), vec![]),
-        ("the app ended", &pod("Never"), ready(&[("c", ended(0)), ("e", running())]), vec![stop("e")]),
-        ("both ended", &pod("Never"), ready(&[("c", ended(0)), ("e", ended(1))]), vec![Action::TearDown]),
+        ("added", &restarting_pod, state_with(&[("c", running())]), start_action("e")),
+        ("running", &restarting_pod, state_with(&[("c", running()), ("e", running())]), vec![]),
+        ("failed", &restarting_pod, state_with(&[("c", running()), ("e", exited(1))]), vec![]),
+        ("the app ended", &pod("Never"), state_with(&[("c", exited(0)), ("e", running())]), vec![stop("e")]),
+        ("both ended", &pod("Never"), state_with(&[("c", exited(0)), ("e", exited(1))]), vec![Action::TearDown]),
     ] {
-        assert_eq!(plan(pod, &state, at(10)).actions, actions, "{case}");
+        assert_eq!(build_plan(pod, &state, at_second(10)).actions, actions, "{case}");
     }
-    for container in [Phase::Starting { pulled: true }, running(), ended(1)] {
-        let status = status(&always, &ready(&[("c", running()), ("e", container)]), "h", at(2));
+    for container in [Phase::Starting { image_pulled: true }, running(), exited(1)] {
+        let status =
+            build_status(&restarting_pod, &state_with(&[("c", running()), ("e", container)]), "h", at_second(2));
         let is_ready = |condition: &Value| condition["type"] == "Ready" && condition["status"] == "True";
         assert!(status["conditions"].as_array().unwrap().iter().any(is_ready), "{status}");
         assert_eq!(status["phase"], "Running");
         assert_eq!(status["containerStatuses"].as_array().unwrap().len(), 1);
         assert_eq!(status["ephemeralContainerStatuses"][0]["ready"], false);
     }
-    let done = status(&pod("Never"), &ready(&[("c", ended(0)), ("e", ended(1))]), "h", at(2));
-    assert_eq!(done["phase"], "Succeeded");
-    assert_eq!(done["ephemeralContainerStatuses"][0]["state"]["terminated"]["exitCode"], 1);
+    let final_status =
+        build_status(&pod("Never"), &state_with(&[("c", exited(0)), ("e", exited(1))]), "h", at_second(2));
+    assert_eq!(final_status["phase"], "Succeeded");
+    assert_eq!(final_status["ephemeralContainerStatuses"][0]["state"]["terminated"]["exitCode"], 1);
 }
 
 #[test]
 fn an_active_deadline_fails_the_pod() {
     let pod = pod(json!({"activeDeadlineSeconds": 10, "containers": [{"name": "c"}]}));
-    let mut state = ready(&[("c", running())]);
-    assert_eq!(plan(&pod, &state, at(9)).wake_at, Some(at(10)));
+    let mut state = state_with(&[("c", running())]);
+    assert_eq!(build_plan(&pod, &state, at_second(9)).wake_at, Some(at_second(10)));
     assert!(
-        matches!(&plan(&pod, &state, at(10)).actions[..], [Action::Fail { reason, .. }] if reason == "DeadlineExceeded")
+        matches!(&build_plan(&pod, &state, at_second(10)).actions[..], [Action::Fail { reason, .. }] if reason == "DeadlineExceeded")
     );
-    state.failed = Some(("DeadlineExceeded".into(), "m".into()));
-    assert_eq!(plan(&pod, &state, at(10)).actions, [Action::Stop { name: "c".into(), grace: 30 }]);
-    state.containers.get_mut("c").unwrap().phase = ended(143);
-    let status = status(&pod, &state, "h", at(11));
+    state.failure = Some(("DeadlineExceeded".into(), "m".into()));
+    assert_eq!(build_plan(&pod, &state, at_second(10)).actions, [Action::Stop { name: "c".into(), grace_seconds: 30 }]);
+    state.containers.get_mut("c").unwrap().phase = exited(143);
+    let status = build_status(&pod, &state, "h", at_second(11));
     assert_eq!((&status["phase"], &status["reason"]), (&json!("Failed"), &json!("DeadlineExceeded")));
 }
 
 #[test]
 fn statuses_match_the_kubelet() {
     let waiting = |reason: &str| Phase::Waiting { reason: reason.into(), message: "m".into() };
-    for (case, policy, state, phase, ready_condition, current) in [
+    for (case, policy, state, phase, ready_condition, expected_state) in [
         ("new", "Always", PodState::default(), "Pending", "False", "/waiting/reason=ContainerCreating"),
         (
             "pull",
             "Always",
-            ready(&[("c", waiting("ErrImagePull"))]),
+            state_with(&[("c", waiting("ErrImagePull"))]),
             "Pending",
             "False",
             "/waiting/reason=ErrImagePull",
         ),
-        ("run", "Always", ready(&[("c", running())]), "Running", "True", "/running/startedAt=2027-01-15T08:00:00Z"),
-        ("done", "Never", ready(&[("c", ended(0))]), "Succeeded", "False", "/terminated/reason=Completed"),
-        ("failed", "Never", ready(&[("c", ended(3))]), "Failed", "False", "/terminated/reason=Error"),
-        ("first crash", "Always", ready(&[("c", ended(3))]), "Running", "False", "/terminated/reason=Error"),
+        (
+            "run",
+            "Always",
+            state_with(&[("c", running())]),
+            "Running",
+            "True",
+            "/running/startedAt=2027-01-15T08:00:00Z",
+        ),
+        ("done", "Never", state_with(&[("c", exited(0))]), "Succeeded", "False", "/terminated/reason=Completed"),
+        ("failed", "Never", state_with(&[("c", exited(3))]), "Failed", "False", "/terminated/reason=Error"),
+        ("first crash", "Always", state_with(&[("c", exited(3))]), "Running", "False", "/terminated/reason=Error"),
     ] {
-        let status = status(&simple(policy), &state, "10.0.2.15", at(2));
+        let status = build_status(&single_container_pod(policy), &state, "10.0.2.15", at_second(2));
         assert_eq!(status["phase"], phase, "{case}");
         let ready = status["conditions"].as_array().unwrap().iter().find(|c| c["type"] == "Ready").unwrap();
         assert_eq!(ready["status"], ready_condition, "{case}");
         // A null clears the previous reason.
         assert_eq!(ready.get("reason").is_some_and(Value::is_null), ready_condition == "True", "{case}");
-        let (pointer, value) = current.split_once('=').unwrap();
+        let (pointer, value) = expected_state.split_once('=').unwrap();
         assert_eq!(status["containerStatuses"][0]["state"].pointer(pointer).unwrap(), value, "{case}");
     }
-    let mut state = ready(&[("c", ended(3))]);
-    state.containers.get_mut("c").unwrap().failures = 3;
-    let status = status(&simple("Always"), &state, "h", at(2));
+    let mut state = state_with(&[("c", exited(3))]);
+    state.containers.get_mut("c").unwrap().consecutive_failures = 3;
+    let status = build_status(&single_container_pod("Always"), &state, "h", at_second(2));
     let container = &status["containerStatuses"][0];
     assert_eq!(container["state"]["waiting"]["reason"], "CrashLoopBackOff");
     assert_eq!(container["state"]["waiting"]["message"], "back-off 20s restarting failed container=c pod=p_d(u)");
@@ -206,8 +216,8 @@ fn statuses_match_the_kubelet() {
 
 #[test]
 fn qos_class_is_preserved() {
-    let mut pod = simple("Always");
-    let class = |pod: &Pod| status(pod, &PodState::default(), "h", at(2)).get("qosClass").cloned();
+    let mut pod = single_container_pod("Always");
+    let class = |pod: &Pod| build_status(pod, &PodState::default(), "h", at_second(2)).get("qosClass").cloned();
     assert_eq!(class(&pod), None);
     pod.status.get_or_insert_default().qos_class = Some("Burstable".to_owned());
     assert_eq!(class(&pod), Some(json!("Burstable")));
@@ -228,19 +238,25 @@ fn the_environment_resolves_references_in_order() {
         {"name": "SKIP", "valueFrom": {"secretKeyRef": {"name": "s", "key": "none", "optional": true}}},
         {"name": "A", "value": "last"},
     ]}]}));
-    let mut references = References::default();
+    let mut references = ReferencedObjects::default();
     references.config_maps.insert("m".into(), Some(test_support::from_value(json!({"data": {"k": "v"}})).unwrap()));
     references.secrets.insert("s".into(), Some(test_support::from_value(json!({"data": {"k": "c2Vj"}})).unwrap()));
-    let runtime_info =
-        RuntimeInfo { host: "h".into(), address: "1.2.3.4".into(), node: "n".into(), node_cpus: 1, node_memory: 1 };
+    let runtime_info = RuntimeInfo {
+        host_ip: "h".into(),
+        pod_ip: "1.2.3.4".into(),
+        node_name: "n".into(),
+        node_cpus: 1,
+        node_memory_bytes: 1,
+    };
     let container = &pod.spec.as_ref().unwrap().containers[0];
-    let found = environment(&pod, container, &[("X".into(), "y".into())], &references, &runtime_info).unwrap();
-    let text: Vec<String> = found.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let variables =
+        build_environment(&pod, container, &[("X".into(), "y".into())], &references, &runtime_info).unwrap();
+    let text: Vec<String> = variables.iter().map(|(name, value)| format!("{name}={value}")).collect();
     assert_eq!(text, ["X=y", "P_k=v", "A=last", "B=web", "IP=1.2.3.4", "CPU=2", "MEM=64", "S=sec"]);
-    let error = environment(&pod, container, &[], &References::default(), &runtime_info).unwrap_err();
+    let error = build_environment(&pod, container, &[], &ReferencedObjects::default(), &runtime_info).unwrap_err();
     assert_eq!(error, "configmap \"m\" not found");
-    let known = [("A".to_owned(), "1".to_owned())].into();
-    assert_eq!(expand("$(A) $$(A) $(B) $A $(", &known), "1 $(A) $(B) $A $(");
+    let defined = [("A".to_owned(), "1".to_owned())].into();
+    assert_eq!(expand("$(A) $$(A) $(B) $A $(", &defined), "1 $(A) $(B) $A $(");
 }
 
 #[test]
@@ -268,40 +284,45 @@ fn volume_files_are_updated_atomically() {
         {"name": "v", "configMap": {"name": "m", "items": [{"key": "k", "path": "dir/file", "mode": 0o400}]}},
     ]}));
     let volume = &pod.spec.as_ref().unwrap().volumes.as_ref().unwrap()[0];
-    let runtime_info =
-        RuntimeInfo { host: "h".into(), address: "a".into(), node: "n".into(), node_cpus: 1, node_memory: 1 };
+    let runtime_info = RuntimeInfo {
+        host_ip: "h".into(),
+        pod_ip: "a".into(),
+        node_name: "n".into(),
+        node_cpus: 1,
+        node_memory_bytes: 1,
+    };
     let content_with = |text: &str| {
-        let mut references = References::default();
+        let mut references = ReferencedObjects::default();
         let map = test_support::from_value(json!({"data": {"k": text, "other": "x"}})).unwrap();
         references.config_maps.insert("m".into(), Some(map));
-        content(&pod, volume, &references, &Default::default(), &runtime_info).unwrap()
+        volume_content(&pod, volume, &references, &Default::default(), &runtime_info).unwrap()
     };
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("dir/file");
-    write(dir.path(), &content_with("one"), None).unwrap();
+    write_volume(dir.path(), &content_with("one"), None).unwrap();
     assert_eq!(std::fs::read(&path).unwrap(), b"one");
     let first = std::fs::read_link(dir.path().join("..data")).unwrap();
-    write(dir.path(), &content_with("one"), None).unwrap();
+    write_volume(dir.path(), &content_with("one"), None).unwrap();
     assert_eq!(std::fs::read_link(dir.path().join("..data")).unwrap(), first, "nothing changed");
-    write(dir.path(), &content_with("two"), None).unwrap();
+    write_volume(dir.path(), &content_with("two"), None).unwrap();
     assert_eq!(std::fs::read(&path).unwrap(), b"two");
     assert!(!dir.path().join(first).exists());
-    write(dir.path(), &Content::Files(vec![]), None).unwrap();
+    write_volume(dir.path(), &Content::Files(vec![]), None).unwrap();
     assert!(
         std::fs::symlink_metadata(dir.path().join("dir"))
             .is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
     );
-    let missing = content(&pod, volume, &References::default(), &Default::default(), &runtime_info);
+    let missing = volume_content(&pod, volume, &ReferencedObjects::default(), &Default::default(), &runtime_info);
     assert_eq!(missing.unwrap_err(), "configmap \"m\" not found");
 }
 
 #[test]
 fn a_sub_path_stays_in_its_volume() {
     for good in ["", "a", "a/b"] {
-        assert_eq!(sub_path(good), Ok(good.into()));
+        assert_eq!(validate_sub_path(good), Ok(good.into()));
     }
     for bad in ["../x", "/etc", "a/../../x"] {
-        assert!(sub_path(bad).unwrap_err().contains("is not a path inside a volume"), "{bad}");
+        assert!(validate_sub_path(bad).unwrap_err().contains("is not a path inside a volume"), "{bad}");
     }
 }
 

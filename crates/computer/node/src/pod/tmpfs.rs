@@ -8,13 +8,13 @@ use std::path::Path;
 use std::{fs, io};
 
 /// The size of the tmpfs that a volume needs, or `None` if it belongs on the disk.
-pub(super) fn size(volume: &Volume, node_memory: i64) -> Option<i64> {
+pub(super) fn required_bytes(volume: &Volume, node_memory_bytes: i64) -> Option<i64> {
     if volume.secret.is_some() || volume.projected.is_some() {
-        return Some(node_memory);
+        return Some(node_memory_bytes);
     }
     let source = volume.empty_dir.as_ref().filter(|source| source.medium.as_deref() == Some("Memory"))?;
     let limit = source.size_limit.as_ref().and_then(|limit| Quantity::parse(&limit.0).ok()).map(Quantity::value);
-    Some(limit.filter(|limit| *limit > 0).map_or(node_memory, |limit| limit.min(node_memory)))
+    Some(limit.filter(|limit| *limit > 0).map_or(node_memory_bytes, |limit| limit.min(node_memory_bytes)))
 }
 
 pub(super) fn mount(dir: &Path, bytes: i64) -> io::Result<()> {
@@ -24,8 +24,8 @@ pub(super) fn mount(dir: &Path, bytes: i64) -> io::Result<()> {
 }
 
 /// Unmounts the volumes in a Pod's `volumes` directory. The links to claims are not followed.
-pub(super) fn unmount_all(volumes: &Path) {
-    for entry in fs::read_dir(volumes).into_iter().flatten().flatten() {
+pub(super) fn unmount_all(volumes_dir: &Path) {
+    for entry in fs::read_dir(volumes_dir).into_iter().flatten().flatten() {
         let _ = rustix::mount::unmount(entry.path(), UnmountFlags::DETACH | UnmountFlags::NOFOLLOW);
     }
 }

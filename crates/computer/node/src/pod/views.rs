@@ -27,19 +27,19 @@ pub(crate) struct PodView {
     pub(crate) namespace: String,
     pub(crate) name: String,
     /// The path of the network namespace, or `None` for the node's network.
-    pub(crate) namespace_file: Option<PathBuf>,
+    pub(crate) network_namespace: Option<PathBuf>,
     pub(crate) containers: BTreeMap<String, ContainerView>,
 }
 
 /// The node's Pods by UID. Clones share state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Views(Arc<RwLock<HashMap<String, PodView>>>);
+pub(crate) struct PodViews(Arc<RwLock<HashMap<String, PodView>>>);
 
-impl Views {
+impl PodViews {
     /// Returns the Pod with this UID if its namespace and name match.
     pub(crate) fn get(&self, namespace: &str, name: &str, uid: &str) -> Option<PodView> {
-        let views = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        views.get(uid).filter(|view| view.namespace == namespace && view.name == name).cloned()
+        let pod_views = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        pod_views.get(uid).filter(|view| view.namespace == namespace && view.name == name).cloned()
     }
 
     pub(crate) fn set(&self, uid: &str, view: PodView) {

@@ -1,7 +1,7 @@
 //! Computes the contents of a Pod's volumes and writes them atomically.
 
-use super::claims::Backing;
-use super::env::{References, RuntimeInfo, field_value, resource_value};
+use super::claims::BackingPath;
+use super::env::{ReferenceKind, ReferencedObjects, RuntimeInfo, field_value, resource_value};
 use super::host_paths::HostPath;
 use k8s_openapi::api::core::v1::{
     ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, Secret, ServiceAccountTokenProjection, Volume,
@@ -14,8 +14,8 @@ use std::path::{Component, Path, PathBuf};
 
 /// One file of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct File {
-    /// Relative, without `..`.
+pub(crate) struct VolumeFile {
+    /// The path within the volume. It is relative and has no `..` component.
     pub(crate) path: String,
     pub(crate) data: Vec<u8>,
     pub(crate) mode: u32,
@@ -29,16 +29,16 @@ pub(crate) enum Content {
     /// A path of the node.
     Host(HostPath),
     /// The backing path of a PersistentVolumeClaim.
-    Claimed(Backing),
+    Claimed(BackingPath),
     /// Files that the node writes.
-    Files(Vec<File>),
+    Files(Vec<VolumeFile>),
 }
 
-/// Tokens by volume and path.
+/// Service account tokens, keyed by volume name and file path.
 pub(crate) type Tokens = BTreeMap<(String, String), String>;
 
 /// Returns the Pod's token projections with their volume names.
-pub(crate) fn tokens(pod: &Pod) -> Vec<(String, ServiceAccountTokenProjection)> {
+pub(crate) fn token_projections(pod: &Pod) -> Vec<(String, ServiceAccountTokenProjection)> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     volumes
         .flat_map(|volume| {
@@ -48,15 +48,17 @@ pub(crate) fn tokens(pod: &Pod) -> Vec<(String, ServiceAccountTokenProjection)> 
         .collect()
 }
 
-/// The ConfigMaps (`false`) and Secrets (`true`) that volumes need.
-pub(crate) fn referenced_objects(pod: &Pod) -> Vec<(bool, String)> {
+/// Returns the ConfigMaps and Secrets that a Pod's volumes reference.
+pub(crate) fn referenced_objects(pod: &Pod) -> Vec<(ReferenceKind, String)> {
     let mut names = Vec::new();
     for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
-        names.extend(volume.config_map.iter().map(|source| (false, source.name.clone())));
-        names.extend(volume.secret.iter().filter_map(|source| Some((true, source.secret_name.clone()?))));
+        names.extend(volume.config_map.iter().map(|source| (ReferenceKind::ConfigMap, source.name.clone())));
+        names.extend(
+            volume.secret.iter().filter_map(|source| Some((ReferenceKind::Secret, source.secret_name.clone()?))),
+        );
         for source in volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten()) {
-            names.extend(source.config_map.iter().map(|source| (false, source.name.clone())));
-            names.extend(source.secret.iter().map(|source| (true, source.name.clone())));
+            names.extend(source.config_map.iter().map(|source| (ReferenceKind::ConfigMap, source.name.clone())));
+            names.extend(source.secret.iter().map(|source| (ReferenceKind::Secret, source.name.clone())));
         }
     }
     names
@@ -73,25 +75,25 @@ pub(crate) fn needs_refresh(pod: &Pod) -> bool {
 }
 
 /// Computes the content of a volume.
-pub(crate) fn content(
+pub(crate) fn volume_content(
     pod: &Pod,
     volume: &Volume,
-    references: &References,
+    references: &ReferencedObjects,
     tokens: &Tokens,
     runtime_info: &RuntimeInfo,
 ) -> Result<Content, String> {
     const DEFAULT_MODE: i32 = 0o644;
     if let Some(source) = &volume.config_map {
         let mode = source.default_mode.unwrap_or(DEFAULT_MODE);
-        let found = references.config_maps.get(&source.name).and_then(Option::as_ref);
-        return config_map_files(found, &source.name, source.items.as_deref(), source.optional, mode)
+        let object = references.config_maps.get(&source.name).and_then(Option::as_ref);
+        return config_map_files(object, &source.name, source.items.as_deref(), source.optional, mode)
             .map(Content::Files);
     }
     if let Some(source) = &volume.secret {
         let mode = source.default_mode.unwrap_or(DEFAULT_MODE);
         let name = source.secret_name.as_deref().unwrap_or_default();
-        let found = references.secrets.get(name).and_then(Option::as_ref);
-        return secret_files(found, name, source.items.as_deref(), source.optional, mode).map(Content::Files);
+        let object = references.secrets.get(name).and_then(Option::as_ref);
+        return secret_files(object, name, source.items.as_deref(), source.optional, mode).map(Content::Files);
     }
     if let Some(source) = &volume.downward_api {
         let mode = source.default_mode.unwrap_or(DEFAULT_MODE);
@@ -103,12 +105,12 @@ pub(crate) fn content(
         let mut files = Vec::new();
         for source in projected.sources.iter().flatten() {
             if let Some(source) = &source.config_map {
-                let found = references.config_maps.get(&source.name).and_then(Option::as_ref);
-                files.extend(config_map_files(found, &source.name, source.items.as_deref(), source.optional, mode)?);
+                let object = references.config_maps.get(&source.name).and_then(Option::as_ref);
+                files.extend(config_map_files(object, &source.name, source.items.as_deref(), source.optional, mode)?);
             }
             if let Some(source) = &source.secret {
-                let found = references.secrets.get(&source.name).and_then(Option::as_ref);
-                files.extend(secret_files(found, &source.name, source.items.as_deref(), source.optional, mode)?);
+                let object = references.secrets.get(&source.name).and_then(Option::as_ref);
+                files.extend(secret_files(object, &source.name, source.items.as_deref(), source.optional, mode)?);
             }
             if let Some(source) = &source.downward_api {
                 files.extend(downward_files(pod, source.items.as_deref().unwrap_or_default(), mode, runtime_info)?);
@@ -117,7 +119,7 @@ pub(crate) fn content(
                 let token = tokens
                     .get(&(volume.name.clone(), source.path.clone()))
                     .ok_or_else(|| "failed to fetch token".to_owned())?;
-                files.push(file(&source.path, token.clone().into_bytes(), mode)?);
+                files.push(new_file(&source.path, token.clone().into_bytes(), mode)?);
             }
         }
         return Ok(Content::Files(files));
@@ -131,11 +133,11 @@ pub(crate) fn content(
     Err(format!("volume {:?} is of a kind that this node does not support", volume.name))
 }
 
-fn file(path: &str, data: Vec<u8>, mode: i32) -> Result<File, String> {
+fn new_file(path: &str, data: Vec<u8>, mode: i32) -> Result<VolumeFile, String> {
     if !is_safe_relative(Path::new(path)) {
         return Err(format!("{path:?} is not a path inside a volume"));
     }
-    Ok(File { path: path.to_owned(), data, mode: u32::try_from(mode).unwrap_or(0o644) & 0o777 })
+    Ok(VolumeFile { path: path.to_owned(), data, mode: u32::try_from(mode).unwrap_or(0o644) & 0o777 })
 }
 
 /// Whether a path is non-empty, relative and free of `..`.
@@ -143,19 +145,20 @@ pub(crate) fn is_safe_relative(path: &Path) -> bool {
     path.components().next().is_some() && path.components().all(|part| matches!(part, Component::Normal(_)))
 }
 
-fn keys(
-    all: BTreeMap<String, Vec<u8>>,
+/// Creates a file for each key that `items` selects, or for every key if there are no items.
+fn project_keys(
+    data_by_key: BTreeMap<String, Vec<u8>>,
     items: Option<&[KeyToPath]>,
     optional: Option<bool>,
     mode: i32,
-) -> Result<Vec<File>, String> {
+) -> Result<Vec<VolumeFile>, String> {
     let Some(items) = items.filter(|items| !items.is_empty()) else {
-        return all.into_iter().map(|(key, data)| file(&key, data, mode)).collect();
+        return data_by_key.into_iter().map(|(key, data)| new_file(&key, data, mode)).collect();
     };
     let mut files = Vec::new();
     for item in items {
-        match all.get(&item.key) {
-            Some(data) => files.push(file(&item.path, data.clone(), item.mode.unwrap_or(mode))?),
+        match data_by_key.get(&item.key) {
+            Some(data) => files.push(new_file(&item.path, data.clone(), item.mode.unwrap_or(mode))?),
             None if optional == Some(true) => {}
             None => return Err(format!("references non-existent config key: {}", item.key)),
         }
@@ -169,13 +172,13 @@ fn config_map_files(
     items: Option<&[KeyToPath]>,
     optional: Option<bool>,
     mode: i32,
-) -> Result<Vec<File>, String> {
+) -> Result<Vec<VolumeFile>, String> {
     let Some(map) = map else {
         return if optional == Some(true) { Ok(Vec::new()) } else { Err(format!("configmap {name:?} not found")) };
     };
     let text = map.data.iter().flatten().map(|(key, value)| (key.clone(), value.clone().into_bytes()));
     let binary = map.binary_data.iter().flatten().map(|(key, value)| (key.clone(), value.0.clone()));
-    keys(text.chain(binary).collect(), items, optional, mode)
+    project_keys(text.chain(binary).collect(), items, optional, mode)
 }
 
 fn secret_files(
@@ -184,12 +187,12 @@ fn secret_files(
     items: Option<&[KeyToPath]>,
     optional: Option<bool>,
     mode: i32,
-) -> Result<Vec<File>, String> {
+) -> Result<Vec<VolumeFile>, String> {
     let Some(secret) = secret else {
         return if optional == Some(true) { Ok(Vec::new()) } else { Err(format!("secret {name:?} not found")) };
     };
-    let all = secret.data.iter().flatten().map(|(key, value)| (key.clone(), value.0.clone())).collect();
-    keys(all, items, optional, mode)
+    let data_by_key = secret.data.iter().flatten().map(|(key, value)| (key.clone(), value.0.clone())).collect();
+    project_keys(data_by_key, items, optional, mode)
 }
 
 fn downward_files(
@@ -197,7 +200,7 @@ fn downward_files(
     items: &[DownwardAPIVolumeFile],
     mode: i32,
     runtime_info: &RuntimeInfo,
-) -> Result<Vec<File>, String> {
+) -> Result<Vec<VolumeFile>, String> {
     items
         .iter()
         .map(|item| {
@@ -206,97 +209,100 @@ fn downward_files(
                 (None, Some(field)) => resource_value(pod, None, field, runtime_info)?,
                 (None, None) => String::new(),
             };
-            file(&item.path, value.into_bytes(), item.mode.unwrap_or(mode))
+            new_file(&item.path, value.into_bytes(), item.mode.unwrap_or(mode))
         })
         .collect()
 }
 
 /// Creates or updates a volume's directory. Files change atomically, because they are symlinks through `..data`, which
 /// is replaced by one rename. Blocks.
-pub(crate) fn write(dir: &Path, content: &Content, group: Option<u32>) -> io::Result<()> {
+pub(crate) fn write_volume(dir: &Path, content: &Content, fs_group: Option<u32>) -> io::Result<()> {
     match content {
         Content::Host(host) => host.prepare(),
-        Content::Claimed(backing) => backing.mount(dir, group),
+        Content::Claimed(backing) => backing.mount(dir, fs_group),
         Content::Empty => {
             fs::create_dir_all(dir)?;
             // An emptyDir is world-writable, and new files inherit the Pod's fsGroup.
-            chown(dir, None, group)?;
-            fs::set_permissions(dir, fs::Permissions::from_mode(if group.is_some() { 0o2777 } else { 0o777 }))
+            chown(dir, None, fs_group)?;
+            fs::set_permissions(dir, fs::Permissions::from_mode(if fs_group.is_some() { 0o2777 } else { 0o777 }))
         }
-        Content::Files(files) => write_files(dir, files, group),
+        Content::Files(files) => write_files(dir, files, fs_group),
     }
 }
 
-fn write_files(dir: &Path, files: &[File], group: Option<u32>) -> io::Result<()> {
-    const CURRENT: &str = "..data";
+fn write_files(dir: &Path, files: &[VolumeFile], fs_group: Option<u32>) -> io::Result<()> {
+    const DATA_LINK: &str = "..data";
     fs::create_dir_all(dir)?;
     fs::set_permissions(dir, fs::Permissions::from_mode(0o755))?;
-    let current = fs::read_link(dir.join(CURRENT)).ok();
-    if current.is_some()
-        && files.iter().all(|file| fs::read(dir.join(CURRENT).join(&file.path)).ok().as_ref() == Some(&file.data))
-        && count(&dir.join(CURRENT))? == files.len()
+    let current_dir = fs::read_link(dir.join(DATA_LINK)).ok();
+    if current_dir.is_some()
+        && files.iter().all(|file| fs::read(dir.join(DATA_LINK).join(&file.path)).ok().as_ref() == Some(&file.data))
+        && count_files(&dir.join(DATA_LINK))? == files.len()
     {
         return Ok(());
     }
-    let number: u64 =
-        current.as_deref().and_then(Path::to_str).and_then(|name| name.strip_prefix("..")?.parse().ok()).unwrap_or(0);
-    let next = format!("..{}", number.wrapping_add(1));
-    let fresh = dir.join(&next);
-    if fresh.exists() {
-        fs::remove_dir_all(&fresh)?;
+    let version: u64 = current_dir
+        .as_deref()
+        .and_then(Path::to_str)
+        .and_then(|name| name.strip_prefix("..")?.parse().ok())
+        .unwrap_or(0);
+    let new_dir_name = format!("..{}", version.wrapping_add(1));
+    let new_dir = dir.join(&new_dir_name);
+    if new_dir.exists() {
+        fs::remove_dir_all(&new_dir)?;
     }
-    fs::create_dir(&fresh)?;
-    let mut roots = BTreeSet::new();
+    fs::create_dir(&new_dir)?;
+    let mut top_level_names = BTreeSet::new();
     for file in files {
-        let path = fresh.join(&file.path);
+        let path = new_dir.join(&file.path);
         if let Some(parent) = path.parent() {
             fs::create_dir_all(parent)?;
         }
         fs::write(&path, &file.data)?;
-        let mode = if group.is_some() { file.mode | 0o440 } else { file.mode };
+        let mode = if fs_group.is_some() { file.mode | 0o440 } else { file.mode };
         fs::set_permissions(&path, fs::Permissions::from_mode(mode))?;
-        chown(&path, None, group)?;
-        if let Some(Component::Normal(root)) = Path::new(&file.path).components().next() {
-            roots.insert(root.to_owned());
+        chown(&path, None, fs_group)?;
+        if let Some(Component::Normal(top_level_name)) = Path::new(&file.path).components().next() {
+            top_level_names.insert(top_level_name.to_owned());
         }
     }
-    let temporary = dir.join("..data_tmp");
-    let _ = fs::remove_file(&temporary);
-    symlink(&next, &temporary)?;
-    fs::rename(&temporary, dir.join(CURRENT))?;
-    for root in &roots {
-        let link = dir.join(root);
+    let temp_link = dir.join("..data_tmp");
+    let _ = fs::remove_file(&temp_link);
+    symlink(&new_dir_name, &temp_link)?;
+    fs::rename(&temp_link, dir.join(DATA_LINK))?;
+    for top_level_name in &top_level_names {
+        let link = dir.join(top_level_name);
         if fs::symlink_metadata(&link).is_err() {
-            symlink(Path::new(CURRENT).join(root), &link)?;
+            symlink(Path::new(DATA_LINK).join(top_level_name), &link)?;
         }
     }
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name();
-        if !name.to_string_lossy().starts_with("..") && !roots.contains(&name) {
+        if !name.to_string_lossy().starts_with("..") && !top_level_names.contains(&name) {
             fs::remove_file(entry.path())?;
         }
     }
-    if let Some(old) = current {
+    if let Some(old) = current_dir {
         fs::remove_dir_all(dir.join(old))?;
     }
     Ok(())
 }
 
-fn count(dir: &Path) -> io::Result<usize> {
+fn count_files(dir: &Path) -> io::Result<usize> {
     let mut total = 0;
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        total += if entry.file_type()?.is_dir() { count(&entry.path())? } else { 1 };
+        total += if entry.file_type()?.is_dir() { count_files(&entry.path())? } else { 1 };
     }
     Ok(total)
 }
 
 /// Validates a `subPath`. The shim resolves it at mount time, which prevents symlink races.
-pub(crate) fn sub_path(sub: &str) -> Result<PathBuf, String> {
-    if sub.is_empty() || is_safe_relative(Path::new(sub)) {
-        Ok(PathBuf::from(sub))
+pub(crate) fn validate_sub_path(sub_path: &str) -> Result<PathBuf, String> {
+    if sub_path.is_empty() || is_safe_relative(Path::new(sub_path)) {
+        Ok(PathBuf::from(sub_path))
     } else {
-        Err(format!("{sub:?} is not a path inside a volume"))
+        Err(format!("{sub_path:?} is not a path inside a volume"))
     }
 }

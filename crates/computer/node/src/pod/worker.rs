@@ -3,15 +3,15 @@
 mod reports;
 
 use super::context::Context;
-use super::ephemeral::{as_container, ephemeral};
-use super::model::{ContainerState, Phase, PodState, Role, Sandbox, container, containers};
-use super::plan::{Action, EVICTED, is_finished, is_terminating, plan, retry_delay};
-use super::sandbox::{self, PodSandbox, SandboxTokens};
-use super::start::{self, Job};
-use super::status::{status, waiting_reason};
+use super::ephemeral::{as_container, ephemeral_containers};
+use super::model::{ContainerState, Phase, PodState, Role, SandboxPhase, containers, find_container};
+use super::plan::{Action, EVICTED, build_plan, is_finished, is_terminating, start_backoff};
+use super::sandbox::{self, PodSandbox, TokenCache};
+use super::start::{self, StartJob};
+use super::status::{build_status, waiting_reason};
 use super::stop::{self, StopJob};
 use super::views::{ContainerView, PodView};
-use super::{probe, start::address};
+use super::{probe, start::pod_ip};
 use crate::container::ExitStatus;
 use controller_runtime::{ApiKind, DeleteOptions, Patch};
 use futures_util::FutureExt;
@@ -24,15 +24,20 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
+/// Maximum number of plans that one reconcile executes.
+const MAX_PLAN_ROUNDS: usize = 64;
+/// How long a worker sleeps if it has no pending deadline.
+const IDLE_WAKE_INTERVAL: Duration = Duration::from_secs(3600);
+
 /// The desired state of a Pod.
 #[derive(Clone, Debug)]
-pub(crate) struct Desired {
+pub(crate) struct DesiredPod {
     /// The object, as last seen.
     pub(crate) pod: Arc<Pod>,
     /// Whether the object has been removed from the API server.
-    pub(crate) gone: bool,
+    pub(crate) removed_from_api: bool,
     /// The eviction message, if the Pod must be evicted.
-    pub(crate) evicted: Option<String>,
+    pub(crate) eviction_message: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +47,7 @@ pub(crate) enum ProbeKind {
     Readiness,
 }
 
-/// A message from one of a Pod's tasks to its worker.
+/// A message from one of a Pod's tasks to its worker. `name` and `id` identify a container.
 #[derive(Debug)]
 pub(crate) enum Report {
     /// Sandbox setup has finished.
@@ -58,16 +63,16 @@ pub(crate) enum Report {
     Started {
         name: String,
         id: String,
-        at: Timestamp,
+        started_at: Timestamp,
     },
     /// Pulling or configuring the container failed. It stays waiting and is retried.
-    StartFailed {
+    PreparationFailed {
         name: String,
         reason: &'static str,
         message: String,
     },
     /// The process could not be started, which counts as a termination.
-    NotStarted {
+    ProcessStartFailed {
         name: String,
         message: String,
     },
@@ -84,6 +89,7 @@ pub(crate) enum Report {
         name: String,
         id: String,
         kind: ProbeKind,
+        /// Whether the probe has passed or failed, or `None` if it has not reached its threshold.
         verdict: Option<bool>,
         message: String,
     },
@@ -94,78 +100,78 @@ struct Worker {
     pod: Arc<Pod>,
     state: PodState,
     sandbox: PodSandbox,
-    tokens: SandboxTokens,
+    tokens: TokenCache,
     tasks: JoinSet<()>,
     reports: mpsc::Sender<Report>,
     cancellations: BTreeMap<String, Arc<Notify>>,
     probes: BTreeMap<String, Vec<(ProbeKind, AbortHandle)>>,
-    written: Option<Value>,
+    written_status: Option<Value>,
     /// Whether the Pod was in a terminal phase before this worker started.
     already_terminal: bool,
     refresh_at: Timestamp,
 }
 
 /// Runs a Pod until its object is removed, which a finalizer can delay. Dropping the future aborts the Pod's tasks.
-pub(crate) async fn run(context: Arc<Context>, mut desired: watch::Receiver<Desired>) {
+pub(crate) async fn run(context: Arc<Context>, mut desired: watch::Receiver<DesiredPod>) {
     let pod = desired.borrow_and_update().pod.clone();
-    let (reports, mut inbox) = mpsc::channel(context.options.reports);
+    let (reports, mut report_receiver) = mpsc::channel(context.options.report_channel_capacity);
     let already_terminal =
         matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"));
     let now = Timestamp::now();
     let mut worker = Worker {
-        refresh_at: now + signed(context.options.refresh),
+        refresh_at: now + to_signed(context.options.volume_refresh_interval),
         context,
         pod,
         state: PodState::default(),
         sandbox: PodSandbox::default(),
-        tokens: SandboxTokens::default(),
+        tokens: TokenCache::default(),
         tasks: JoinSet::new(),
         reports,
         cancellations: BTreeMap::new(),
         probes: BTreeMap::new(),
-        written: None,
+        written_status: None,
         already_terminal,
     };
     worker.state.accepted_at =
         Some(worker.pod.status.as_ref().and_then(|status| status.start_time.as_ref()).map_or(now, |time| time.0));
     if already_terminal {
-        worker.state.sandbox = Sandbox::Removed;
+        worker.state.sandbox = SandboxPhase::Removed;
         // Prevent its containers from running again.
-        worker.state.failed = Some((String::new(), String::new()));
+        worker.state.failure = Some((String::new(), String::new()));
     }
     loop {
         let wake_at = worker.reconcile(Timestamp::now()).await;
-        if worker.state.deleted && worker.state.gone {
+        if worker.state.delete_accepted && worker.state.removed_from_api {
             break;
         }
-        worker.publish();
-        let retry = !worker.write_status().await;
+        worker.publish_view();
+        let must_retry = !worker.write_status().await;
         let now = Timestamp::now();
-        let mut until = wake_at.map_or(Duration::from_secs(3600), |at| unsigned(at.duration_since(now)));
-        if retry {
-            until = until.min(worker.context.options.retry);
+        let mut sleep_time = wake_at.map_or(IDLE_WAKE_INTERVAL, |at| to_unsigned(at.duration_since(now)));
+        if must_retry {
+            sleep_time = sleep_time.min(worker.context.options.retry_delay);
         }
-        if worker.state.sandbox == Sandbox::Ready && super::volumes::needs_refresh(&worker.pod) {
-            until = until.min(unsigned(worker.refresh_at.duration_since(now)));
+        if worker.state.sandbox == SandboxPhase::Ready && super::volumes::needs_refresh(&worker.pod) {
+            sleep_time = sleep_time.min(to_unsigned(worker.refresh_at.duration_since(now)));
         }
         tokio::select! {
-            Some(report) = inbox.recv() => worker.handle_report(report, Timestamp::now()),
+            Some(report) = report_receiver.recv() => worker.handle_report(report, Timestamp::now()),
             changed = desired.changed() => {
                 if changed.is_err() {
                     break;
                 }
                 let next = desired.borrow_and_update().clone();
                 worker.pod = next.pod;
-                worker.state.gone |= next.gone;
-                if let Some(message) = next.evicted {
+                worker.state.removed_from_api |= next.removed_from_api;
+                if let Some(message) = next.eviction_message {
                     worker.evict(message);
                 }
             }
             Some(_) = worker.tasks.join_next() => {}
-            () = tokio::time::sleep(until.max(Duration::from_millis(1))) => worker.tick(Timestamp::now()),
+            () = tokio::time::sleep(sleep_time.max(Duration::from_millis(1))) => worker.handle_timers(Timestamp::now()),
         }
         // Handle all queued reports before reconciling.
-        while let Ok(report) = inbox.try_recv() {
+        while let Ok(report) = report_receiver.try_recv() {
             worker.handle_report(report, Timestamp::now());
         }
     }
@@ -173,11 +179,11 @@ pub(crate) async fn run(context: Arc<Context>, mut desired: watch::Receiver<Desi
     worker.clean_up().await;
 }
 
-fn signed(duration: Duration) -> SignedDuration {
+fn to_signed(duration: Duration) -> SignedDuration {
     SignedDuration::try_from(duration).unwrap_or(SignedDuration::MAX)
 }
 
-fn unsigned(duration: SignedDuration) -> Duration {
+fn to_unsigned(duration: SignedDuration) -> Duration {
     Duration::try_from(duration).unwrap_or(Duration::ZERO)
 }
 
@@ -193,8 +199,8 @@ impl Worker {
     /// Executes plans until no action is left. Returns when to reconcile again.
     async fn reconcile(&mut self, now: Timestamp) -> Option<Timestamp> {
         // Each action changes the state, so this converges. The bound guards against bugs.
-        for _ in 0..64 {
-            let plan = plan(&self.pod, &self.state, now);
+        for _ in 0..MAX_PLAN_ROUNDS {
+            let plan = build_plan(&self.pod, &self.state, now);
             if plan.actions.is_empty() {
                 return self.next_wake(plan.wake_at);
             }
@@ -202,46 +208,50 @@ impl Worker {
                 self.perform(action).await;
             }
         }
-        Some(now + signed(self.context.options.retry))
+        Some(now + to_signed(self.context.options.retry_delay))
     }
 
     /// Returns the earlier of `wake_at` and the next transition from `ErrImagePull` to `ImagePullBackOff`.
     fn next_wake(&self, wake_at: Option<Timestamp>) -> Option<Timestamp> {
-        let failed =
+        let failed_pulls =
             self.state.containers.values().filter(
                 |observed| matches!(&observed.phase, Phase::Waiting { reason, .. } if reason == "ErrImagePull"),
             );
-        let soonest = failed
-            .filter_map(|observed| Some(observed.retry_at? - retry_delay(observed.failures) + PULL_ERROR_DURATION))
+        let next_transition = failed_pulls
+            .filter_map(|observed| {
+                Some(observed.retry_at? - start_backoff(observed.consecutive_failures) + PULL_ERROR_DURATION)
+            })
             .min();
-        match (wake_at, soonest) {
+        match (wake_at, next_transition) {
             (Some(a), Some(b)) => Some(a.min(b)),
             (a, b) => a.or(b),
         }
     }
 
-    fn tick(&mut self, now: Timestamp) {
+    /// Moves failed pulls to `ImagePullBackOff` and refreshes volumes, when either is due.
+    fn handle_timers(&mut self, now: Timestamp) {
         for (name, observed) in &mut self.state.containers {
             let Some(retry_at) = observed.retry_at else { continue };
             if let Phase::Waiting { reason, message } = &mut observed.phase
                 && reason == "ErrImagePull"
-                && now >= retry_at - retry_delay(observed.failures) + PULL_ERROR_DURATION
+                && now >= retry_at - start_backoff(observed.consecutive_failures) + PULL_ERROR_DURATION
             {
-                let image = container(&self.pod, name).and_then(|(_, spec)| spec.image.clone()).unwrap_or_default();
+                let image =
+                    find_container(&self.pod, name).and_then(|(_, spec)| spec.image.clone()).unwrap_or_default();
                 *reason = "ImagePullBackOff".into();
                 *message = format!("Back-off pulling image {image:?}: ErrImagePull: {message}");
-                let text = format!("Back-off pulling image {image:?}");
-                self.context.recorder.pod(&self.pod, Some(name), false, "BackOff", text);
+                let event_message = format!("Back-off pulling image {image:?}");
+                self.context.recorder.normal(&self.pod, Some(name), "BackOff", event_message);
             }
         }
         if now >= self.refresh_at {
-            self.refresh_at = now + signed(self.context.options.refresh);
-            if self.state.sandbox == Sandbox::Ready && super::volumes::needs_refresh(&self.pod) {
+            self.refresh_at = now + to_signed(self.context.options.volume_refresh_interval);
+            if self.state.sandbox == SandboxPhase::Ready && super::volumes::needs_refresh(&self.pod) {
                 let (context, pod, reports) = (self.context.clone(), self.pod.clone(), self.reports.clone());
-                let (tokens, address) = (self.tokens.clone(), self.state.address);
+                let (tokens, pod_ip) = (self.tokens.clone(), self.state.pod_ip);
                 self.spawn(async move {
-                    if let Err(message) = sandbox::volumes(&context, &pod, address, &tokens).await {
-                        context.recorder.pod(&pod, None, true, "FailedMount", message);
+                    if let Err(message) = sandbox::sync_volumes(&context, &pod, pod_ip, &tokens).await {
+                        context.recorder.warning(&pod, None, "FailedMount", message);
                     }
                     let _ = reports.send(Report::Refreshed).await;
                 });
@@ -257,32 +267,32 @@ impl Worker {
     async fn perform(&mut self, action: Action) {
         match action {
             Action::SetUp => {
-                self.state.sandbox = Sandbox::Creating;
+                self.state.sandbox = SandboxPhase::Creating;
                 let (context, pod, reports) = (self.context.clone(), self.pod.clone(), self.reports.clone());
                 let tokens = self.tokens.clone();
                 self.spawn(async move {
                     let result = sandbox::set_up(&context, &pod, &tokens).await;
                     if let Err(message) = &result {
-                        context.recorder.pod(&pod, None, true, "FailedMount", message.clone());
+                        context.recorder.warning(&pod, None, "FailedMount", message.clone());
                     }
                     let _ = reports.send(Report::SetUp(result)).await;
                 });
             }
-            Action::Start(name) => self.start(name),
-            Action::Stop { name, grace } => {
-                let text = format!("Stopping container {name}");
-                self.context.recorder.pod(&self.pod, Some(&name), false, "Killing", text);
-                self.stop(&name, grace);
+            Action::Start(name) => self.start_container(name),
+            Action::Stop { name, grace_seconds } => {
+                let event_message = format!("Stopping container {name}");
+                self.context.recorder.normal(&self.pod, Some(&name), "Killing", event_message);
+                self.stop_container(&name, grace_seconds);
             }
             Action::CancelStart(name) => {
                 if let Some(cancel) = self.cancellations.get(&name) {
                     cancel.notify_one();
                 }
                 // Prevent a second cancellation until the start task has reported.
-                self.container_mut(&name).phase = Phase::Starting { pulled: true };
+                self.container_mut(&name).phase = Phase::Starting { image_pulled: true };
             }
             Action::TearDown => {
-                self.state.sandbox = Sandbox::Removing;
+                self.state.sandbox = SandboxPhase::Removing;
                 let (context, uid, reports) = (self.context.clone(), self.uid(), self.reports.clone());
                 let sandbox = std::mem::take(&mut self.sandbox);
                 self.spawn(async move {
@@ -291,8 +301,8 @@ impl Worker {
                 });
             }
             Action::Fail { reason, message } => {
-                self.context.recorder.pod(&self.pod, None, false, "DeadlineExceeded", message.clone());
-                self.state.failed = Some((reason, message));
+                self.context.recorder.normal(&self.pod, None, "DeadlineExceeded", message.clone());
+                self.state.failure = Some((reason, message));
             }
             Action::Delete => self.delete().await,
         }
@@ -301,27 +311,27 @@ impl Worker {
     /// Marks the Pod as evicted, unless it is already terminating or finished.
     fn evict(&mut self, message: String) {
         if !is_terminating(&self.pod, &self.state) && !is_finished(&self.pod, &self.state) {
-            self.context.recorder.pod(&self.pod, None, true, EVICTED, message.clone());
-            self.state.failed = Some((EVICTED.to_owned(), message));
+            self.context.recorder.warning(&self.pod, None, EVICTED, message.clone());
+            self.state.failure = Some((EVICTED.to_owned(), message));
         }
     }
 
-    fn start(&mut self, name: String) {
+    fn start_container(&mut self, name: String) {
         let observed = self.container_mut(&name);
-        if let Phase::Terminated(ended) = &observed.phase {
-            observed.last = Some(ended.clone());
-            observed.restarts = observed.restarts.saturating_add(1);
+        if let Phase::Terminated(termination) = &observed.phase {
+            observed.last_termination = Some(termination.clone());
+            observed.restart_count = observed.restart_count.saturating_add(1);
         }
-        observed.phase = Phase::Starting { pulled: false };
+        observed.phase = Phase::Starting { image_pulled: false };
         observed.retry_at = None;
-        let attempt = observed.restarts;
+        let attempt = observed.restart_count;
         let cancel = Arc::new(Notify::new());
         self.cancellations.insert(name.clone(), cancel.clone());
-        let job = Job { pod: self.pod.clone(), name, attempt, sandbox: self.sandbox.clone(), cancel };
+        let job = StartJob { pod: self.pod.clone(), name, attempt, sandbox: self.sandbox.clone(), cancel };
         self.spawn(start::start(self.context.clone(), job, self.reports.clone()));
     }
 
-    fn stop(&mut self, name: &str, grace: i64) {
+    fn stop_container(&mut self, name: &str, grace_seconds: i64) {
         let Phase::Running { id, stopping, .. } = &mut self.container_mut(name).phase else { return };
         *stopping = true;
         let id = id.clone();
@@ -329,10 +339,10 @@ impl Worker {
         self.abort_probes(name, |kind| kind != ProbeKind::Readiness);
         let job = StopJob {
             pod: self.pod.clone(),
-            name: name.to_owned(),
-            id,
-            address: address(&self.context, self.sandbox.network.as_ref()),
-            grace: Duration::from_secs(u64::try_from(grace).unwrap_or(1)),
+            container_name: name.to_owned(),
+            container_id: id,
+            pod_ip: pod_ip(&self.context, self.sandbox.network.as_ref()),
+            grace_period: Duration::from_secs(u64::try_from(grace_seconds).unwrap_or(1)),
         };
         self.spawn(stop::stop(self.context.clone(), job));
     }
@@ -344,9 +354,9 @@ impl Worker {
         }
     }
 
-    fn probe(&mut self, name: &str, id: &str, kinds: &[ProbeKind]) {
-        let Some((_, spec)) = container(&self.pod, name) else { return };
-        let mut started = Vec::new();
+    fn start_probes(&mut self, name: &str, id: &str, kinds: &[ProbeKind]) {
+        let Some((_, spec)) = find_container(&self.pod, name) else { return };
+        let mut probe_tasks = Vec::new();
         for kind in kinds {
             let probe = match kind {
                 ProbeKind::Startup => &spec.startup_probe,
@@ -354,16 +364,16 @@ impl Worker {
                 ProbeKind::Readiness => &spec.readiness_probe,
             };
             let Some(probe) = probe.clone() else { continue };
-            started.push((
+            probe_tasks.push((
                 *kind,
                 self.tasks.spawn(
-                    probe::watch(
+                    probe::run_periodically(
                         self.context.engine.clone(),
                         *kind,
                         probe,
                         name.to_owned(),
                         id.to_owned(),
-                        address(&self.context, self.sandbox.network.as_ref()),
+                        pod_ip(&self.context, self.sandbox.network.as_ref()),
                         spec.ports.clone(),
                         self.reports.clone(),
                     )
@@ -371,11 +381,11 @@ impl Worker {
                 ),
             ));
         }
-        self.probes.entry(name.to_owned()).or_default().extend(started);
+        self.probes.entry(name.to_owned()).or_default().extend(probe_tasks);
     }
 
     /// Publishes the state of the containers for logs, exec and attach.
-    fn publish(&self) {
+    fn publish_view(&self) {
         let metadata = &self.pod.metadata;
         let view = |role, spec: &k8s_openapi::api::core::v1::Container| {
             let observed = self.state.container(&spec.name);
@@ -383,10 +393,11 @@ impl Worker {
                 Phase::Running { id, .. } => Some(id.clone()),
                 _ => None,
             };
-            let has_started = id.is_some() || observed.last.is_some() || matches!(observed.phase, Phase::Terminated(_));
+            let has_started =
+                id.is_some() || observed.last_termination.is_some() || matches!(observed.phase, Phase::Terminated(_));
             // During a restart, the newest log belongs to the previous attempt.
-            let starting = matches!(observed.phase, Phase::Starting { .. }) && observed.restarts > 0;
-            let attempt = if starting { observed.restarts - 1 } else { observed.restarts };
+            let is_restarting = matches!(observed.phase, Phase::Starting { .. }) && observed.restart_count > 0;
+            let attempt = if is_restarting { observed.restart_count - 1 } else { observed.restart_count };
             let reason = if let Phase::Waiting { reason, .. } = &observed.phase { reason } else { "" };
             let waiting_reason = waiting_reason(&self.pod, &self.state, role, reason);
             ContainerView {
@@ -399,24 +410,29 @@ impl Worker {
             }
         };
         let regular = containers(&self.pod).map(|(role, spec)| (spec.name.clone(), view(role, spec)));
-        let added = ephemeral(&self.pod).map(|spec| (spec.name.clone(), view(Role::Ephemeral, &as_container(spec))));
+        let ephemeral =
+            ephemeral_containers(&self.pod).map(|spec| (spec.name.clone(), view(Role::Ephemeral, &as_container(spec))));
         let view = PodView {
             namespace: metadata.namespace.clone().unwrap_or_default(),
             name: metadata.name.clone().unwrap_or_default(),
-            namespace_file: self.sandbox.network.as_ref().map(|network| network.namespace.clone()),
-            containers: regular.chain(added).collect(),
+            network_namespace: self.sandbox.network.as_ref().map(|network| network.namespace.clone()),
+            containers: regular.chain(ephemeral).collect(),
         };
-        self.context.views.set(&self.uid(), view);
+        self.context.pod_views.set(&self.uid(), view);
     }
 
     /// Writes the status if it has changed. Returns false if the write must be retried.
     async fn write_status(&mut self) -> bool {
-        if self.already_terminal || self.state.gone {
+        if self.already_terminal || self.state.removed_from_api {
             return true;
         }
-        let status = status(&self.pod, &self.state, &self.context.host, Timestamp::now());
+        let status = build_status(&self.pod, &self.state, &self.context.host_ip, Timestamp::now());
         // Ignore changes that affect only transition times.
-        if self.written.as_ref().is_some_and(|written| without_times(written) == without_times(&status)) {
+        if self
+            .written_status
+            .as_ref()
+            .is_some_and(|written| without_transition_times(written) == without_transition_times(&status))
+        {
             return true;
         }
         let metadata = &self.pod.metadata;
@@ -426,7 +442,7 @@ impl Worker {
         let pods = self.context.client.dynamic(ApiKind::of::<Pod>());
         match pods.patch_subresource(namespace, name, "status", &patch).await {
             Ok(_) => {
-                self.written = Some(status);
+                self.written_status = Some(status);
                 true
             }
             Err(error) if error.is_not_found() || error.is_conflict() => {
@@ -445,8 +461,9 @@ impl Worker {
     /// Writes the final status, which a finalizer's controller may need, and then deletes the object. Failures are
     /// retried until the watch reports the deletion.
     async fn delete(&mut self) {
-        self.state.deleted = self.state.gone || (self.write_status().await && self.delete_object().await);
-        self.state.delete_at = Some(Timestamp::now() + signed(self.context.options.retry));
+        self.state.delete_accepted =
+            self.state.removed_from_api || (self.write_status().await && self.delete_object().await);
+        self.state.retry_delete_at = Some(Timestamp::now() + to_signed(self.context.options.retry_delay));
     }
 
     /// Returns false if the request must be retried.
@@ -468,10 +485,10 @@ impl Worker {
     /// Removes the Pod's sandbox, logs and directory.
     async fn clean_up(&mut self) {
         let uid = self.uid();
-        self.context.views.remove(&uid);
+        self.context.pod_views.remove(&uid);
         sandbox::tear_down(&self.context, &uid, std::mem::take(&mut self.sandbox)).await;
         let metadata = &self.pod.metadata;
-        let logs = crate::container::logs::pod_directory(
+        let log_dir = crate::container::logs::pod_directory(
             &self.context.log_root,
             metadata.namespace.as_deref().unwrap_or_default(),
             metadata.name.as_deref().unwrap_or_default(),
@@ -479,7 +496,7 @@ impl Worker {
         );
         let dir = self.context.pod_dir(&uid);
         let _ = runtime::spawn_blocking(move || {
-            let _ = os_linux::tree::remove(&logs);
+            let _ = os_linux::tree::remove(&log_dir);
             let _ = os_linux::tree::remove(&dir);
         })
         .await;
@@ -489,7 +506,7 @@ impl Worker {
 /// How long a failed pull shows as `ErrImagePull`.
 const PULL_ERROR_DURATION: SignedDuration = SignedDuration::from_secs(2);
 
-fn without_times(status: &Value) -> Value {
+fn without_transition_times(status: &Value) -> Value {
     let mut status = status.clone();
     for condition in status["conditions"].as_array_mut().into_iter().flatten() {
         condition["lastTransitionTime"] = Value::Null;

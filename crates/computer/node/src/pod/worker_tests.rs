@@ -2,8 +2,8 @@
 
 use super::context::{Context, PodOptions};
 use super::engine::Engine;
-use super::views::Views;
-use super::worker::{Desired, run};
+use super::views::PodViews;
+use super::worker::{DesiredPod, run};
 use crate::container::{ContainerSpec, ExitStatus, Started};
 use crate::events::{EventOptions, recorder};
 use crate::image::{ImageConfig, PreparedImage, RegistryAuth};
@@ -28,9 +28,9 @@ use tokio::sync::watch;
 struct FakeApi {
     status: Mutex<Value>,
     /// Number of status writes to fail.
-    failures: AtomicU32,
+    remaining_failures: AtomicU32,
     deleted: watch::Sender<bool>,
-    seen: watch::Sender<Value>,
+    status_updates: watch::Sender<Value>,
 }
 
 #[async_trait]
@@ -44,12 +44,12 @@ impl Transport for FakeApi {
             if path.ends_with("/pods/p") && request.method() == http::Method::DELETE {
                 self.deleted.send_replace(true);
             }
-        } else if self.failures.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok() {
+        } else if self.remaining_failures.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok() {
             code = http::StatusCode::INTERNAL_SERVER_ERROR;
         } else {
             let patch: Value = serde_json::from_slice(request.body())?;
             *self.status.lock().unwrap() = patch["status"].clone();
-            self.seen.send_replace(patch["status"].clone());
+            self.status_updates.send_replace(patch["status"].clone());
             response = json!({"metadata": {"name": "p"}, "status": patch["status"]});
         }
         let body = Full::new(Bytes::from(response.to_string())).map_err(|never| match never {});
@@ -61,9 +61,9 @@ impl Transport for FakeApi {
 #[derive(Default)]
 struct FakeEngine {
     exit_codes: Mutex<HashMap<String, watch::Sender<Option<i32>>>>,
-    started: watch::Sender<u32>,
+    start_count: watch::Sender<u32>,
     /// IPC and PID namespaces that the newest container joined.
-    joined: Mutex<[Option<PathBuf>; 2]>,
+    joined_namespaces: Mutex<[Option<PathBuf>; 2]>,
     /// Whether a pause container is running.
     pause_running: watch::Sender<bool>,
     image_missing: bool,
@@ -97,9 +97,9 @@ impl Engine for FakeEngine {
     }
 
     async fn start(&self, spec: &ContainerSpec) -> Result<Started, String> {
-        *self.joined.lock().unwrap() = [spec.ipc_namespace.clone(), spec.pid_namespace.clone()];
+        *self.joined_namespaces.lock().unwrap() = [spec.ipc_namespace.clone(), spec.pid_namespace.clone()];
         let mut id = String::new();
-        self.started.send_modify(|count| {
+        self.start_count.send_modify(|count| {
             *count += 1;
             id = count.to_string();
         });
@@ -107,12 +107,12 @@ impl Engine for FakeEngine {
         Ok(Started { id, pid: 1 })
     }
 
-    async fn pause(&self, _: String, _: Option<PathBuf>, _: PathBuf) -> Result<String, String> {
+    async fn start_pause_container(&self, _: String, _: Option<PathBuf>, _: PathBuf) -> Result<String, String> {
         self.pause_running.send_replace(true);
         Ok("pause".into())
     }
 
-    fn namespace(&self, id: &str, kind: &str) -> Result<PathBuf, String> {
+    fn namespace_path(&self, id: &str, kind: &str) -> Result<PathBuf, String> {
         Ok(format!("{id}/{kind}").into())
     }
 
@@ -142,7 +142,7 @@ impl Engine for FakeEngine {
         }
     }
 
-    async fn run(&self, _: &str, _: Vec<String>, _: Duration) -> Result<(i32, String), String> {
+    async fn exec(&self, _: &str, _: Vec<String>, _: Duration) -> Result<(i32, String), String> {
         Ok((0, String::new()))
     }
 }
@@ -150,7 +150,7 @@ impl Engine for FakeEngine {
 struct Harness {
     api: Arc<FakeApi>,
     engine: Arc<FakeEngine>,
-    desired: watch::Sender<Desired>,
+    desired: watch::Sender<DesiredPod>,
     task: tokio::task::JoinHandle<()>,
     dir: tempfile::TempDir,
 }
@@ -159,7 +159,7 @@ fn pod(spec: Value) -> Pod {
     test_support::from_value(json!({"metadata": {"name": "p", "namespace": "d", "uid": "u"}, "spec": spec})).unwrap()
 }
 
-fn harness(spec: Value, image_missing: bool) -> Harness {
+fn start_worker(spec: Value, image_missing: bool) -> Harness {
     let api = Arc::new(FakeApi::default());
     let engine = Arc::new(FakeEngine { image_missing, ..FakeEngine::default() });
     let dir = tempfile::tempdir().unwrap();
@@ -169,22 +169,23 @@ fn harness(spec: Value, image_missing: bool) -> Harness {
     let context = Context {
         client,
         engine: engine.clone(),
-        networks: None,
+        pod_networks: None,
         services: None,
-        persistent: None,
+        persistent_volumes: None,
         recorder,
-        views: Views::default(),
-        options: PodOptions { retry: Duration::from_millis(10), ..PodOptions::default() },
-        node: "n".into(),
-        host: "10.0.2.15".into(),
-        domain: "cluster.local".into(),
-        dns: "10.96.0.10".into(),
-        cpus: 1,
-        memory: 1 << 28,
-        root: dir.path().join("pods"),
+        pod_views: PodViews::default(),
+        options: PodOptions { retry_delay: Duration::from_millis(10), ..PodOptions::default() },
+        node_name: "n".into(),
+        host_ip: "10.0.2.15".into(),
+        cluster_domain: "cluster.local".into(),
+        cluster_dns: "10.96.0.10".into(),
+        node_cpus: 1,
+        node_memory_bytes: 1 << 28,
+        pods_dir: dir.path().join("pods"),
         log_root: dir.path().join("logs"),
     };
-    let (desired, receiver) = watch::channel(Desired { pod: Arc::new(pod(spec)), gone: false, evicted: None });
+    let (desired, receiver) =
+        watch::channel(DesiredPod { pod: Arc::new(pod(spec)), removed_from_api: false, eviction_message: None });
     let task = tokio::spawn(run(Arc::new(context), receiver));
     Harness { api, engine, desired, task, dir }
 }
@@ -192,30 +193,30 @@ fn harness(spec: Value, image_missing: bool) -> Harness {
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Harness {
-    async fn status(&self, description: &str, predicate: impl Fn(&Value) -> bool) -> Value {
-        let mut seen = self.api.seen.subscribe();
-        match tokio::time::timeout(TIMEOUT, seen.wait_for(|status| predicate(status))).await {
+    async fn wait_for_status(&self, description: &str, predicate: impl Fn(&Value) -> bool) -> Value {
+        let mut status_updates = self.api.status_updates.subscribe();
+        match tokio::time::timeout(TIMEOUT, status_updates.wait_for(|status| predicate(status))).await {
             Ok(status) => status.unwrap().clone(),
             Err(_) => panic!("{description} was not seen; last: {}", self.api.status.lock().unwrap()),
         }
     }
 
-    fn change(&self, edit: impl FnOnce(&mut Pod)) {
+    fn update_pod(&self, edit: impl FnOnce(&mut Pod)) {
         self.desired.send_modify(|desired| edit(Arc::make_mut(&mut desired.pod)));
     }
 
-    async fn deleted(&self) {
+    async fn wait_for_deletion(&self) {
         let mut deleted = self.api.deleted.subscribe();
         tokio::time::timeout(TIMEOUT, deleted.wait_for(|deleted| *deleted)).await.unwrap().unwrap();
     }
 
-    async fn started(&self, count: u32) {
-        let mut started = self.engine.started.subscribe();
-        tokio::time::timeout(TIMEOUT, started.wait_for(|now| *now >= count)).await.unwrap().unwrap();
+    async fn wait_for_starts(&self, count: u32) {
+        let mut start_count = self.engine.start_count.subscribe();
+        tokio::time::timeout(TIMEOUT, start_count.wait_for(|current| *current >= count)).await.unwrap().unwrap();
     }
 }
 
-fn simple(policy: &str) -> Value {
+fn single_container_spec(policy: &str) -> Value {
     json!({
         "restartPolicy": policy, "volumes": [{"name": "v", "emptyDir": {}}],
         "containers": [{"name": "c", "image": "i", "volumeMounts": [{"name": "v", "mountPath": "/v"}]}],
@@ -224,15 +225,15 @@ fn simple(policy: &str) -> Value {
 
 #[tokio::test]
 async fn a_pod_runs_restarts_and_is_deleted() {
-    let harness = harness(simple("Always"), false);
-    let status = harness.status("Ready", |status| status["phase"] == "Running").await;
+    let harness = start_worker(single_container_spec("Always"), false);
+    let status = harness.wait_for_status("Ready", |status| status["phase"] == "Running").await;
     assert_eq!(status["containerStatuses"][0]["ready"], true);
     assert_eq!(status["containerStatuses"][0]["imageID"], "sha256:1");
     assert!(harness.dir.path().join("pods/u/volumes/v").is_dir());
     harness.engine.exit("1", 3);
-    harness.started(2).await;
+    harness.wait_for_starts(2).await;
     let status = harness
-        .status("the restart", |status| {
+        .wait_for_status("the restart", |status| {
             let container = &status["containerStatuses"][0];
             container["restartCount"] == 1 && container["state"]["running"].is_object()
         })
@@ -240,42 +241,42 @@ async fn a_pod_runs_restarts_and_is_deleted() {
     assert_eq!(status["containerStatuses"][0]["lastState"]["terminated"]["exitCode"], 3);
     harness.engine.exit("2", 4);
     harness
-        .status("CrashLoopBackOff", |status| {
+        .wait_for_status("CrashLoopBackOff", |status| {
             status["containerStatuses"][0]["state"]["waiting"]["reason"] == "CrashLoopBackOff"
         })
         .await;
-    harness.change(|pod| pod.metadata.deletion_timestamp = Some(Time(Timestamp::now())));
-    harness.deleted().await;
-    harness.desired.send_modify(|desired| desired.gone = true);
+    harness.update_pod(|pod| pod.metadata.deletion_timestamp = Some(Time(Timestamp::now())));
+    harness.wait_for_deletion().await;
+    harness.desired.send_modify(|desired| desired.removed_from_api = true);
     tokio::time::timeout(TIMEOUT, harness.task).await.unwrap().unwrap();
     assert!(!harness.dir.path().join("pods/u").exists());
 }
 
 #[tokio::test]
 async fn final_status_is_written_before_deletion() {
-    let harness = harness(simple("Never"), false);
-    harness.status("Running", |status| status["phase"] == "Running").await;
-    harness.api.failures.store(20, Ordering::Relaxed);
-    harness.change(|pod| pod.metadata.deletion_timestamp = Some(Time(Timestamp::now())));
-    harness.deleted().await;
+    let harness = start_worker(single_container_spec("Never"), false);
+    harness.wait_for_status("Running", |status| status["phase"] == "Running").await;
+    harness.api.remaining_failures.store(20, Ordering::Relaxed);
+    harness.update_pod(|pod| pod.metadata.deletion_timestamp = Some(Time(Timestamp::now())));
+    harness.wait_for_deletion().await;
     assert_eq!(harness.api.status.lock().unwrap()["phase"], "Failed");
     // The worker still handles updates while a finalizer holds the Pod.
-    harness.change(|pod| pod.metadata.generation = Some(2));
-    harness.status("the change", |status| status["observedGeneration"] == 2).await;
-    harness.desired.send_modify(|desired| desired.gone = true);
+    harness.update_pod(|pod| pod.metadata.generation = Some(2));
+    harness.wait_for_status("the change", |status| status["observedGeneration"] == 2).await;
+    harness.desired.send_modify(|desired| desired.removed_from_api = true);
     tokio::time::timeout(TIMEOUT, harness.task).await.unwrap().unwrap();
 }
 
 #[tokio::test]
 async fn exit_code_sets_the_phase_without_restarts() {
     for (code, phase) in [(0, "Succeeded"), (1, "Failed")] {
-        let harness = harness(simple("Never"), false);
-        harness.status("Running", |status| status["phase"] == "Running").await;
+        let harness = start_worker(single_container_spec("Never"), false);
+        harness.wait_for_status("Running", |status| status["phase"] == "Running").await;
         harness.engine.exit("1", code);
-        let status = harness.status(phase, |status| status["phase"] == phase).await;
+        let status = harness.wait_for_status(phase, |status| status["phase"] == phase).await;
         assert_eq!(status["containerStatuses"][0]["state"]["terminated"]["exitCode"], code);
         // After a forced deletion, the worker exits without sending its own delete request.
-        harness.desired.send_modify(|desired| desired.gone = true);
+        harness.desired.send_modify(|desired| desired.removed_from_api = true);
         tokio::time::timeout(TIMEOUT, harness.task).await.unwrap().unwrap();
         assert!(!*harness.api.deleted.borrow());
     }
@@ -283,9 +284,9 @@ async fn exit_code_sets_the_phase_without_restarts() {
 
 #[tokio::test]
 async fn ephemeral_container_joins_its_target() {
-    let harness = harness(simple("Always"), false);
-    harness.status("Running", |status| status["phase"] == "Running").await;
-    for (id, added, joined) in [
+    let harness = start_worker(single_container_spec("Always"), false);
+    harness.wait_for_status("Running", |status| status["phase"] == "Running").await;
+    for (id, ephemeral, joined_namespaces) in [
         ("2", json!([{"name": "a", "image": "i"}]), [None, None]),
         (
             "3",
@@ -293,52 +294,53 @@ async fn ephemeral_container_joins_its_target() {
             [None, Some("1/pid".into())],
         ),
     ] {
-        let mut spec = simple("Always");
-        spec["ephemeralContainers"] = added.clone();
+        let mut spec = single_container_spec("Always");
+        spec["ephemeralContainers"] = ephemeral.clone();
         harness.desired.send_modify(|desired| desired.pod = Arc::new(pod(spec)));
-        let newest = added.as_array().unwrap().len() - 1;
+        let newest = ephemeral.as_array().unwrap().len() - 1;
         let state = |status: &Value| status["ephemeralContainerStatuses"][newest]["state"].clone();
-        harness.status("the ephemeral container", |status| state(status)["running"].is_object()).await;
-        assert_eq!(*harness.engine.joined.lock().unwrap(), joined);
+        harness.wait_for_status("the ephemeral container", |status| state(status)["running"].is_object()).await;
+        assert_eq!(*harness.engine.joined_namespaces.lock().unwrap(), joined_namespaces);
         harness.engine.exit(id, 3);
-        let status = harness.status("termination", |status| state(status)["terminated"]["exitCode"] == 3).await;
+        let status =
+            harness.wait_for_status("termination", |status| state(status)["terminated"]["exitCode"] == 3).await;
         assert_eq!(status["containerStatuses"][0]["ready"], true);
     }
-    assert_eq!(*harness.engine.started.borrow(), 3);
+    assert_eq!(*harness.engine.start_count.borrow(), 3);
     harness.task.abort();
 }
 
 #[tokio::test]
 async fn terminating_container_stays_ready_until_exit() {
-    let harness = harness(simple("Always"), false);
-    harness.status("Running", |status| status["phase"] == "Running").await;
+    let harness = start_worker(single_container_spec("Always"), false);
+    harness.wait_for_status("Running", |status| status["phase"] == "Running").await;
     harness.engine.ignores_stop.store(true, Ordering::Relaxed);
-    harness.change(|pod| {
+    harness.update_pod(|pod| {
         pod.metadata.deletion_timestamp = Some(Time(Timestamp::now()));
         pod.metadata.deletion_grace_period_seconds = Some(1);
     });
-    let ended = |status: &Value| {
+    let was_killed = |status: &Value| {
         let container = &status["containerStatuses"][0];
         assert!(container["state"]["running"].is_null() || container["ready"] == true, "{container}");
         container["state"]["terminated"]["exitCode"] == 137
     };
-    harness.status("termination", ended).await;
+    harness.wait_for_status("termination", was_killed).await;
 }
 
 #[tokio::test]
 async fn containers_join_the_namespaces_in_the_pod_spec() {
-    for (field, joined) in [
+    for (field, joined_namespaces) in [
         ("shareProcessNamespace", [None, Some("pause/pid".into())]),
         ("hostPID", [None, Some("/proc/self/ns/pid".into())]),
         ("hostIPC", [Some("/proc/self/ns/ipc".into()), None]),
     ] {
-        let mut spec = simple("Always");
+        let mut spec = single_container_spec("Always");
         spec[field] = json!(true);
-        let harness = harness(spec, false);
-        harness.status("Running", |status| status["phase"] == "Running").await;
-        assert_eq!(*harness.engine.joined.lock().unwrap(), joined, "{field}");
+        let harness = start_worker(spec, false);
+        harness.wait_for_status("Running", |status| status["phase"] == "Running").await;
+        assert_eq!(*harness.engine.joined_namespaces.lock().unwrap(), joined_namespaces, "{field}");
         assert_eq!(*harness.engine.pause_running.borrow(), field == "shareProcessNamespace");
-        harness.desired.send_modify(|desired| desired.gone = true);
+        harness.desired.send_modify(|desired| desired.removed_from_api = true);
         tokio::time::timeout(TIMEOUT, harness.task).await.unwrap().unwrap();
         assert!(!*harness.engine.pause_running.borrow(), "the pause container is removed");
     }
@@ -346,10 +348,10 @@ async fn containers_join_the_namespaces_in_the_pod_spec() {
 
 #[tokio::test]
 async fn failed_pull_backs_off() {
-    let harness = harness(simple("Always"), true);
+    let harness = start_worker(single_container_spec("Always"), true);
     for reason in ["ErrImagePull", "ImagePullBackOff"] {
         let status = harness
-            .status(reason, |status| status["containerStatuses"][0]["state"]["waiting"]["reason"] == reason)
+            .wait_for_status(reason, |status| status["containerStatuses"][0]["state"]["waiting"]["reason"] == reason)
             .await;
         assert_eq!(status["phase"], "Pending");
     }
@@ -360,12 +362,13 @@ async fn failed_pull_backs_off() {
 async fn pod_with_pre_stop_hook_receives_the_stop_signal() {
     let spec =
         json!({"containers": [{"name": "c", "image": "i", "lifecycle": {"preStop": {"exec": {"command": ["x"]}}}}]});
-    let harness = harness(spec, false);
-    harness.status("Running", |status| status["phase"] == "Running").await;
-    harness.change(|pod| pod.metadata.deletion_timestamp = Some(Time(Timestamp::now())));
-    let status =
-        harness.status("termination", |status| status["containerStatuses"][0]["state"]["terminated"].is_object()).await;
+    let harness = start_worker(spec, false);
+    harness.wait_for_status("Running", |status| status["phase"] == "Running").await;
+    harness.update_pod(|pod| pod.metadata.deletion_timestamp = Some(Time(Timestamp::now())));
+    let status = harness
+        .wait_for_status("termination", |status| status["containerStatuses"][0]["state"]["terminated"].is_object())
+        .await;
     assert_eq!(status["containerStatuses"][0]["state"]["terminated"]["exitCode"], 143);
-    harness.desired.send_modify(|desired| desired.gone = true);
+    harness.desired.send_modify(|desired| desired.removed_from_api = true);
     tokio::time::timeout(TIMEOUT, harness.task).await.unwrap().unwrap();
 }

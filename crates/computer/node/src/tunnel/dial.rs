@@ -8,7 +8,7 @@ use std::time::Duration;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Connects to a loopback port in a network namespace, or on the node if `namespace` is `None`.
-pub(super) async fn connect(namespace: Option<PathBuf>, port: u16) -> io::Result<tokio::net::TcpStream> {
+pub(super) async fn connect_loopback(namespace: Option<PathBuf>, port: u16) -> io::Result<tokio::net::TcpStream> {
     let target = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let (sender, receiver) = tokio::sync::oneshot::channel();
     // setns(2) affects the whole thread, so use a dedicated one. The socket stays in the Pod's namespace.
@@ -32,7 +32,7 @@ pub(super) async fn connect(namespace: Option<PathBuf>, port: u16) -> io::Result
 }
 
 /// Connects to an address from the node's own network.
-pub(super) async fn address(target: SocketAddr) -> io::Result<tokio::net::TcpStream> {
+pub(super) async fn connect_address(target: SocketAddr) -> io::Result<tokio::net::TcpStream> {
     let connected = tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(target)).await;
     let stream = connected.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
     stream.set_nodelay(true)?;
@@ -40,7 +40,7 @@ pub(super) async fn address(target: SocketAddr) -> io::Result<tokio::net::TcpStr
 }
 
 /// Formats a connection error as Kubernetes does.
-pub(super) fn reason(error: &io::Error) -> String {
+pub(super) fn describe_error(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "connect: connection refused".to_owned(),
         io::ErrorKind::HostUnreachable => "connect: no route to host".to_owned(),

@@ -1,6 +1,6 @@
 //! Multiplexes the streams of an exec or attach session as frames.
 
-use super::reply::{Body, stream};
+use super::reply::{Body, streaming_response};
 use crate::container::{Control, Session};
 use bytes::{Bytes, BytesMut};
 use http::Response;
@@ -12,23 +12,27 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 
 /// Number of output chunks buffered for a slow client.
-const BACKLOG: usize = 8;
+const MAX_BUFFERED_CHUNKS: usize = 8;
 /// Size of a read buffer.
 const CHUNK_BYTES: usize = 16 * 1024;
 
 type Sender = mpsc::Sender<Result<Bytes, BoxError>>;
 
-/// Connects a session to a request body and a response body. If `report_exit_code` is true, the final status has the exit code.
+/// Connects a session to a request body and a response body. If `report_exit_code` is true, the final status has the
+/// exit code.
 pub(super) fn stream_session<B>(session: Session, input: B, report_exit_code: bool) -> Response<Body>
 where
     B: hyper::body::Body<Data = Bytes, Error: Send> + Send + Unpin + 'static,
 {
-    let (output, response) = stream("application/octet-stream", BACKLOG);
+    let (output, response) = streaming_response("application/octet-stream", MAX_BUFFERED_CHUNKS);
     runtime::spawn(async move {
         let control = session.control();
-        let reading = runtime::spawn(read(input, session.stdin, control.clone()));
+        let input_task = runtime::spawn(handle_client_frames(input, session.stdin, control.clone()));
         let (stdout, stderr) = (session.stdout, session.stderr);
-        tokio::join!(pump(stdout, Channel::Stdout, &output), pump(stderr, Channel::Stderr, &output));
+        tokio::join!(
+            forward_output(stdout, Channel::Stdout, &output),
+            forward_output(stderr, Channel::Stderr, &output)
+        );
         let status = tokio::select! {
             status = control.wait() => status,
             () = output.closed() => None,
@@ -36,10 +40,10 @@ where
         let status = match status {
             Some(status) if report_exit_code => exit_status(status.code),
             Some(_) => exit_status(0),
-            None => failure("InternalError", "the command's exit status is unavailable", json!({})),
+            None => failure_status("InternalError", "the command's exit status is unavailable", json!({})),
         };
-        send(&output, Channel::Error, status.to_string().into()).await;
-        reading.abort();
+        send_frame(&output, Channel::Error, status.to_string().into()).await;
+        input_task.abort();
     });
     response
 }
@@ -50,42 +54,46 @@ pub(super) fn exit_status(code: i32) -> Value {
         return json!({"metadata": {}, "status": "Success"});
     }
     let details = json!({"causes": [{"reason": "ExitCode", "message": code.to_string()}]});
-    failure("NonZeroExitCode", &format!("command terminated with non-zero exit code: exit status {code}"), details)
+    failure_status(
+        "NonZeroExitCode",
+        &format!("command terminated with non-zero exit code: exit status {code}"),
+        details,
+    )
 }
 
-fn failure(reason: &str, message: &str, details: Value) -> Value {
+fn failure_status(reason: &str, message: &str, details: Value) -> Value {
     json!({"metadata": {}, "status": "Failure", "reason": reason, "message": message, "details": details})
 }
 
-async fn send(output: &Sender, channel: Channel, payload: Bytes) -> bool {
+async fn send_frame(output: &Sender, channel: Channel, payload: Bytes) -> bool {
     let mut bytes = BytesMut::new();
     Frame { channel, payload }.encode(&mut bytes);
     output.send(Ok(bytes.freeze())).await.is_ok()
 }
 
 /// Forwards a stream until EOF. After the client disconnects, discards the output so that the process does not block.
-async fn pump(from: Option<impl AsyncRead + Unpin>, channel: Channel, output: &Sender) {
-    let Some(mut from) = from else { return };
+async fn forward_output(reader: Option<impl AsyncRead + Unpin>, channel: Channel, output: &Sender) {
+    let Some(mut reader) = reader else { return };
     let mut buffer = vec![0; CHUNK_BYTES];
     let mut connected = true;
-    while let Ok(length) = from.read(&mut buffer).await {
+    while let Ok(length) = reader.read(&mut buffer).await {
         if length == 0 {
             break;
         }
         if connected {
-            connected = send(output, channel, Bytes::copy_from_slice(&buffer[..length])).await;
+            connected = send_frame(output, channel, Bytes::copy_from_slice(&buffer[..length])).await;
         }
     }
 }
 
 /// Handles the client's frames until EOF or a malformed frame.
-async fn read<B>(mut input: B, mut stdin: Option<crate::container::Writer>, control: Control)
+async fn handle_client_frames<B>(mut input: B, mut stdin: Option<crate::container::Writer>, control: Control)
 where
     B: hyper::body::Body<Data = Bytes> + Unpin,
 {
     let mut buffer = BytesMut::new();
-    while let Some(Ok(part)) = input.frame().await {
-        let Ok(data) = part.into_data() else { continue };
+    while let Some(Ok(body_frame)) = input.frame().await {
+        let Ok(data) = body_frame.into_data() else { continue };
         buffer.extend_from_slice(&data);
         loop {
             let frame = match Frame::decode(&mut buffer) {
@@ -105,7 +113,7 @@ where
                     }
                 }
                 Channel::Resize => {
-                    if let Some((columns, rows)) = size(&frame.payload) {
+                    if let Some((columns, rows)) = parse_terminal_size(&frame.payload) {
                         let _ = control.resize(columns, rows);
                     }
                 }
@@ -117,7 +125,7 @@ where
 }
 
 /// Parses a resize message into columns and rows.
-pub(super) fn size(payload: &[u8]) -> Option<(u16, u16)> {
+pub(super) fn parse_terminal_size(payload: &[u8]) -> Option<(u16, u16)> {
     let value: Value = serde_json::from_slice(payload).ok()?;
     let field = |name: &str| value[name].as_u64().and_then(|value| u16::try_from(value).ok());
     Some((field("Width")?, field("Height")?))

@@ -24,16 +24,16 @@ pub(super) enum Route {
 }
 
 /// Returns the route of a path, or `None` if it is unknown.
-pub(super) fn route(path: &str) -> Option<Route> {
-    let parts: Vec<String> = path.trim_start_matches('/').split('/').map(decode).collect::<Option<_>>()?;
-    let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
+pub(super) fn parse_route(path: &str) -> Option<Route> {
+    let segments: Vec<String> = path.trim_start_matches('/').split('/').map(percent_decode).collect::<Option<_>>()?;
+    let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
     let target = |namespace: &str, pod: &str, uid: &str, container: &str| Target {
         namespace: namespace.to_owned(),
         pod: pod.to_owned(),
         uid: uid.to_owned(),
         container: container.to_owned(),
     };
-    match parts.as_slice() {
+    match segments.as_slice() {
         // Kubelet endpoints have their own prefix, because any user of `nodes/proxy` can reach them.
         ["healthz"] | ["kubelet", "healthz"] => Some(Route::Health),
         ["flush"] => Some(Route::Flush),
@@ -45,29 +45,29 @@ pub(super) fn route(path: &str) -> Option<Route> {
     }
 }
 
-/// The value of a query parameter, decoded.
-pub(super) fn parameter(query: Option<&str>, name: &str) -> Option<String> {
+/// Returns the percent-decoded value of a query parameter.
+pub(super) fn query_parameter(query: Option<&str>, name: &str) -> Option<String> {
     query?.split('&').find_map(|pair| {
         let (key, value) = pair.split_once('=')?;
-        if key == name { decode(value) } else { None }
+        if key == name { percent_decode(value) } else { None }
     })
 }
 
 /// Parses the JSON in the `options` parameter. Returns the default if it is absent.
-pub(super) fn options<T: DeserializeOwned + Default>(query: Option<&str>) -> Result<T, String> {
-    match parameter(query, "options") {
+pub(super) fn parse_options<T: DeserializeOwned + Default>(query: Option<&str>) -> Result<T, String> {
+    match query_parameter(query, "options") {
         Some(text) => serde_json::from_str(&text).map_err(|error| format!("bad options: {error}")),
         None => Ok(T::default()),
     }
 }
 
-fn decode(text: &str) -> Option<String> {
+fn percent_decode(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.bytes();
     while let Some(byte) = rest.next() {
         if byte == b'%' {
-            let digit = |byte: u8| char::from(byte).to_digit(16);
-            let value = digit(rest.next()?)? * 16 + digit(rest.next()?)?;
+            let hex_digit = |byte: u8| char::from(byte).to_digit(16);
+            let value = hex_digit(rest.next()?)? * 16 + hex_digit(rest.next()?)?;
             bytes.push(u8::try_from(value).ok()?);
         } else {
             bytes.push(byte);

@@ -3,11 +3,11 @@
 // The error type is an HTTP response.
 #![allow(clippy::result_large_err)]
 
-use super::reply::{Body, error, full, stream};
-use super::route::{Route, Target, options, parameter, route};
+use super::reply::{Body, error_response, full_response, streaming_response};
+use super::route::{Route, Target, parse_options, parse_route, query_parameter};
 use super::{dial, frames};
 use crate::container::{ExecSpec, Runtime, logs};
-use crate::pod::views::{ContainerView, PodView, Views};
+use crate::pod::views::{ContainerView, PodView, PodViews};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use http::{Method, Request, Response, StatusCode};
@@ -19,48 +19,48 @@ use std::path::PathBuf;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Number of output chunks buffered for a slow client.
-const BACKLOG: usize = 8;
+const MAX_BUFFERED_CHUNKS: usize = 8;
 /// Size of a read buffer.
 const CHUNK_BYTES: usize = 16 * 1024;
 
 /// The tunnel's request handler. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Streams {
+pub(crate) struct TunnelHandler {
     pub(crate) runtime: Runtime,
-    pub(crate) views: Views,
+    pub(crate) pod_views: PodViews,
     pub(crate) log_root: PathBuf,
 }
 
 type HandlerResult = Result<Response<Body>, Response<Body>>;
 
-impl Streams {
+impl TunnelHandler {
     pub(crate) async fn handle<B>(&self, request: Request<B>) -> Response<Body>
     where
         B: hyper::body::Body<Data = Bytes, Error: Send> + Send + Unpin + 'static,
     {
         if request.method() == Method::CONNECT {
-            return connect(request).await.unwrap_or_else(|error| error);
+            return handle_connect(request).await.unwrap_or_else(|error| error);
         }
         let (parts, body) = request.into_parts();
         let query = parts.uri.query();
-        let result = match route(parts.uri.path()) {
-            Some(Route::Health) => Ok(full(StatusCode::OK, "text/plain", "ok")),
+        let result = match parse_route(parts.uri.path()) {
+            Some(Route::Health) => Ok(full_response(StatusCode::OK, "text/plain", "ok")),
             Some(Route::Flush) => match crate::pod::persistent::flush_all().await {
-                Ok(()) => Ok(full(StatusCode::OK, "text/plain", "ok")),
-                Err(cause) => Err(error(500, "InternalError", cause.to_string())),
+                Ok(()) => Ok(full_response(StatusCode::OK, "text/plain", "ok")),
+                Err(cause) => Err(error_response(500, "InternalError", cause.to_string())),
             },
             Some(Route::Logs(target)) => self.logs(&target, query).await,
             Some(Route::Exec(target)) => self.exec(&target, query, body).await,
             Some(Route::Attach(target)) => self.attach(&target, query, body),
-            Some(Route::PortForward(target)) => self.forward(&target, query, body).await,
-            None => Err(error(404, "NotFound", "the node has no such path")),
+            Some(Route::PortForward(target)) => self.port_forward(&target, query, body).await,
+            None => Err(error_response(404, "NotFound", "the node has no such path")),
         };
         result.unwrap_or_else(|error| error)
     }
 
-    fn find(&self, target: &Target) -> Result<PodView, Response<Body>> {
-        self.views.get(&target.namespace, &target.pod, &target.uid).ok_or_else(|| {
-            error(
+    fn find_pod(&self, target: &Target) -> Result<PodView, Response<Body>> {
+        self.pod_views.get(&target.namespace, &target.pod, &target.uid).ok_or_else(|| {
+            error_response(
                 404,
                 "NotFound",
                 format!("pod {:?} is not on this node", format!("{}_{}", target.pod, target.namespace)),
@@ -68,24 +68,28 @@ impl Streams {
         })
     }
 
-    fn container(&self, target: &Target) -> Result<ContainerView, Response<Body>> {
-        self.find(target)?.containers.get(&target.container).cloned().ok_or_else(|| {
-            error(400, "BadRequest", format!("container {} is not valid for pod {}", target.container, target.pod))
+    fn find_container(&self, target: &Target) -> Result<ContainerView, Response<Body>> {
+        self.find_pod(target)?.containers.get(&target.container).cloned().ok_or_else(|| {
+            error_response(
+                400,
+                "BadRequest",
+                format!("container {} is not valid for pod {}", target.container, target.pod),
+            )
         })
     }
 
-    fn running(&self, target: &Target) -> Result<(String, ContainerView), Response<Body>> {
-        let view = self.container(target)?;
+    fn find_running_container(&self, target: &Target) -> Result<(String, ContainerView), Response<Body>> {
+        let view = self.find_container(target)?;
         match view.id.clone() {
             Some(id) => Ok((id, view)),
-            None => Err(error(400, "BadRequest", format!("container not found ({:?})", target.container))),
+            None => Err(error_response(400, "BadRequest", format!("container not found ({:?})", target.container))),
         }
     }
 
     async fn logs(&self, target: &Target, query: Option<&str>) -> HandlerResult {
-        let bad_request = |message: String| error(400, "BadRequest", message);
-        let view = self.container(target)?;
-        let requested: LogOptions = options(query).map_err(bad_request)?;
+        let bad_request = |message: String| error_response(400, "BadRequest", message);
+        let view = self.find_container(target)?;
+        let requested: LogOptions = parse_options(query).map_err(bad_request)?;
         let (container, pod) = (&target.container, &target.pod);
         let attempt = if requested.previous {
             view.attempt.checked_sub(1).ok_or_else(|| {
@@ -109,7 +113,7 @@ impl Streams {
             (None, Some(time)) => Some(time.parse().map_err(|error| bad_request(format!("bad sinceTime: {error}")))?),
             (None, None) => None,
         };
-        let read = logs::LogOptions {
+        let log_options = logs::LogOptions {
             follow: requested.follow,
             tail_lines: requested.tail_lines,
             since,
@@ -120,19 +124,19 @@ impl Streams {
         let path = logs::path(&self.log_root, &target.namespace, pod, &target.uid, container, attempt);
         // During a rotation only the directory exists.
         if !path.parent().is_some_and(std::path::Path::exists) {
-            return Err(error(404, "NotFound", format!("container {container:?} in pod {pod:?} has no log")));
+            return Err(error_response(404, "NotFound", format!("container {container:?} in pod {pod:?} has no log")));
         }
         let id = if requested.previous { None } else { view.id.as_deref() };
-        let mut lines = self
+        let mut chunks = self
             .runtime
-            .logs(&path, id, read)
+            .logs(&path, id, log_options)
             .await
-            .map_err(|failure| error(500, "InternalError", format!("cannot read the log: {failure}")))?;
-        let (sender, response) = stream("text/plain", BACKLOG);
+            .map_err(|error| error_response(500, "InternalError", format!("cannot read the log: {error}")))?;
+        let (sender, response) = streaming_response("text/plain", MAX_BUFFERED_CHUNKS);
         runtime::spawn(async move {
             loop {
                 let chunk = tokio::select! {
-                    chunk = lines.next() => chunk,
+                    chunk = chunks.next() => chunk,
                     () = sender.closed() => return,
                 };
                 let Some(chunk) = chunk else { return };
@@ -148,14 +152,15 @@ impl Streams {
     where
         B: hyper::body::Body<Data = Bytes, Error: Send> + Send + Unpin + 'static,
     {
-        let requested: ExecOptions = options(query).map_err(|message| error(400, "BadRequest", message))?;
-        let (id, _) = self.running(target)?;
+        let requested: ExecOptions =
+            parse_options(query).map_err(|message| error_response(400, "BadRequest", message))?;
+        let (id, _) = self.find_running_container(target)?;
         let spec = ExecSpec { command: requested.command, tty: requested.tty, stdin: requested.stdin };
         let mut session = self
             .runtime
             .exec(&id, &spec)
             .await
-            .map_err(|failure| error(500, "InternalError", runtime::error_chain(&failure).to_string()))?;
+            .map_err(|error| error_response(500, "InternalError", runtime::error_chain(&error).to_string()))?;
         discard_unrequested(&mut session, requested.stdout, requested.stderr);
         Ok(frames::stream_session(session, body, true))
     }
@@ -164,43 +169,48 @@ impl Streams {
     where
         B: hyper::body::Body<Data = Bytes, Error: Send> + Send + Unpin + 'static,
     {
-        let requested: ExecOptions = options(query).map_err(|message| error(400, "BadRequest", message))?;
-        let (id, view) = self.running(target)?;
+        let requested: ExecOptions =
+            parse_options(query).map_err(|message| error_response(400, "BadRequest", message))?;
+        let (id, view) = self.find_running_container(target)?;
         let mut session = self
             .runtime
             .attach(&id, requested.stdin && view.stdin)
-            .map_err(|failure| error(500, "InternalError", runtime::error_chain(&failure).to_string()))?;
+            .map_err(|error| error_response(500, "InternalError", runtime::error_chain(&error).to_string()))?;
         discard_unrequested(&mut session, requested.stdout, requested.stderr);
         Ok(frames::stream_session(session, body, false))
     }
 
-    async fn forward<B>(&self, target: &Target, query: Option<&str>, mut body: B) -> HandlerResult
+    async fn port_forward<B>(&self, target: &Target, query: Option<&str>, mut body: B) -> HandlerResult
     where
         B: hyper::body::Body<Data = Bytes, Error: Send> + Send + Unpin + 'static,
     {
-        let view = self.find(target)?;
-        let port: u16 = parameter(query, "port")
+        let view = self.find_pod(target)?;
+        let port: u16 = query_parameter(query, "port")
             .and_then(|port| port.parse().ok())
-            .ok_or_else(|| error(400, "BadRequest", "the port is missing or not a number"))?;
-        let connection = dial::connect(view.namespace_file, port).await.map_err(|failure| {
-            error(502, "InternalError", format!("failed to connect to localhost:{port} inside the pod: {failure}"))
+            .ok_or_else(|| error_response(400, "BadRequest", "the port is missing or not a number"))?;
+        let connection = dial::connect_loopback(view.network_namespace, port).await.map_err(|error| {
+            error_response(
+                502,
+                "InternalError",
+                format!("failed to connect to localhost:{port} inside the pod: {error}"),
+            )
         })?;
-        let (mut from, mut to) = connection.into_split();
-        let (sender, response) = stream("application/octet-stream", BACKLOG);
-        let inbound = runtime::spawn(async move {
+        let (mut pod_reader, mut pod_writer) = connection.into_split();
+        let (sender, response) = streaming_response("application/octet-stream", MAX_BUFFERED_CHUNKS);
+        let inbound_task = runtime::spawn(async move {
             while let Some(Ok(frame)) = body.frame().await {
                 let Ok(data) = frame.into_data() else { continue };
-                if to.write_all(&data).await.is_err() {
+                if pod_writer.write_all(&data).await.is_err() {
                     return;
                 }
             }
-            let _ = to.shutdown().await;
+            let _ = pod_writer.shutdown().await;
         });
         runtime::spawn(async move {
             let mut buffer = vec![0; CHUNK_BYTES];
             loop {
                 let read = tokio::select! {
-                    read = from.read(&mut buffer) => read,
+                    read = pod_reader.read(&mut buffer) => read,
                     () = sender.closed() => break,
                 };
                 match read {
@@ -210,25 +220,26 @@ impl Streams {
                             break;
                         }
                     }
-                    Err(failure) => {
-                        let _ = sender.send(Err(failure.into())).await;
+                    Err(error) => {
+                        let _ = sender.send(Err(error.into())).await;
                         break;
                     }
                 }
             }
-            inbound.abort();
+            inbound_task.abort();
         });
         Ok(response)
     }
 }
 
 /// Handles `CONNECT` by proxying a TCP connection to the requested address.
-pub(super) async fn connect<B>(mut request: Request<B>) -> HandlerResult {
+pub(super) async fn handle_connect<B>(mut request: Request<B>) -> HandlerResult {
     let address = request.uri().authority().and_then(|authority| authority.as_str().parse().ok());
-    let address = address.ok_or_else(|| error(400, "BadRequest", "the target is not an address with a port"))?;
-    let mut connection = dial::address(address).await.map_err(|failure| {
-        let reason = dial::reason(&failure);
-        error(503, "ServiceUnavailable", format!("dial tcp {address}: {reason}"))
+    let address =
+        address.ok_or_else(|| error_response(400, "BadRequest", "the target is not an address with a port"))?;
+    let mut connection = dial::connect_address(address).await.map_err(|error| {
+        let reason = dial::describe_error(&error);
+        error_response(503, "ServiceUnavailable", format!("dial tcp {address}: {reason}"))
     })?;
     let upgrade = hyper::upgrade::on(&mut request);
     runtime::spawn(async move {
@@ -237,7 +248,7 @@ pub(super) async fn connect<B>(mut request: Request<B>) -> HandlerResult {
             let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(tunnel), &mut connection).await;
         }
     });
-    Ok(full(StatusCode::OK, "application/octet-stream", Bytes::new()))
+    Ok(full_response(StatusCode::OK, "application/octet-stream", Bytes::new()))
 }
 
 /// Drains the output streams that the client did not request. Closing them would cause SIGPIPE in the process.

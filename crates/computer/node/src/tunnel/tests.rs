@@ -1,8 +1,8 @@
 //! Tests of the tunnel's routes, frames and CONNECT handler.
 
-use super::frames::{exit_status, size};
-use super::route::{Route, Target, options, parameter, route};
-use super::service::connect;
+use super::frames::{exit_status, parse_terminal_size};
+use super::route::{Route, Target, parse_options, parse_route, query_parameter};
+use super::service::handle_connect;
 use bytes::Bytes;
 use http::Request;
 use http_body_util::{BodyExt as _, Empty};
@@ -13,7 +13,7 @@ use node_api::tunnel::{ExecOptions, LogOptions};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 #[test]
-fn paths_name_pods_and_containers() {
+fn paths_are_parsed_into_routes() {
     let target = |container: &str| Target {
         namespace: "d".into(),
         pod: "p".into(),
@@ -33,18 +33,18 @@ fn paths_name_pods_and_containers() {
         ("/logs/d/p/u/%zz", None),
         ("/", None),
     ] {
-        assert_eq!(route(path), expected, "{path}");
+        assert_eq!(parse_route(path), expected, "{path}");
     }
 }
 
 #[test]
-fn options_are_json_in_the_query() {
+fn options_are_parsed_from_json_in_the_query() {
     let query = "options=%7B%22follow%22%3Atrue%2C%22tailLines%22%3A3%7D&port=80";
-    let read: LogOptions = options(Some(query)).unwrap();
-    assert!(read.follow && read.tail_lines == Some(3));
-    assert_eq!(parameter(Some(query), "port").as_deref(), Some("80"));
-    assert_eq!(options::<ExecOptions>(None).unwrap(), ExecOptions::default());
-    assert!(options::<ExecOptions>(Some("options=%7B")).unwrap_err().starts_with("bad options"));
+    let parsed: LogOptions = parse_options(Some(query)).unwrap();
+    assert!(parsed.follow && parsed.tail_lines == Some(3));
+    assert_eq!(query_parameter(Some(query), "port").as_deref(), Some("80"));
+    assert_eq!(parse_options::<ExecOptions>(None).unwrap(), ExecOptions::default());
+    assert!(parse_options::<ExecOptions>(Some("options=%7B")).unwrap_err().starts_with("bad options"));
 }
 
 #[test]
@@ -55,26 +55,26 @@ fn exit_codes_convert_to_statuses() {
 }
 
 #[test]
-fn sizes_are_columns_and_rows() {
-    assert_eq!(size(br#"{"Width":80,"Height":24}"#), Some((80, 24)));
-    assert_eq!(size(br#"{"Width":80}"#), None);
-    assert_eq!(size(br#"{"Width":800000,"Height":24}"#), None);
+fn resize_messages_are_parsed() {
+    assert_eq!(parse_terminal_size(br#"{"Width":80,"Height":24}"#), Some((80, 24)));
+    assert_eq!(parse_terminal_size(br#"{"Width":80}"#), None);
+    assert_eq!(parse_terminal_size(br#"{"Width":800000,"Height":24}"#), None);
 }
 
 #[tokio::test]
 async fn connect_proxies_both_directions_until_eof() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let (ours, theirs) = tokio::io::duplex(1 << 16);
+    let (client_io, server_io) = tokio::io::duplex(1 << 16);
     let service = hyper::service::service_fn(|request| async {
-        Ok::<_, std::convert::Infallible>(connect(request).await.unwrap_or_else(|error| error))
+        Ok::<_, std::convert::Infallible>(handle_connect(request).await.unwrap_or_else(|error| error))
     });
-    tokio::spawn(server::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(theirs), service));
-    let (mut sender, connection) = client::handshake(TokioExecutor::new(), TokioIo::new(ours)).await.unwrap();
+    tokio::spawn(server::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(server_io), service));
+    let (mut sender, connection) = client::handshake(TokioExecutor::new(), TokioIo::new(client_io)).await.unwrap();
     tokio::spawn(connection);
 
-    let to = |address: &str| Request::connect(address).body(Empty::<Bytes>::new()).unwrap();
-    let response = sender.send_request(to(&address.to_string())).await.unwrap();
+    let connect_request = |address: &str| Request::connect(address).body(Empty::<Bytes>::new()).unwrap();
+    let response = sender.send_request(connect_request(&address.to_string())).await.unwrap();
     assert_eq!(response.status(), 200);
     let mut tunnel = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
     let (mut backend, _) = listener.accept().await.unwrap();
@@ -94,7 +94,7 @@ async fn connect_proxies_both_directions_until_eof() {
         (address.to_string(), 503, format!("dial tcp {address}: connect: connection refused")),
         ("example.com:80".to_owned(), 400, "the target is not an address with a port".to_owned()),
     ] {
-        let refused = sender.send_request(to(&address)).await.unwrap();
+        let refused = sender.send_request(connect_request(&address)).await.unwrap();
         assert_eq!(refused.status(), status);
         let body = refused.into_body().collect().await.unwrap().to_bytes();
         assert!(String::from_utf8_lossy(&body).contains(&message), "{body:?}");

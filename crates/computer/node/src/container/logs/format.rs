@@ -20,9 +20,9 @@ impl Stream {
     }
 }
 
-/// Appends a log line. `full` is true if the text ended with a newline.
-pub(super) fn write_line(out: &mut Vec<u8>, time: Timestamp, stream: Stream, full: bool, text: &[u8]) {
-    out.extend_from_slice(format!("{time:.9} {} {} ", stream.name(), if full { 'F' } else { 'P' }).as_bytes());
+/// Appends a log line. `ends_line` is true if the text ended with a newline.
+pub(super) fn write_line(out: &mut Vec<u8>, time: Timestamp, stream: Stream, ends_line: bool, text: &[u8]) {
+    out.extend_from_slice(format!("{time:.9} {} {} ", stream.name(), if ends_line { 'F' } else { 'P' }).as_bytes());
     out.extend_from_slice(text);
     out.push(b'\n');
 }
@@ -33,7 +33,7 @@ pub(super) struct Line<'a> {
     time_text: &'a [u8],
     pub(super) time: Timestamp,
     pub(super) stream: Stream,
-    pub(super) full: bool,
+    pub(super) ends_line: bool,
     pub(super) text: &'a [u8],
 }
 
@@ -47,12 +47,12 @@ pub(super) fn parse_line(line: &[u8]) -> Option<Line<'_>> {
         b"stderr" => Stream::Stderr,
         _ => return None,
     };
-    let full = match parts.next()? {
+    let ends_line = match parts.next()? {
         b"F" => true,
         b"P" => false,
         _ => return None,
     };
-    Some(Line { time_text, time, stream, full, text: parts.next()? })
+    Some(Line { time_text, time, stream, ends_line, text: parts.next()? })
 }
 
 /// Selects and formats log lines.
@@ -67,9 +67,9 @@ pub(super) struct Filter {
 /// Converts arbitrary chunks of a log file to the output for a client.
 pub(super) struct Formatter {
     filter: Filter,
-    pending: Vec<u8>,
-    within_line: bool,
-    written: u64,
+    partial_line: Vec<u8>,
+    is_mid_line: bool,
+    bytes_written: u64,
 }
 
 /// Longer lines are dropped. The writer never produces them.
@@ -77,49 +77,50 @@ const MAX_LINE_BYTES: usize = 64 << 10;
 
 impl Formatter {
     pub(super) fn new(filter: Filter) -> Self {
-        Self { filter, pending: Vec::new(), within_line: false, written: 0 }
+        Self { filter, partial_line: Vec::new(), is_mid_line: false, bytes_written: 0 }
     }
 
     /// Whether the byte limit has been reached.
-    pub(super) fn done(&self) -> bool {
-        self.filter.limit_bytes.is_some_and(|limit| self.written >= limit)
+    pub(super) fn is_limit_reached(&self) -> bool {
+        self.filter.limit_bytes.is_some_and(|limit| self.bytes_written >= limit)
     }
 
     /// Consumes bytes of a log file and appends the formatted output to `out`.
     pub(super) fn feed(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
         for chunk in bytes.split_inclusive(|byte| *byte == b'\n') {
-            if self.pending.len() + chunk.len() <= MAX_LINE_BYTES {
-                self.pending.extend_from_slice(chunk);
+            if self.partial_line.len() + chunk.len() <= MAX_LINE_BYTES {
+                self.partial_line.extend_from_slice(chunk);
             }
             if chunk.ends_with(b"\n") {
-                let line = std::mem::take(&mut self.pending);
-                self.line(line.strip_suffix(b"\n").unwrap_or(&line), out);
+                let line = std::mem::take(&mut self.partial_line);
+                self.format_line(line.strip_suffix(b"\n").unwrap_or(&line), out);
             }
         }
     }
 
-    fn line(&mut self, line: &[u8], out: &mut Vec<u8>) {
+    fn format_line(&mut self, line: &[u8], out: &mut Vec<u8>) {
         let Some(line) = parse_line(line) else { return };
         if self.filter.stream.is_some_and(|stream| stream != line.stream)
             || self.filter.since.is_some_and(|since| line.time < since)
         {
             return;
         }
-        if self.filter.timestamps && !self.within_line {
+        if self.filter.timestamps && !self.is_mid_line {
             self.emit(line.time_text, out);
             self.emit(b" ", out);
         }
         self.emit(line.text, out);
-        if line.full {
+        if line.ends_line {
             self.emit(b"\n", out);
         }
-        self.within_line = !line.full;
+        self.is_mid_line = !line.ends_line;
     }
 
     fn emit(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
-        let left = self.filter.limit_bytes.map_or(u64::MAX, |limit| limit.saturating_sub(self.written));
-        let count = bytes.len().min(usize::try_from(left).unwrap_or(usize::MAX));
+        let remaining_bytes =
+            self.filter.limit_bytes.map_or(u64::MAX, |limit| limit.saturating_sub(self.bytes_written));
+        let count = bytes.len().min(usize::try_from(remaining_bytes).unwrap_or(usize::MAX));
         out.extend_from_slice(&bytes[..count]);
-        self.written += count as u64;
+        self.bytes_written += count as u64;
     }
 }

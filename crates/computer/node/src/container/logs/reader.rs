@@ -13,8 +13,8 @@ use tokio::fs::File;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio::sync::{mpsc, watch};
 
-use super::files;
 use super::format::{Filter, Formatter, Stream};
+use super::list_files;
 
 /// Options for reading a log, as in `PodLogOptions`.
 #[derive(Debug, Clone, Default)]
@@ -45,23 +45,23 @@ impl futures_util::Stream for LogStream {
 }
 
 /// Number of chunks buffered for a slow client.
-const BACKLOG: usize = 4;
+const MAX_BUFFERED_CHUNKS: usize = 4;
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// Opens a log. `ended` must become true after the container has exited and its last line is written.
+/// Opens a log. `log_complete` must become true after the container has exited and its last line is written.
 pub async fn read(
     path: &Path,
     options: LogOptions,
-    ended: watch::Receiver<bool>,
+    log_complete: watch::Receiver<bool>,
     follow_interval: Duration,
 ) -> io::Result<LogStream> {
-    let (start, offset) = {
-        let (path, tail) = (path.to_owned(), options.tail_lines);
-        blocking(move || start(&path, tail)).await?
+    let (first_file, offset) = {
+        let (path, tail_lines) = (path.to_owned(), options.tail_lines);
+        run_blocking(move || find_start(&path, tail_lines)).await?
     };
-    let mut file = File::open(&start).await?;
+    let mut file = File::open(&first_file).await?;
     file.seek(SeekFrom::Start(offset)).await?;
-    let (sender, receiver) = mpsc::channel(BACKLOG);
+    let (sender, receiver) = mpsc::channel(MAX_BUFFERED_CHUNKS);
     let filter = Filter {
         since: options.since,
         timestamps: options.timestamps,
@@ -72,7 +72,7 @@ pub async fn read(
         path: path.to_owned(),
         file,
         formatter: Formatter::new(filter),
-        ended,
+        log_complete,
         sender,
         follow_interval,
         follow: options.follow,
@@ -85,7 +85,7 @@ struct Reader {
     path: PathBuf,
     file: File,
     formatter: Formatter,
-    ended: watch::Receiver<bool>,
+    log_complete: watch::Receiver<bool>,
     sender: mpsc::Sender<io::Result<Bytes>>,
     follow_interval: Duration,
     follow: bool,
@@ -93,27 +93,27 @@ struct Reader {
 
 impl Reader {
     async fn run(mut self) {
-        if let Err(error) = self.copy().await {
+        if let Err(error) = self.copy_to_client().await {
             let _ = self.sender.send(Err(error)).await;
         }
     }
 
-    async fn copy(&mut self) -> io::Result<()> {
+    async fn copy_to_client(&mut self) -> io::Result<()> {
         loop {
             // Check for exit before draining, so that the last lines are not missed.
-            let ended = *self.ended.borrow() || self.ended.has_changed().is_err();
+            let log_complete = *self.log_complete.borrow() || self.log_complete.has_changed().is_err();
             if !self.drain().await? {
                 return Ok(());
             }
-            if self.next_file().await? {
+            if self.switch_to_next_file().await? {
                 continue;
             }
-            if !self.follow || ended {
+            if !self.follow || log_complete {
                 return Ok(());
             }
             tokio::select! {
                 () = tokio::time::sleep(self.follow_interval) => {}
-                _ = self.ended.wait_for(|ended| *ended) => {}
+                _ = self.log_complete.wait_for(|log_complete| *log_complete) => {}
                 () = self.sender.closed() => return Ok(()),
             }
         }
@@ -123,7 +123,7 @@ impl Reader {
     async fn drain(&mut self) -> io::Result<bool> {
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
-            if self.formatter.done() {
+            if self.formatter.is_limit_reached() {
                 return Ok(false);
             }
             let count = self.file.read(&mut chunk).await?;
@@ -139,10 +139,10 @@ impl Reader {
     }
 
     /// Switches to the next file if the current one has been rotated.
-    async fn next_file(&mut self) -> io::Result<bool> {
-        let current = inode(&self.file.metadata().await?);
+    async fn switch_to_next_file(&mut self) -> io::Result<bool> {
+        let current_id = file_id(&self.file.metadata().await?);
         let path = self.path.clone();
-        let next = blocking(move || next(&path, current)).await?;
+        let next = run_blocking(move || find_next_file(&path, current_id)).await?;
         let Some(next) = next else { return Ok(false) };
         // Drain the lines written between the last read and the rotation.
         if !self.drain().await? {
@@ -160,21 +160,21 @@ impl Reader {
     }
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     runtime::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-fn inode(metadata: &std::fs::Metadata) -> (u64, u64) {
+fn file_id(metadata: &std::fs::Metadata) -> (u64, u64) {
     (metadata.dev(), metadata.ino())
 }
 
 /// Returns the file that follows the one with this inode, if any.
-fn next(path: &Path, current: (u64, u64)) -> io::Result<Option<PathBuf>> {
-    let files = match files(path) {
+fn find_next_file(path: &Path, current_id: (u64, u64)) -> io::Result<Option<PathBuf>> {
+    let files = match list_files(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         files => files?,
     };
-    let is_current = |file: &PathBuf| std::fs::metadata(file).is_ok_and(|metadata| inode(&metadata) == current);
+    let is_current = |file: &PathBuf| std::fs::metadata(file).is_ok_and(|metadata| file_id(&metadata) == current_id);
     Ok(match files.iter().position(is_current) {
         Some(index) => files.into_iter().nth(index + 1),
         // The current file was deleted, so continue with the oldest remaining one.
@@ -183,14 +183,14 @@ fn next(path: &Path, current: (u64, u64)) -> io::Result<Option<PathBuf>> {
 }
 
 /// Returns the file and offset at which the last `tail_lines` lines start.
-fn start(path: &Path, tail_lines: Option<u64>) -> io::Result<(PathBuf, u64)> {
-    let files = files(path)?;
+fn find_start(path: &Path, tail_lines: Option<u64>) -> io::Result<(PathBuf, u64)> {
+    let files = list_files(path)?;
     let not_found = || io::Error::from(io::ErrorKind::NotFound);
-    let Some(mut remaining) = tail_lines else {
+    let Some(mut remaining_lines) = tail_lines else {
         return Ok((files.into_iter().next().ok_or_else(not_found)?, 0));
     };
     for file in files.iter().rev() {
-        match tail(file, &mut remaining)? {
+        match find_tail_offset(file, &mut remaining_lines)? {
             Some(offset) => return Ok((file.clone(), offset)),
             None => continue,
         }
@@ -198,15 +198,15 @@ fn start(path: &Path, tail_lines: Option<u64>) -> io::Result<(PathBuf, u64)> {
     Ok((files.into_iter().next().ok_or_else(not_found)?, 0))
 }
 
-/// Returns the offset of the last `remaining` lines. If the file has fewer, subtracts them and returns `None`.
-fn tail(file: &Path, remaining: &mut u64) -> io::Result<Option<u64>> {
+/// Returns the offset of the last `remaining_lines` lines. If the file has fewer, subtracts them and returns `None`.
+fn find_tail_offset(file: &Path, remaining_lines: &mut u64) -> io::Result<Option<u64>> {
     use std::io::{Read, Seek};
     let mut file = std::fs::File::open(file)?;
     let mut end = file.metadata()?.len();
-    if *remaining == 0 {
+    if *remaining_lines == 0 {
         return Ok(Some(end));
     }
-    let size = end;
+    let file_size = end;
     let mut chunk = vec![0; CHUNK_BYTES];
     while end > 0 {
         let begin = end.saturating_sub(CHUNK_BYTES as u64);
@@ -214,20 +214,20 @@ fn tail(file: &Path, remaining: &mut u64) -> io::Result<Option<u64>> {
         file.seek(SeekFrom::Start(begin))?;
         file.read_exact(&mut chunk[..count])?;
         for (index, _) in chunk[..count].iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
-            let after = begin + index as u64 + 1;
-            if after == size {
-                continue; // ends the last line
+            let line_start = begin + index as u64 + 1;
+            if line_start == file_size {
+                continue; // The final newline does not start another line.
             }
-            *remaining -= 1;
-            if *remaining == 0 {
-                return Ok(Some(after));
+            *remaining_lines -= 1;
+            if *remaining_lines == 0 {
+                return Ok(Some(line_start));
             }
         }
         end = begin;
     }
-    if size > 0 {
-        *remaining -= 1; // the first line of the file
-        if *remaining == 0 {
+    if file_size > 0 {
+        *remaining_lines -= 1; // Count the first line, which follows no newline.
+        if *remaining_lines == 0 {
             return Ok(Some(0));
         }
     }

@@ -7,9 +7,9 @@ use futures_util::StreamExt;
 use tokio::sync::watch;
 
 use super::format::{Filter, Formatter, parse_line};
-use super::{LogOptions, LogStream, LogWriter, Stream, files, path, read};
+use super::{LogOptions, LogStream, LogWriter, Stream, list_files, path, read};
 
-const INTERVAL: Duration = Duration::from_millis(5);
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(5);
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn read_to_string(mut stream: LogStream) -> String {
@@ -20,15 +20,15 @@ async fn read_to_string(mut stream: LogStream) -> String {
     String::from_utf8(text).unwrap()
 }
 
-async fn text(log: &Path, options: LogOptions) -> String {
-    let (_sender, ended) = watch::channel(true);
-    read_to_string(read(log, options, ended, INTERVAL).await.unwrap()).await
+async fn read_log(log: &Path, options: LogOptions) -> String {
+    let (_sender, log_complete) = watch::channel(true);
+    read_to_string(read(log, options, log_complete, FOLLOW_INTERVAL).await.unwrap()).await
 }
 
-fn write_log(directory: &Path, lines: usize, max_bytes: u64) -> std::path::PathBuf {
+fn write_log(directory: &Path, line_count: usize, max_bytes: u64) -> std::path::PathBuf {
     let log = path(directory, "default", "web", "1-2", "main", 3);
     let mut writer = LogWriter::open(&log, max_bytes, 3).unwrap();
-    for line in 0..lines {
+    for line in 0..line_count {
         writer.write(Stream::Stdout, format!("line {line}\n").as_bytes()).unwrap();
     }
     log
@@ -51,33 +51,33 @@ async fn records_have_a_timestamp_and_stream_and_finish_flushes() {
     writer.finish().unwrap();
     let raw = std::fs::read_to_string(&log).unwrap();
     let lines: Vec<_> = raw.lines().map(|line| parse_line(line.as_bytes()).unwrap()).collect();
-    let texts: Vec<_> = lines.iter().map(|line| (line.stream, line.full, line.text)).collect();
+    let records: Vec<_> = lines.iter().map(|line| (line.stream, line.ends_line, line.text)).collect();
     let expected: [(Stream, bool, &[u8]); 4] = [
         (Stream::Stdout, true, b"one"),
         (Stream::Stderr, true, b"bad"),
         (Stream::Stdout, true, b"two"),
         (Stream::Stdout, true, b"end"),
     ];
-    assert_eq!(texts, expected);
-    assert_eq!(text(&log, LogOptions::default()).await, "one\nbad\ntwo\nend\n");
+    assert_eq!(records, expected);
+    assert_eq!(read_log(&log, LogOptions::default()).await, "one\nbad\ntwo\nend\n");
     let stderr = LogOptions { stream: Some(Stream::Stderr), ..LogOptions::default() };
-    assert_eq!(text(&log, stderr).await, "bad\n");
+    assert_eq!(read_log(&log, stderr).await, "bad\n");
 }
 
 #[tokio::test]
 async fn long_lines_are_split_and_rejoined() {
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("0.log");
-    let long = "x".repeat(40_000);
+    let long_line = "x".repeat(40_000);
     let mut writer = LogWriter::open(&log, 1 << 20, 5).unwrap();
-    writer.write(Stream::Stdout, format!("{long}\nshort\n").as_bytes()).unwrap();
+    writer.write(Stream::Stdout, format!("{long_line}\nshort\n").as_bytes()).unwrap();
     let raw = std::fs::read_to_string(&log).unwrap();
     assert_eq!(raw.lines().filter(|line| line.contains(" stdout P ")).count(), 2);
-    assert_eq!(text(&log, LogOptions::default()).await, format!("{long}\nshort\n"));
+    assert_eq!(read_log(&log, LogOptions::default()).await, format!("{long_line}\nshort\n"));
     // A joined line has a single timestamp.
-    let with_times = text(&log, LogOptions { timestamps: true, ..LogOptions::default() }).await;
-    assert_eq!(with_times.lines().count(), 2);
-    for line in with_times.lines() {
+    let with_timestamps = read_log(&log, LogOptions { timestamps: true, ..LogOptions::default() }).await;
+    assert_eq!(with_timestamps.lines().count(), 2);
+    for line in with_timestamps.lines() {
         assert!(line.split_once(' ').unwrap().0.parse::<jiff::Timestamp>().is_ok(), "{}", &line[..40]);
     }
 }
@@ -86,42 +86,42 @@ async fn long_lines_are_split_and_rejoined() {
 async fn files_are_rotated_and_read_as_one() {
     let directory = tempfile::tempdir().unwrap();
     let log = write_log(directory.path(), 100, 1000);
-    let sizes: Vec<_> = files(&log).unwrap().iter().map(|file| file.metadata().unwrap().len()).collect();
+    let sizes: Vec<_> = list_files(&log).unwrap().iter().map(|file| file.metadata().unwrap().len()).collect();
     assert_eq!(sizes.len(), 3);
     assert!(sizes.iter().all(|size| *size <= 1000), "{sizes:?}");
-    let text = text(&log, LogOptions::default()).await;
+    let text = read_log(&log, LogOptions::default()).await;
     assert!(text.ends_with("line 98\nline 99\n"));
     // The oldest lines are deleted, and the rest are contiguous.
-    let first: usize = text.lines().next().unwrap()["line ".len()..].parse().unwrap();
-    let expected: String = (first..100).map(|line| format!("line {line}\n")).collect();
+    let first_line: usize = text.lines().next().unwrap()["line ".len()..].parse().unwrap();
+    let expected: String = (first_line..100).map(|line| format!("line {line}\n")).collect();
     assert_eq!(text, expected);
-    assert!(first > 0);
+    assert!(first_line > 0);
 }
 
 #[tokio::test]
 async fn tail_spans_rotated_files() {
     let directory = tempfile::tempdir().unwrap();
     let log = write_log(directory.path(), 100, 1000);
-    for (tail, first) in [(1, 99), (20, 80), (35, 65)] {
-        let options = LogOptions { tail_lines: Some(tail), ..LogOptions::default() };
-        let expected: String = (first..100).map(|line| format!("line {line}\n")).collect();
-        assert_eq!(text(&log, options).await, expected);
+    for (tail_lines, first_line) in [(1, 99), (20, 80), (35, 65)] {
+        let options = LogOptions { tail_lines: Some(tail_lines), ..LogOptions::default() };
+        let expected: String = (first_line..100).map(|line| format!("line {line}\n")).collect();
+        assert_eq!(read_log(&log, options).await, expected);
     }
-    assert_eq!(text(&log, LogOptions { tail_lines: Some(0), ..LogOptions::default() }).await, "");
-    let everything = text(&log, LogOptions { tail_lines: Some(1000), ..LogOptions::default() }).await;
-    assert_eq!(everything, text(&log, LogOptions::default()).await);
+    assert_eq!(read_log(&log, LogOptions { tail_lines: Some(0), ..LogOptions::default() }).await, "");
+    let everything = read_log(&log, LogOptions { tail_lines: Some(1000), ..LogOptions::default() }).await;
+    assert_eq!(everything, read_log(&log, LogOptions::default()).await);
 }
 
 #[tokio::test]
 async fn limit_bytes_and_since_filter_the_output() {
     let directory = tempfile::tempdir().unwrap();
     let log = write_log(directory.path(), 3, 1 << 20);
-    assert_eq!(text(&log, LogOptions { limit_bytes: Some(9), ..LogOptions::default() }).await, "line 0\nli");
+    assert_eq!(read_log(&log, LogOptions { limit_bytes: Some(9), ..LogOptions::default() }).await, "line 0\nli");
     let hour = jiff::SignedDuration::from_hours(1);
     let later = LogOptions { since: Some(jiff::Timestamp::now() + hour), ..LogOptions::default() };
-    assert_eq!(text(&log, later).await, "");
+    assert_eq!(read_log(&log, later).await, "");
     let earlier = LogOptions { since: Some(jiff::Timestamp::now() - hour), ..LogOptions::default() };
-    assert_eq!(text(&log, earlier).await, "line 0\nline 1\nline 2\n");
+    assert_eq!(read_log(&log, earlier).await, "line 0\nline 1\nline 2\n");
 }
 
 #[tokio::test]
@@ -129,11 +129,12 @@ async fn follow_continues_across_rotations_until_exit() {
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("0.log");
     let mut writer = LogWriter::open(&log, 400, 100).unwrap();
-    let (sender, ended) = watch::channel(false);
+    let (sender, log_complete) = watch::channel(false);
     writer.write(Stream::Stdout, b"line 0\n").unwrap();
-    let mut stream = read(&log, LogOptions { follow: true, ..LogOptions::default() }, ended, INTERVAL).await.unwrap();
-    let first = tokio::time::timeout(READ_TIMEOUT, stream.next()).await.unwrap().unwrap().unwrap();
-    assert_eq!(&first[..], b"line 0\n");
+    let mut stream =
+        read(&log, LogOptions { follow: true, ..LogOptions::default() }, log_complete, FOLLOW_INTERVAL).await.unwrap();
+    let first_line = tokio::time::timeout(READ_TIMEOUT, stream.next()).await.unwrap().unwrap().unwrap();
+    assert_eq!(&first_line[..], b"line 0\n");
     for line in 1..200 {
         writer.write(Stream::Stdout, format!("line {line}\n").as_bytes()).unwrap();
         if line % 50 == 0 {
@@ -149,16 +150,16 @@ async fn follow_continues_across_rotations_until_exit() {
 async fn following_with_a_limit_ends_at_the_limit() {
     let directory = tempfile::tempdir().unwrap();
     let log = write_log(directory.path(), 3, 1 << 20);
-    let (_sender, ended) = watch::channel(false);
+    let (_sender, log_complete) = watch::channel(false);
     let options = LogOptions { follow: true, limit_bytes: Some(6), ..LogOptions::default() };
-    assert_eq!(read_to_string(read(&log, options, ended, INTERVAL).await.unwrap()).await, "line 0");
+    assert_eq!(read_to_string(read(&log, options, log_complete, FOLLOW_INTERVAL).await.unwrap()).await, "line 0");
 }
 
 #[tokio::test]
 async fn a_log_that_does_not_exist_is_an_error() {
     let directory = tempfile::tempdir().unwrap();
-    let (_sender, ended) = watch::channel(true);
-    let missing = read(&directory.path().join("0.log"), LogOptions::default(), ended, INTERVAL).await;
+    let (_sender, log_complete) = watch::channel(true);
+    let missing = read(&directory.path().join("0.log"), LogOptions::default(), log_complete, FOLLOW_INTERVAL).await;
     assert_eq!(missing.err().map(|error| error.kind()), Some(std::io::ErrorKind::NotFound));
 }
 

@@ -15,11 +15,11 @@ const MAX_TEXT_BYTES: usize = 16 << 10;
 pub(in crate::container) struct LogWriter {
     path: PathBuf,
     file: File,
-    size: u64,
+    file_bytes: u64,
     max_bytes: u64,
     max_files: usize,
-    stdout: Vec<u8>,
-    stderr: Vec<u8>,
+    partial_stdout: Vec<u8>,
+    partial_stderr: Vec<u8>,
 }
 
 impl LogWriter {
@@ -28,86 +28,96 @@ impl LogWriter {
         if let Some(directory) = path.parent() {
             fs::create_dir_all(directory)?;
         }
-        let file = append(path)?;
-        let size = file.metadata()?.len();
-        Ok(Self { path: path.to_owned(), file, size, max_bytes, max_files, stdout: Vec::new(), stderr: Vec::new() })
+        let file = open_for_append(path)?;
+        let file_bytes = file.metadata()?.len();
+        Ok(Self {
+            path: path.to_owned(),
+            file,
+            file_bytes,
+            max_bytes,
+            max_files,
+            partial_stdout: Vec::new(),
+            partial_stderr: Vec::new(),
+        })
     }
 
-    /// Writes every line that these bytes complete.
+    /// Logs the complete lines in `bytes`, and buffers an unterminated last line.
     pub(in crate::container) fn write(&mut self, stream: Stream, bytes: &[u8]) -> io::Result<()> {
         let time = Timestamp::now();
         let mut out = Vec::with_capacity(bytes.len() + 64);
-        let pending = match stream {
-            Stream::Stdout => &mut self.stdout,
-            Stream::Stderr => &mut self.stderr,
+        let partial_line = match stream {
+            Stream::Stdout => &mut self.partial_stdout,
+            Stream::Stderr => &mut self.partial_stderr,
         };
         for chunk in bytes.split_inclusive(|byte| *byte == b'\n') {
-            let (text, full) = match chunk.strip_suffix(b"\n") {
+            let (text, ends_line) = match chunk.strip_suffix(b"\n") {
                 Some(text) => (text, true),
                 None => (chunk, false),
             };
-            pending.extend_from_slice(text);
-            while pending.len() > MAX_TEXT_BYTES {
-                let rest = pending.split_off(MAX_TEXT_BYTES);
-                write_line(&mut out, time, stream, false, pending);
-                *pending = rest;
+            partial_line.extend_from_slice(text);
+            while partial_line.len() > MAX_TEXT_BYTES {
+                let rest = partial_line.split_off(MAX_TEXT_BYTES);
+                write_line(&mut out, time, stream, false, partial_line);
+                *partial_line = rest;
             }
-            if full {
-                write_line(&mut out, time, stream, true, pending);
-                pending.clear();
+            if ends_line {
+                write_line(&mut out, time, stream, true, partial_line);
+                partial_line.clear();
             }
         }
-        self.append(&out)
+        self.append_and_rotate(&out)
     }
 
     /// Flushes unterminated lines.
     pub(in crate::container) fn finish(&mut self) -> io::Result<()> {
         let mut out = Vec::new();
-        for (stream, pending) in [(Stream::Stdout, &mut self.stdout), (Stream::Stderr, &mut self.stderr)] {
-            if !pending.is_empty() {
-                write_line(&mut out, Timestamp::now(), stream, true, &std::mem::take(pending));
+        for (stream, partial_line) in
+            [(Stream::Stdout, &mut self.partial_stdout), (Stream::Stderr, &mut self.partial_stderr)]
+        {
+            if !partial_line.is_empty() {
+                write_line(&mut out, Timestamp::now(), stream, true, &std::mem::take(partial_line));
             }
         }
-        self.append(&out)
+        self.append_and_rotate(&out)
     }
 
-    fn append(&mut self, lines: &[u8]) -> io::Result<()> {
+    fn append_and_rotate(&mut self, lines: &[u8]) -> io::Result<()> {
         // Rotate only between lines, so that each file can be parsed on its own.
         let mut start = 0;
         let mut end = 0;
         for line in lines.split_inclusive(|byte| *byte == b'\n') {
             let length = (end - start + line.len()) as u64;
-            if self.size + length > self.max_bytes && self.size + ((end - start) as u64) > 0 {
-                self.put(&lines[start..end])?;
+            if self.file_bytes + length > self.max_bytes && self.file_bytes + ((end - start) as u64) > 0 {
+                self.write_to_file(&lines[start..end])?;
                 self.rotate()?;
                 start = end;
             }
             end += line.len();
         }
-        self.put(&lines[start..end])
+        self.write_to_file(&lines[start..end])
     }
 
-    fn put(&mut self, lines: &[u8]) -> io::Result<()> {
+    fn write_to_file(&mut self, lines: &[u8]) -> io::Result<()> {
         self.file.write_all(lines)?;
-        self.size += lines.len() as u64;
+        self.file_bytes += lines.len() as u64;
         Ok(())
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        let stamp = Timestamp::now().strftime("%Y%m%d-%H%M%S.%9f").to_string();
-        let mut old = self.path.clone().into_os_string();
-        old.push(format!(".{stamp}"));
-        fs::rename(&self.path, old)?;
-        self.file = append(&self.path)?;
-        self.size = 0;
-        let files = super::files(&self.path)?;
-        for surplus in files.iter().take(files.len().saturating_sub(self.max_files.max(1))) {
-            fs::remove_file(surplus)?;
+        let timestamp = Timestamp::now().strftime("%Y%m%d-%H%M%S.%9f").to_string();
+        let mut rotated_path = self.path.clone().into_os_string();
+        rotated_path.push(format!(".{timestamp}"));
+        fs::rename(&self.path, rotated_path)?;
+        self.file = open_for_append(&self.path)?;
+        self.file_bytes = 0;
+        let files = super::list_files(&self.path)?;
+        for old_file in files.iter().take(files.len().saturating_sub(self.max_files.max(1))) {
+            fs::remove_file(old_file)?;
         }
         Ok(())
     }
 }
 
-fn append(path: &Path) -> io::Result<File> {
+fn open_for_append(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).open(path)
 }

@@ -21,20 +21,20 @@ use tokio_rustls::TlsConnector;
 use super::resolver::resolve;
 
 /// The node's [`Transport`].
-pub(crate) struct Http {
+pub(crate) struct HttpTransport {
     roots: RootCertStore,
     pub(crate) options: ImageOptions,
 }
 
 #[async_trait]
-impl Transport for Http {
+impl Transport for HttpTransport {
     async fn send(&self, method: Method, url: &Url, headers: HeaderMap) -> Result<Response, Error> {
         let response = self.request(method, url, headers).await.map_err(|error| url.connection_error(error))?;
         Ok(response.map(|body| TryStreamExt::map_err(body.into_data_stream(), io::Error::other).boxed()))
     }
 }
 
-impl Http {
+impl HttpTransport {
     pub(crate) fn new(options: ImageOptions) -> Result<Self, Error> {
         Ok(Self { roots: common_authorities(&options)?, options })
     }
@@ -54,12 +54,12 @@ impl Http {
             .header(header::USER_AGENT, "socialweb-node")
             .body(Empty::new())?;
         request.headers_mut().extend(headers);
-        Ok(exchange(stream, request).await?)
+        Ok(send_over(stream, request).await?)
     }
 
     async fn connect(&self, url: &Url) -> Result<Box<dyn Stream>, BoxError> {
         let stream = match self.options.proxy.as_ref().filter(|proxy| proxy.applies_to(url)) {
-            Some(proxy) => self.tunnel(proxy, url).await?,
+            Some(proxy) => self.connect_through_proxy(proxy, url).await?,
             None => self.dial(url).await?,
         };
         if !url.is_secure() {
@@ -79,14 +79,14 @@ impl Http {
         Ok(Box::new(stream))
     }
 
-    async fn tunnel(&self, proxy: &Proxy, url: &Url) -> Result<Box<dyn Stream>, BoxError> {
+    async fn connect_through_proxy(&self, proxy: &Proxy, url: &Url) -> Result<Box<dyn Stream>, BoxError> {
         let stream = self.dial(&Url::parse(&format!("http://{}", proxy.address))?).await?;
         let target = format!("{}:{}", url.uri().host().unwrap_or_default(), url.port());
         let mut request = Request::connect(&target).header(header::HOST, &target);
         if let Some(authorization) = &proxy.authorization {
             request = request.header(header::PROXY_AUTHORIZATION, authorization);
         }
-        let response = exchange(stream, request.body(Empty::new())?).await?;
+        let response = send_over(stream, request.body(Empty::new())?).await?;
         if !response.status().is_success() {
             return Err(format!("the proxy {} answered {}", proxy.address, response.status()).into());
         }
@@ -94,7 +94,7 @@ impl Http {
     }
 }
 
-async fn exchange(stream: Box<dyn Stream>, request: Request<Empty<Bytes>>) -> hyper::Result<http::Response<Incoming>> {
+async fn send_over(stream: Box<dyn Stream>, request: Request<Empty<Bytes>>) -> hyper::Result<http::Response<Incoming>> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     // The task ends when the response's body is read or dropped.
     runtime::spawn(async move {

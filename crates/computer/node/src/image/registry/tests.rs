@@ -15,15 +15,15 @@ use serde_json::json;
 use tokio::net::TcpListener;
 
 use super::resolver;
-use crate::image::tests::{Tar, documents, gzip};
+use crate::image::tests::{TarBuilder, config_and_manifest, gzip};
 use crate::image::{Digest, Error, ImageOptions, Images, PullPolicy, RegistryAuth};
 
 /// The content, behaviour and request log of the test registry.
 #[derive(Default)]
-struct Content {
-    paths: HashMap<String, Vec<u8>>,
+struct RegistryState {
+    bodies_by_path: HashMap<String, Vec<u8>>,
     /// Whether blob requests are redirected.
-    redirect: bool,
+    redirect_blobs: bool,
     /// If set, requests need a token that is issued for this password.
     password: Option<&'static str>,
     /// Number of layer responses to truncate.
@@ -33,47 +33,51 @@ struct Content {
 
 struct TestRegistry {
     address: SocketAddr,
-    content: Arc<Mutex<Content>>,
+    state: Arc<Mutex<RegistryState>>,
 }
 
 impl TestRegistry {
-    async fn start(content: Content) -> Self {
+    async fn start(state: RegistryState) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let content = Arc::new(Mutex::new(content));
-        let served = content.clone();
+        let state = Arc::new(Mutex::new(state));
+        let server_state = state.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let content = served.clone();
+                let state = server_state.clone();
                 let service = service_fn(move |request: Request<Incoming>| {
-                    let answer = answer(&mut content.lock().unwrap(), address, &request);
-                    async move { Ok::<_, Infallible>(answer) }
+                    let response = handle_request(&mut state.lock().unwrap(), address, &request);
+                    async move { Ok::<_, Infallible>(response) }
                 });
                 tokio::spawn(
                     hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service),
                 );
             }
         });
-        Self { address, content }
+        Self { address, state }
     }
 
-    fn requests(&self, part: &str) -> usize {
-        self.content.lock().unwrap().requests.iter().filter(|path| path.contains(part)).count()
+    fn request_count(&self, substring: &str) -> usize {
+        self.state.lock().unwrap().requests.iter().filter(|path| path.contains(substring)).count()
     }
 
-    fn images(&self, change: impl FnOnce(&mut ImageOptions)) -> (tempfile::TempDir, Images) {
+    fn open_store(&self, configure: impl FnOnce(&mut ImageOptions)) -> (tempfile::TempDir, Images) {
         let directory = tempfile::tempdir().unwrap();
         let mut options =
             ImageOptions { insecure_registries: vec![self.address.to_string()], ..ImageOptions::default() };
-        change(&mut options);
+        configure(&mut options);
         let images = Images::open(directory.path(), options).unwrap();
         (directory, images)
     }
 }
 
-fn answer(content: &mut Content, address: SocketAddr, request: &Request<Incoming>) -> Response<Full<Bytes>> {
+fn handle_request(
+    state: &mut RegistryState,
+    address: SocketAddr,
+    request: &Request<Incoming>,
+) -> Response<Full<Bytes>> {
     let path = request.uri().path().to_owned();
-    content.requests.push(format!("{} {path}", request.method()));
+    state.requests.push(format!("{} {path}", request.method()));
     let status = |status: StatusCode| Response::builder().status(status);
     let empty = Full::new(Bytes::new());
     let authorization = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
@@ -87,33 +91,34 @@ fn answer(content: &mut Content, address: SocketAddr, request: &Request<Incoming
         };
     }
     if let Some(moved) = path.strip_prefix("/elsewhere") {
-        let bytes = content.paths.get(moved).cloned().unwrap_or_default();
+        let bytes = state.bodies_by_path.get(moved).cloned().unwrap_or_default();
         return Response::new(Full::new(bytes.into()));
     }
-    if content.password.is_some() && authorization != Some("Bearer abc") {
+    if state.password.is_some() && authorization != Some("Bearer abc") {
         let challenge = format!("Bearer realm=\"http://{address}/token\",service=\"the registry\"");
-        let refusal = status(StatusCode::UNAUTHORIZED).header(header::WWW_AUTHENTICATE, challenge);
-        return refusal.body(empty).unwrap();
+        let unauthorized = status(StatusCode::UNAUTHORIZED).header(header::WWW_AUTHENTICATE, challenge);
+        return unauthorized.body(empty).unwrap();
     }
-    let Some(bytes) = content.paths.get(&path).cloned() else {
+    let Some(bytes) = state.bodies_by_path.get(&path).cloned() else {
         return status(StatusCode::NOT_FOUND).body(empty).unwrap();
     };
-    if path.contains("/blobs/") && content.redirect {
+    if path.contains("/blobs/") && state.redirect_blobs {
         let moved = status(StatusCode::TEMPORARY_REDIRECT).header(header::LOCATION, format!("/elsewhere{path}"));
         return moved.body(empty).unwrap();
     }
-    if path.contains("/blobs/") && bytes.starts_with(&[0x1f, 0x8b]) && content.truncations > 0 {
-        content.truncations -= 1;
+    if path.contains("/blobs/") && bytes.starts_with(&[0x1f, 0x8b]) && state.truncations > 0 {
+        state.truncations -= 1;
         return Response::new(Full::new(Bytes::from(bytes[..bytes.len() / 2].to_vec())));
     }
     status(StatusCode::OK).header("docker-content-digest", Digest::of(&bytes).as_str()).body(bytes.into()).unwrap()
 }
 
 /// Returns the registry paths and the ID of the multi-platform image `team/app:1`.
-fn image() -> (HashMap<String, Vec<u8>>, String) {
-    let layers = vec![Tar::new().file("a", b"1").done(), Tar::new().file("b", &vec![7; 200_000]).done()];
+fn image_fixture() -> (HashMap<String, Vec<u8>>, String) {
+    let layers =
+        vec![TarBuilder::new().file("a", b"1").build(), TarBuilder::new().file("b", &vec![7; 200_000]).build()];
     let blobs: Vec<_> = layers.iter().map(|layer| gzip(layer)).collect();
-    let (config, manifest) = documents(&layers, &blobs);
+    let (config, manifest) = config_and_manifest(&layers, &blobs);
     let platform = |architecture: &str, digest: Digest| json!({ "digest": digest, "platform": { "os": "linux", "architecture": architecture } });
     let index = json!({ "manifests": [
         platform("s390x", Digest::of(b"other")),
@@ -121,37 +126,38 @@ fn image() -> (HashMap<String, Vec<u8>>, String) {
     ]});
     let index = index.to_string().into_bytes();
     let path = |kind: &str, name: &str| format!("/v2/team/app/{kind}/{name}");
-    let mut paths = HashMap::from([
+    let mut bodies_by_path = HashMap::from([
         (path("manifests", Digest::of(&manifest).as_str()), manifest),
         (path("manifests", "1"), index.clone()),
         (path("manifests", Digest::of(&index).as_str()), index),
     ]);
     let id = Digest::of(&config).to_string();
     for blob in blobs.into_iter().chain([config]) {
-        paths.insert(path("blobs", Digest::of(&blob).as_str()), blob);
+        bodies_by_path.insert(path("blobs", Digest::of(&blob).as_str()), blob);
     }
-    (paths, id)
+    (bodies_by_path, id)
 }
 
 #[tokio::test]
 async fn cached_layers_are_not_pulled_again() {
-    let (paths, id) = image();
-    let registry = TestRegistry::start(Content { paths, redirect: true, ..Content::default() }).await;
-    let (_directory, images) = registry.images(|_| {});
+    let (bodies_by_path, id) = image_fixture();
+    let registry =
+        TestRegistry::start(RegistryState { bodies_by_path, redirect_blobs: true, ..RegistryState::default() }).await;
+    let (_directory, images) = registry.open_store(|_| {});
     let name = format!("{}/team/app:1", registry.address);
     let image = images.ensure(&name, PullPolicy::IfNotPresent, None).await.unwrap();
     assert_eq!(image.id, id);
     assert_eq!(std::fs::read(image.layers[0].join("a")).unwrap(), b"1");
     assert_eq!(std::fs::read(image.layers[1].join("b")).unwrap().len(), 200_000);
     assert_eq!(image.size, 200_001);
-    let requests = registry.requests("");
+    let requests = registry.request_count("");
     images.ensure(&name, PullPolicy::IfNotPresent, None).await.unwrap();
-    assert_eq!(registry.requests(""), requests);
+    assert_eq!(registry.request_count(""), requests);
     // The tag is resolved again, but the layers are cached.
     images.ensure(&name, PullPolicy::Always, None).await.unwrap();
-    assert_eq!(registry.requests("HEAD /v2/team/app/manifests/1"), 2);
-    assert_eq!(registry.requests(""), requests + 1);
-    assert_eq!(registry.requests("/elsewhere"), 3);
+    assert_eq!(registry.request_count("HEAD /v2/team/app/manifests/1"), 2);
+    assert_eq!(registry.request_count(""), requests + 1);
+    assert_eq!(registry.request_count("/elsewhere"), 3);
     // Pulling by digest returns the same image.
     let by_digest = image.repo_digest.unwrap();
     assert_eq!(images.ensure(&by_digest, PullPolicy::Always, None).await.unwrap().id, id);
@@ -159,9 +165,11 @@ async fn cached_layers_are_not_pulled_again() {
 
 #[tokio::test]
 async fn a_token_is_fetched_with_the_password() {
-    let (paths, id) = image();
-    let registry = TestRegistry::start(Content { paths, password: Some("right"), ..Content::default() }).await;
-    let (_directory, images) = registry.images(|_| {});
+    let (bodies_by_path, id) = image_fixture();
+    let registry =
+        TestRegistry::start(RegistryState { bodies_by_path, password: Some("right"), ..RegistryState::default() })
+            .await;
+    let (_directory, images) = registry.open_store(|_| {});
     let name = format!("{}/team/app:1", registry.address);
     let login = |password: &str| RegistryAuth::Basic { username: "user".into(), password: password.into() };
     for auth in [None, Some(login("wrong"))] {
@@ -170,16 +178,16 @@ async fn a_token_is_fetched_with_the_password() {
     }
     let image = images.ensure(&name, PullPolicy::Always, Some(&login("right"))).await.unwrap();
     assert_eq!(image.id, id);
-    assert_eq!(registry.requests("/token"), 3);
+    assert_eq!(registry.request_count("/token"), 3);
 }
 
 #[tokio::test]
 async fn missing_and_malformed_images_have_distinct_errors() {
-    let (mut paths, _) = image();
-    paths.insert("/v2/team/app/manifests/broken".into(), b"{".to_vec());
-    paths.insert(format!("/v2/team/app/manifests/{}", Digest::of(b"{")), b"{".to_vec());
-    let registry = TestRegistry::start(Content { paths, ..Content::default() }).await;
-    let (_directory, images) = registry.images(|_| {});
+    let (mut bodies_by_path, _) = image_fixture();
+    bodies_by_path.insert("/v2/team/app/manifests/broken".into(), b"{".to_vec());
+    bodies_by_path.insert(format!("/v2/team/app/manifests/{}", Digest::of(b"{")), b"{".to_vec());
+    let registry = TestRegistry::start(RegistryState { bodies_by_path, ..RegistryState::default() }).await;
+    let (_directory, images) = registry.open_store(|_| {});
     let pull = async |tag: &str| {
         images.ensure(&format!("{}/team/{tag}", registry.address), PullPolicy::Always, None).await.unwrap_err()
     };
@@ -191,12 +199,13 @@ async fn missing_and_malformed_images_have_distinct_errors() {
 
 #[tokio::test]
 async fn digest_mismatch_is_rejected() {
-    let (mut paths, _) = image();
-    let blob = paths.iter().find(|(path, bytes)| path.contains("/blobs/") && bytes.len() > 300).unwrap().0.clone();
-    let other = gzip(&Tar::new().file("b", b"evil").done());
-    paths.insert(blob, other);
-    let registry = TestRegistry::start(Content { paths, ..Content::default() }).await;
-    let (directory, images) = registry.images(|_| {});
+    let (mut bodies_by_path, _) = image_fixture();
+    let blob =
+        bodies_by_path.iter().find(|(path, bytes)| path.contains("/blobs/") && bytes.len() > 300).unwrap().0.clone();
+    let other = gzip(&TarBuilder::new().file("b", b"evil").build());
+    bodies_by_path.insert(blob, other);
+    let registry = TestRegistry::start(RegistryState { bodies_by_path, ..RegistryState::default() }).await;
+    let (directory, images) = registry.open_store(|_| {});
     let error = images.ensure(&format!("{}/team/app:1", registry.address), PullPolicy::Always, None).await.unwrap_err();
     assert!(matches!(error, Error::Digest { .. }), "{error:?}");
     assert!(images.images().is_empty());
@@ -207,9 +216,10 @@ async fn digest_mismatch_is_rejected() {
 #[tokio::test]
 async fn truncated_download_is_retried_up_to_the_limit() {
     for (truncations, succeeds) in [(2, true), (3, false)] {
-        let (paths, _) = image();
-        let registry = TestRegistry::start(Content { paths, truncations, ..Content::default() }).await;
-        let (_directory, images) = registry.images(|options| options.retries = 2);
+        let (bodies_by_path, _) = image_fixture();
+        let registry =
+            TestRegistry::start(RegistryState { bodies_by_path, truncations, ..RegistryState::default() }).await;
+        let (_directory, images) = registry.open_store(|options| options.retries = 2);
         let pulled = images.ensure(&format!("{}/team/app:1", registry.address), PullPolicy::Always, None).await;
         assert_eq!(pulled.is_ok(), succeeds, "{:?}", pulled.err());
     }
@@ -217,10 +227,10 @@ async fn truncated_download_is_retried_up_to_the_limit() {
 
 #[tokio::test]
 async fn mirrors_are_tried_first_without_credentials() {
-    let (paths, id) = image();
-    let empty = TestRegistry::start(Content::default()).await;
-    let mirror = TestRegistry::start(Content { paths, ..Content::default() }).await;
-    let (_directory, images) = mirror.images(|options| {
+    let (bodies_by_path, id) = image_fixture();
+    let empty = TestRegistry::start(RegistryState::default()).await;
+    let mirror = TestRegistry::start(RegistryState { bodies_by_path, ..RegistryState::default() }).await;
+    let (_directory, images) = mirror.open_store(|options| {
         options.insecure_registries.push(empty.address.to_string());
         let mirrors = vec![empty.address.to_string(), mirror.address.to_string()];
         options.mirrors = BTreeMap::from([("example.org".to_owned(), mirrors)]);
@@ -228,42 +238,47 @@ async fn mirrors_are_tried_first_without_credentials() {
     let auth = RegistryAuth::Bearer("secret".into());
     let image = images.ensure("example.org/team/app:1", PullPolicy::Always, Some(&auth)).await.unwrap();
     assert_eq!(image.id, id);
-    assert_eq!(empty.requests("/manifests/1"), 1);
+    assert_eq!(empty.request_count("/manifests/1"), 1);
 }
 
 #[tokio::test]
 async fn only_old_unused_images_are_collected_and_only_under_disk_pressure() {
-    let registry = TestRegistry::start(Content { paths: image().0, ..Content::default() }).await;
-    let (_directory, images) = registry.images(|_| {});
+    let registry =
+        TestRegistry::start(RegistryState { bodies_by_path: image_fixture().0, ..RegistryState::default() }).await;
+    let (_directory, images) = registry.open_store(|_| {});
     let name = format!("{}/team/app:1", registry.address);
     let layers = images.ensure(&name, PullPolicy::Always, None).await.unwrap().layers;
-    for (in_use, min_age, pressure, kept) in
+    for (in_use, min_age, has_pressure, expect_retained) in
         [(true, 0, true, true), (false, 3600, true, true), (false, 0, false, true), (false, 0, true, false)]
     {
         let in_use = layers.iter().filter(|_| in_use).cloned().collect();
-        images.collect(&in_use, std::time::Duration::from_secs(min_age), || pressure).await.unwrap();
-        assert_eq!([images.find(&name).is_some(), layers[0].exists(), layers[1].exists()], [kept; 3]);
+        images.collect_garbage(&in_use, std::time::Duration::from_secs(min_age), || has_pressure).await.unwrap();
+        assert_eq!([images.find(&name).is_some(), layers[0].exists(), layers[1].exists()], [expect_retained; 3]);
     }
 }
 
 #[test]
 fn dns_responses_are_parsed() {
-    let query = resolver::query([1, 2], "example.org").unwrap();
+    let query = resolver::encode_query([1, 2], "example.org").unwrap();
     assert_eq!(&query[12..], b"\x07example\x03org\x00\x00\x01\x00\x01");
-    let mut answer = query.clone();
-    answer[2] = 0x81;
-    answer[7] = 2;
+    let mut response = query.clone();
+    // Set the response flag and an answer count of two.
+    response[2] = 0x81;
+    response[7] = 2;
     // A CNAME record, then an A record.
-    answer.extend_from_slice(b"\xc0\x0c\x00\x05\x00\x01\x00\x00\x00\x00\x00\x02\xc0\x0c");
-    answer.extend_from_slice(b"\xc0\x0c\x00\x01\x00\x01\x00\x00\x00\x00\x00\x04\x0a\x00\x00\x01");
-    assert_eq!(resolver::addresses(&answer, [1, 2]), Some(vec![[10, 0, 0, 1].into()]));
-    assert_eq!(resolver::addresses(&answer, [1, 3]), None);
-    assert_eq!(resolver::addresses(&query, [1, 2]), None);
-    for length in 0..answer.len() {
-        assert_eq!(resolver::addresses(&answer[..length], [1, 2]), None, "{length}");
+    response.extend_from_slice(b"\xc0\x0c\x00\x05\x00\x01\x00\x00\x00\x00\x00\x02\xc0\x0c");
+    response.extend_from_slice(b"\xc0\x0c\x00\x01\x00\x01\x00\x00\x00\x00\x00\x04\x0a\x00\x00\x01");
+    assert_eq!(resolver::parse_addresses(&response, [1, 2]), Some(vec![[10, 0, 0, 1].into()]));
+    assert_eq!(resolver::parse_addresses(&response, [1, 3]), None);
+    assert_eq!(resolver::parse_addresses(&query, [1, 2]), None);
+    for length in 0..response.len() {
+        assert_eq!(resolver::parse_addresses(&response[..length], [1, 2]), None, "{length}");
     }
-    assert!(resolver::query([0, 0], "a..b").is_err_and(|error| error.kind() == std::io::ErrorKind::InvalidInput));
     assert!(
-        resolver::query([0, 0], &"a".repeat(64)).is_err_and(|error| error.kind() == std::io::ErrorKind::InvalidInput)
+        resolver::encode_query([0, 0], "a..b").is_err_and(|error| error.kind() == std::io::ErrorKind::InvalidInput)
+    );
+    assert!(
+        resolver::encode_query([0, 0], &"a".repeat(64))
+            .is_err_and(|error| error.kind() == std::io::ErrorKind::InvalidInput)
     );
 }

@@ -24,29 +24,29 @@ pub(super) struct FileSystem {
 impl FileSystem {
     /// Mounts a disk with the `mountOptions` of its PersistentVolume. The kernel replays the journal after a crash.
     pub(super) fn mount(address: DiskAddress, mount_point: PathBuf, options: &[String]) -> io::Result<Self> {
-        let (flags, data) = parse_options(options);
+        let (flags, ext4_options) = parse_options(options);
         let mounted = block::open(&address).and_then(|device| {
             fs::create_dir_all(&mount_point)?;
-            mount(&device, &mount_point, "ext4", flags, CString::new(data)?.as_c_str()).map_err(|error| {
+            mount(&device, &mount_point, "ext4", flags, CString::new(ext4_options)?.as_c_str()).map_err(|error| {
                 io::Error::other(format!("cannot mount the ext4 file system with mountOptions {options:?}: {error}"))
             })
         });
         if mounted.is_err() {
-            close(&address);
+            remove_device(&address);
         }
         mounted.map(|()| Self { address, mount_point })
     }
 
     /// The directory that Pods mount. On a new volume it is created writable for all users.
     pub(super) fn data_directory(&self) -> io::Result<PathBuf> {
-        let data = self.mount_point.join(DATA_DIRECTORY);
-        if !data.try_exists()? {
-            let new = data.with_extension("new");
-            fs::create_dir_all(&new)?;
-            fs::set_permissions(&new, Permissions::from_mode(0o777))?;
-            fs::rename(new, &data)?;
+        let data_dir = self.mount_point.join(DATA_DIRECTORY);
+        if !data_dir.try_exists()? {
+            let temp_dir = data_dir.with_extension("new");
+            fs::create_dir_all(&temp_dir)?;
+            fs::set_permissions(&temp_dir, Permissions::from_mode(0o777))?;
+            fs::rename(temp_dir, &data_dir)?;
         }
-        Ok(data)
+        Ok(data_dir)
     }
 
     pub(super) fn rescan(&self) -> io::Result<()> {
@@ -57,7 +57,7 @@ impl FileSystem {
         os_linux::ext4::grow(&self.mount_point, bytes)
     }
 
-    /// After an error the file system is still mounted.
+    /// Flushes and unmounts the file system. If this returns an error, it is still mounted.
     pub(super) fn unmount(&self) -> io::Result<()> {
         // A container with a hostPath volume may hold a copy of the mount. Unmounting does not flush in that case.
         if let Err(error) = flush(&self.mount_point) {
@@ -67,9 +67,9 @@ impl FileSystem {
             Ok(()) | Err(Errno::INVAL | Errno::NOENT) => {}
             Err(error) => return Err(error.into()),
         }
-        // This also detaches such copies.
+        // Removing the mount point also detaches the copies of the mount in other mount namespaces.
         let _ = fs::remove_dir(&self.mount_point);
-        close(&self.address);
+        remove_device(&self.address);
         Ok(())
     }
 }
@@ -78,7 +78,7 @@ pub(super) fn flush(mount_point: &Path) -> io::Result<()> {
     Ok(rustix::fs::syncfs(File::open(mount_point)?)?)
 }
 
-fn close(address: &DiskAddress) {
+fn remove_device(address: &DiskAddress) {
     if let Err(error) = block::close(address) {
         tracing::warn!(%error, "cannot remove the device of a volume");
     }
@@ -86,7 +86,7 @@ fn close(address: &DiskAddress) {
 
 /// Separates generic mount flags from the options of ext4.
 fn parse_options(options: &[String]) -> (MountFlags, String) {
-    let (mut flags, mut data) = (MountFlags::empty(), vec![DEFAULT_OPTIONS]);
+    let (mut flags, mut ext4_options) = (MountFlags::empty(), vec![DEFAULT_OPTIONS]);
     for option in options.iter().flat_map(|options| options.split(',')) {
         match option {
             "defaults" | "relatime" => {}
@@ -95,8 +95,8 @@ fn parse_options(options: &[String]) -> (MountFlags, String) {
             "nodev" => flags |= MountFlags::NODEV,
             "noexec" => flags |= MountFlags::NOEXEC,
             "nosuid" => flags |= MountFlags::NOSUID,
-            other => data.push(other),
+            other => ext4_options.push(other),
         }
     }
-    (flags, data.join(","))
+    (flags, ext4_options.join(","))
 }
