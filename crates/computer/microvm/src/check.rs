@@ -1,6 +1,6 @@
 //! Checks whether this host can run microVMs, and suggests fixes.
 
-use crate::sandbox::{self, Mode, cgroup};
+use crate::sandbox::{self, ConfinementMode, cgroup};
 use crate::{HostOptions, acceleration, files, initramfs, kernel, network, program};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -46,20 +46,20 @@ pub struct Finding {
 #[must_use]
 pub fn check_host(options: &HostOptions) -> Vec<Finding> {
     vec![
-        kvm(),
-        qemu(options),
-        agent(options),
-        kernel_package(options),
-        disk(options),
-        memory(options),
-        mke2fs(),
-        isolation(),
-        cgroups(),
-        egress(options),
+        check_kvm(),
+        check_qemu(options),
+        check_agent(options),
+        check_kernel_package(options),
+        check_disk_space(options),
+        check_memory(options),
+        check_mke2fs(),
+        check_isolation(),
+        check_cgroups(),
+        check_egress_filter(options),
     ]
 }
 
-fn ok(name: &'static str, detail: String) -> Finding {
+fn passed(name: &'static str, detail: String) -> Finding {
     Finding { name, severity: Severity::Ok, detail, fix: None }
 }
 
@@ -67,24 +67,26 @@ fn problem(name: &'static str, severity: Severity, detail: String, fix: impl Int
     Finding { name, severity, detail, fix: Some(fix.into()) }
 }
 
-fn mke2fs() -> Finding {
+fn check_mke2fs() -> Finding {
     match os_linux::ext4::mke2fs() {
-        Ok(path) => ok("mke2fs", path.display().to_string()),
+        Ok(path) => passed("mke2fs", path.display().to_string()),
         Err(_) => problem("mke2fs", Severity::Error, "not found; it formats disks".to_owned(), "install e2fsprogs"),
     }
 }
 
-fn isolation() -> Finding {
+fn check_isolation() -> Finding {
     const NAME: &str = "isolation";
-    match sandbox::mode() {
-        Ok(Mode::OwnUser) => ok(NAME, "each VMM has its own uid and its own mount and network namespaces".to_owned()),
-        Ok(Mode::UserNamespace) => problem(
+    match sandbox::confinement_mode() {
+        Ok(ConfinementMode::DedicatedUid) => {
+            passed(NAME, "each VMM has its own uid and its own mount and network namespaces".to_owned())
+        }
+        Ok(ConfinementMode::UserNamespace) => problem(
             NAME,
             Severity::Warning,
             "each VMM has its own user, mount and network namespaces, but runs with this user's uid".to_owned(),
             "run `serve` as root to give each VMM its own uid",
         ),
-        Ok(Mode::Unconfined(reason)) => problem(
+        Ok(ConfinementMode::Unconfined(reason)) => problem(
             NAME,
             Severity::Warning,
             format!("cannot create namespaces ({reason}); VMMs have only their seccomp and egress filters"),
@@ -99,17 +101,17 @@ fn isolation() -> Finding {
     }
 }
 
-fn cgroups() -> Finding {
+fn check_cgroups() -> Finding {
     const NAME: &str = "cgroup limits";
     let controllers = cgroup::available_controllers();
     if controllers.is_empty() {
         let fix = "run `serve` as root, or in a delegated cgroup (`systemd-run --user`)";
         return problem(NAME, Severity::Warning, "this process cannot create cgroups for VMMs".to_owned(), fix);
     }
-    ok(NAME, controllers.join(", "))
+    passed(NAME, controllers.join(", "))
 }
 
-fn egress(options: &HostOptions) -> Finding {
+fn check_egress_filter(options: &HostOptions) -> Finding {
     const NAME: &str = "egress filter";
     let rules = match network::egress_rules(options, &[]) {
         Ok(rules) => rules,
@@ -120,12 +122,12 @@ fn egress(options: &HostOptions) -> Finding {
         return problem(NAME, Severity::Error, detail, "allow fewer ports and networks, or raise net.core.optmem_max");
     }
     let rules: Vec<String> = rules.iter().map(ToString::to_string).collect();
-    ok(NAME, format!("allow the API server and configured registries, {}, allow the rest", rules.join(", ")))
+    passed(NAME, format!("allow the API server and configured registries, {}, allow the rest", rules.join(", ")))
 }
 
-fn kvm() -> Finding {
-    match acceleration::kvm_opens() {
-        Ok(()) => ok("kvm", "/dev/kvm opens; a test boot will verify that it works".to_owned()),
+fn check_kvm() -> Finding {
+    match acceleration::check_kvm_access() {
+        Ok(()) => passed("kvm", "/dev/kvm opens; a test boot will verify that it works".to_owned()),
         Err(error) => problem(
             "kvm",
             Severity::Warning,
@@ -135,12 +137,12 @@ fn kvm() -> Finding {
     }
 }
 
-fn qemu(options: &HostOptions) -> Finding {
+fn check_qemu(options: &HostOptions) -> Finding {
     let mut command = Command::new(&options.qemu);
     command.arg("--version");
     match program::run(&mut command, &std::env::temp_dir(), CHECK_TIMEOUT) {
-        Ok(text) => ok("qemu", text.lines().next().unwrap_or_default().to_owned()),
-        Err(error) => problem("qemu", Severity::Error, runtime::error_chain(&error), qemu_fix(has_apt())),
+        Ok(text) => passed("qemu", text.lines().next().unwrap_or_default().to_owned()),
+        Err(error) => problem("qemu", Severity::Error, runtime::error_chain(&error), qemu_install_hint(has_apt())),
     }
 }
 
@@ -148,7 +150,7 @@ fn has_apt() -> bool {
     Path::new("/usr/bin/apt-get").exists()
 }
 
-fn qemu_fix(has_apt: bool) -> &'static str {
+fn qemu_install_hint(has_apt: bool) -> &'static str {
     if has_apt {
         "apt-get update && apt-get install -y --no-install-recommends qemu-system-x86"
     } else {
@@ -156,9 +158,9 @@ fn qemu_fix(has_apt: bool) -> &'static str {
     }
 }
 
-fn agent(options: &HostOptions) -> Finding {
+fn check_agent(options: &HostOptions) -> Finding {
     match initramfs::read_agent(&options.agent_binary) {
-        Ok(bytes) => ok("node agent", format!("{}, {} KiB", options.agent_binary.display(), bytes.len() >> 10)),
+        Ok(bytes) => passed("node agent", format!("{}, {} KiB", options.agent_binary.display(), bytes.len() >> 10)),
         Err(error) => problem(
             "node agent",
             Severity::Error,
@@ -168,11 +170,11 @@ fn agent(options: &HostOptions) -> Finding {
     }
 }
 
-fn kernel_package(options: &HostOptions) -> Finding {
+fn check_kernel_package(options: &HostOptions) -> Finding {
     const NAME: &str = "kernel package";
     match kernel::cached(options) {
         Ok(Some(kernel)) => {
-            return ok(NAME, format!("{} {} is in the cache", kernel.manifest.package, kernel.manifest.version));
+            return passed(NAME, format!("{} {} is in the cache", kernel.manifest.package, kernel.manifest.version));
         }
         Ok(None) => {}
         Err(error) => {
@@ -180,15 +182,15 @@ fn kernel_package(options: &HostOptions) -> Finding {
         }
     }
     match kernel::check_source(options, &std::env::temp_dir()) {
-        Ok(Some(source)) => return ok(NAME, source),
+        Ok(Some(source)) => return passed(NAME, source),
         Ok(None) => {}
         Err(error) => {
             let fix = "install curl, gpgv, tar, xz and Debian's archive keyring, or pass --kernel";
             return problem(NAME, Severity::Error, runtime::error_chain(&error), fix);
         }
     }
-    match kernel::available(options, &std::env::temp_dir()) {
-        Ok(package) => ok(NAME, format!("{package} can be fetched")),
+    match kernel::find_package_name(options, &std::env::temp_dir()) {
+        Ok(package) => passed(NAME, format!("{package} can be fetched")),
         Err(error) => problem(
             NAME,
             Severity::Warning,
@@ -198,17 +200,19 @@ fn kernel_package(options: &HostOptions) -> Finding {
     }
 }
 
-fn disk(options: &HostOptions) -> Finding {
+fn check_disk_space(options: &HostOptions) -> Finding {
     const NAME: &str = "disk";
     let mut details = Vec::new();
-    for (dir, needed) in
+    for (dir, needed_mib) in
         [(&options.state_dir, options.min_free_state_mib), (&options.cache_dir, options.min_free_cache_mib)]
     {
         let ancestor = existing_ancestor(dir);
         match files::free_mib(&ancestor) {
-            Ok(free) if free >= needed => details.push(format!("{free} MiB free for {}", dir.display())),
-            Ok(free) => {
-                let detail = format!("{free} MiB free for {}, {needed} MiB needed", dir.display());
+            Ok(free_mib) if free_mib >= needed_mib => {
+                details.push(format!("{free_mib} MiB free for {}", dir.display()))
+            }
+            Ok(free_mib) => {
+                let detail = format!("{free_mib} MiB free for {}, {needed_mib} MiB needed", dir.display());
                 return problem(
                     NAME,
                     Severity::Error,
@@ -221,24 +225,24 @@ fn disk(options: &HostOptions) -> Finding {
             }
         }
     }
-    ok(NAME, details.join(", "))
+    passed(NAME, details.join(", "))
 }
 
 /// Returns the nearest existing ancestor of `dir`, or `dir` itself.
 fn existing_ancestor(dir: &Path) -> PathBuf {
-    let found = dir.ancestors().find(|dir| dir.is_dir());
-    found.map_or_else(|| PathBuf::from("."), Path::to_path_buf)
+    let ancestor = dir.ancestors().find(|dir| dir.is_dir());
+    ancestor.map_or_else(|| PathBuf::from("."), Path::to_path_buf)
 }
 
-fn memory(options: &HostOptions) -> Finding {
+fn check_memory(options: &HostOptions) -> Finding {
     const NAME: &str = "memory";
-    let needed = u64::from(options.min_memory_mib) + options.memory_overhead_mib + options.memory_reserve_mib;
+    let needed_mib = u64::from(options.min_memory_mib) + options.memory_overhead_mib + options.memory_reserve_mib;
     match available_memory_mib() {
-        Some(free) if free >= needed => ok(NAME, format!("{free} MiB available")),
-        Some(free) => problem(
+        Some(free_mib) if free_mib >= needed_mib => passed(NAME, format!("{free_mib} MiB available")),
+        Some(free_mib) => problem(
             NAME,
             Severity::Error,
-            format!("{free} MiB available, {needed} MiB needed for the smallest machine"),
+            format!("{free_mib} MiB available, {needed_mib} MiB needed for the smallest machine"),
             "free memory, or use a larger host",
         ),
         None => {
@@ -260,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_fault_has_a_fix() {
+    fn every_failed_check_suggests_a_fix() {
         let dir = tempfile::tempdir().unwrap();
         let mut options = HostOptions::new(dir.path().join("s"), dir.path().join("c"), dir.path().join("absent"));
         options.qemu = dir.path().join("no-qemu");
@@ -272,7 +276,7 @@ mod tests {
             assert_eq!(finding.severity, Severity::Error, "{finding:?}");
             assert!(finding.fix.is_some(), "{finding:?}");
         }
-        assert!(qemu_fix(false).contains("no apt-get"));
+        assert!(qemu_install_hint(false).contains("no apt-get"));
         assert!(findings.iter().all(|finding| (finding.severity == Severity::Ok) == finding.fix.is_none()));
     }
 }

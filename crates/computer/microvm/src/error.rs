@@ -15,7 +15,7 @@ pub enum Error {
     Locked {
         /// The lock file.
         path: PathBuf,
-        /// The timeout.
+        /// How long the process waited for the lock.
         limit: Duration,
     },
     /// A write failed because the disk is full.
@@ -44,7 +44,7 @@ pub enum Error {
     /// A program could not be started.
     #[error("cannot run {program}; is it installed?")]
     Program {
-        /// Its name.
+        /// The program's name.
         program: String,
         /// The underlying error.
         source: io::Error,
@@ -62,7 +62,7 @@ pub enum Error {
     Agent {
         /// The file.
         path: PathBuf,
-        /// The reason.
+        /// The reason why the file cannot be used.
         why: String,
     },
     /// No usable kernel.

@@ -17,8 +17,8 @@ const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns a unique temporary path in `dir`.
 pub(crate) fn temp_path(dir: &Path) -> PathBuf {
-    static COUNT: AtomicU64 = AtomicU64::new(0);
-    dir.join(format!("{TEMP_PREFIX}{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed)))
+    static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+    dir.join(format!("{TEMP_PREFIX}{}-{}", std::process::id(), NEXT_ID.fetch_add(1, Ordering::Relaxed)))
 }
 
 /// Removes temporary files left by interrupted processes. The caller must ensure that none is in use.
@@ -40,23 +40,23 @@ pub(crate) fn create_dir(path: &Path) -> Result<(), Error> {
 }
 
 /// Replaces a file atomically and durably.
-pub(crate) fn write_atomically(path: &Path, parts: &[&[u8]]) -> Result<(), Error> {
+pub(crate) fn write_atomically(path: &Path, chunks: &[&[u8]]) -> Result<(), Error> {
     let dir = path.parent().unwrap_or(Path::new("."));
-    let temporary = temp_path(dir);
-    let written = (|| {
-        let mut file = create(&temporary, 0o600)?;
-        for part in parts {
-            file.write_all(part).map_err(Error::file("write", path))?;
+    let temp = temp_path(dir);
+    let result = (|| {
+        let mut file = create(&temp, 0o600)?;
+        for chunk in chunks {
+            file.write_all(chunk).map_err(Error::file("write", path))?;
         }
         file.sync_all().map_err(Error::file("write", path))?;
-        fs::rename(&temporary, path).map_err(Error::file("write", path))?;
+        fs::rename(&temp, path).map_err(Error::file("write", path))?;
         sync_dir(dir)
     })();
-    if written.is_err() {
+    if result.is_err() {
         // Report the original error even if cleanup fails.
-        let _ = fs::remove_file(&temporary);
+        let _ = fs::remove_file(&temp);
     }
-    written
+    result
 }
 
 /// Creates a file with this mode. Fails if it exists.
@@ -72,7 +72,7 @@ pub(crate) fn sync_dir(dir: &Path) -> Result<(), Error> {
 /// Removes a file or directory tree. Succeeds if it does not exist.
 pub(crate) fn remove(path: &Path) -> Result<(), Error> {
     let removed = match fs::symlink_metadata(path) {
-        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
         Ok(_) => fs::remove_file(path),
         Err(error) => Err(error),
     };
@@ -82,41 +82,44 @@ pub(crate) fn remove(path: &Path) -> Result<(), Error> {
     }
 }
 
-/// Removes the oldest entries of `dir`, except `keep`, until at most `max` remain.
-pub(crate) fn keep_newest(dir: &Path, keep: &Path, max: usize) -> Result<(), Error> {
+/// Removes the oldest entries of `dir`, except `retained`, until at most `max_entries` remain.
+pub(crate) fn evict_oldest(dir: &Path, retained: &Path, max_entries: usize) -> Result<(), Error> {
     let mut others = Vec::new();
     for entry in fs::read_dir(dir).map_err(Error::file("read", dir))? {
         let path = entry.map_err(Error::file("read", dir))?.path();
-        if path != keep {
-            let modified = fs::metadata(&path).and_then(|found| found.modified()).unwrap_or(SystemTime::UNIX_EPOCH);
+        if path != retained {
+            let modified =
+                fs::metadata(&path).and_then(|metadata| metadata.modified()).unwrap_or(SystemTime::UNIX_EPOCH);
             others.push((modified, path));
         }
     }
     others.sort();
-    let surplus = (others.len() + 1).saturating_sub(max.max(1));
-    others.iter().take(surplus).try_for_each(|(_, path)| {
+    let excess_count = (others.len() + 1).saturating_sub(max_entries.max(1));
+    others.iter().take(excess_count).try_for_each(|(_, path)| {
         // Rename first, so that readers never see a partly deleted entry.
-        let temporary = temp_path(dir);
-        fs::rename(path, &temporary).map_err(Error::file("remove", path))?;
-        remove(&temporary)
+        let temp = temp_path(dir);
+        fs::rename(path, &temp).map_err(Error::file("remove", path))?;
+        remove(&temp)
     })
 }
 
-/// Acquires an exclusive lock, which lasts until the file is closed. Returns `None` after `limit`, and fails if
+/// Acquires an exclusive lock, which lasts until the file is closed. Returns `None` after `timeout`, and fails if
 /// `should_continue` returns false while waiting.
-pub(crate) fn lock(path: &Path, limit: Duration, should_continue: &dyn Fn() -> bool) -> Result<Option<File>, Error> {
+pub(crate) fn lock(path: &Path, timeout: Duration, should_continue: &dyn Fn() -> bool) -> Result<Option<File>, Error> {
     let file = OpenOptions::new()
         .create(true)
         .append(true)
         .mode(0o600)
         .open(path)
         .map_err(Error::file("open the lock", path))?;
-    let start = Instant::now();
+    let started_at = Instant::now();
     loop {
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(Some(file)),
             Err(rustix::io::Errno::WOULDBLOCK) if !should_continue() => return Err(Error::ShuttingDown),
-            Err(rustix::io::Errno::WOULDBLOCK) if start.elapsed() < limit => std::thread::sleep(LOCK_POLL_INTERVAL),
+            Err(rustix::io::Errno::WOULDBLOCK) if started_at.elapsed() < timeout => {
+                std::thread::sleep(LOCK_POLL_INTERVAL)
+            }
             Err(rustix::io::Errno::WOULDBLOCK) => return Ok(None),
             Err(error) => return Err(Error::file("lock", path)(error.into())),
         }
@@ -124,7 +127,7 @@ pub(crate) fn lock(path: &Path, limit: Duration, should_continue: &dyn Fn() -> b
 }
 
 /// Fails if the disk of `dir` has less than `needed_mib` free.
-pub(crate) fn require_free(dir: &Path, needed_mib: u64) -> Result<(), Error> {
+pub(crate) fn require_free_space(dir: &Path, needed_mib: u64) -> Result<(), Error> {
     let free_mib = free_mib(dir)?;
     if free_mib < needed_mib {
         return Err(Error::LowDisk { path: dir.to_owned(), free_mib, needed_mib });
@@ -134,8 +137,8 @@ pub(crate) fn require_free(dir: &Path, needed_mib: u64) -> Result<(), Error> {
 
 /// Free space for this user, in MiB.
 pub(crate) fn free_mib(dir: &Path) -> Result<u64, Error> {
-    let space = rustix::fs::statvfs(dir).map_err(|error| Error::file("measure", dir)(error.into()))?;
-    Ok(space.f_bavail.saturating_mul(space.f_frsize) >> 20)
+    let stats = rustix::fs::statvfs(dir).map_err(|error| Error::file("measure", dir)(error.into()))?;
+    Ok(stats.f_bavail.saturating_mul(stats.f_frsize) >> 20)
 }
 
 /// SHA-256 of a file, in hexadecimal.
@@ -145,7 +148,7 @@ pub(crate) fn sha256_file(path: &Path) -> Result<String, Error> {
     let mut buffer = vec![0; 256 * 1024];
     loop {
         match file.read(&mut buffer).map_err(Error::file("read", path))? {
-            0 => return Ok(hex(hash.finish().as_ref())),
+            0 => return Ok(to_hex(hash.finish().as_ref())),
             count => hash.update(&buffer[..count]),
         }
     }
@@ -153,10 +156,10 @@ pub(crate) fn sha256_file(path: &Path) -> Result<String, Error> {
 
 /// SHA-256 of bytes, in hexadecimal.
 pub(crate) fn sha256(data: &[u8]) -> String {
-    hex(digest::digest(&digest::SHA256, data).as_ref())
+    to_hex(digest::digest(&digest::SHA256, data).as_ref())
 }
 
-fn hex(bytes: &[u8]) -> String {
+fn to_hex(bytes: &[u8]) -> String {
     use std::fmt::Write;
     bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
         write!(text, "{byte:02x}").expect("writing to a String cannot fail");
@@ -164,14 +167,14 @@ fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// Reads the last `limit` bytes of a file as lossy UTF-8.
-pub(crate) fn tail(path: &Path, limit: u64) -> std::io::Result<String> {
+/// Reads the last `max_bytes` bytes of a file as lossy UTF-8.
+pub(crate) fn read_tail(path: &Path, max_bytes: u64) -> std::io::Result<String> {
     use std::io::{Seek, SeekFrom};
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(limit)))?;
+    file.seek(SeekFrom::Start(length.saturating_sub(max_bytes)))?;
     let mut data = Vec::new();
-    file.take(limit).read_to_end(&mut data)?;
+    file.take(max_bytes).read_to_end(&mut data)?;
     Ok(String::from_utf8_lossy(&data).into_owned())
 }
 
@@ -188,8 +191,8 @@ mod tests {
             let file = fs::File::create(path).unwrap();
             file.set_modified(SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(index as u64)).unwrap();
         }
-        keep_newest(dir.path(), &paths[0], 2).unwrap();
-        let left: Vec<bool> = paths.iter().map(|path| path.exists()).collect();
-        assert_eq!(left, [true, false, false, true]);
+        evict_oldest(dir.path(), &paths[0], 2).unwrap();
+        let exists: Vec<bool> = paths.iter().map(|path| path.exists()).collect();
+        assert_eq!(exists, [true, false, false, true]);
     }
 }

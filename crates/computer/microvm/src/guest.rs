@@ -1,21 +1,22 @@
 //! The files and QEMU configuration of a node's VM.
 
 use crate::acceleration::TRANSLATION_CACHE_MIB;
-use crate::prepared::Prepared;
-use crate::qemu::{Drive, Guest, Memory};
+use crate::prepared::BootFiles;
+use crate::qemu::{Drive, Memory, VmConfig};
 use crate::{Error, HostOptions, files};
 use node_api::disk::NODE_DISK_SERIAL;
 use os_linux::ext4::{self, Durability};
 use std::path::{Path, PathBuf};
 
-pub(crate) const RECORD: &str = "record.json";
-pub(crate) const DISK: &str = "disk.img";
-pub(crate) const SEED: &str = "seed.iso";
-pub(crate) const JOIN: &str = "join.img";
-pub(crate) const CONSOLE: &str = "console.log";
-pub(crate) const LOG: &str = "qemu.log";
+// The names of the files in a machine's directory.
+pub(crate) const RECORD_FILE: &str = "record.json";
+pub(crate) const DISK_FILE: &str = "disk.img";
+pub(crate) const SEED_FILE: &str = "seed.iso";
+pub(crate) const JOIN_FILE: &str = "join.img";
+pub(crate) const CONSOLE_FILE: &str = "console.log";
+pub(crate) const QEMU_LOG_FILE: &str = "qemu.log";
 
-const COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 cryptomgr.notests";
+const KERNEL_COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 cryptomgr.notests";
 
 /// The CPUs and memory of a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +36,7 @@ pub(crate) struct Hardware {
 
 /// Creates the node's disk: a sparse file with an empty file system.
 pub(crate) fn create_disk(dir: &Path, disk_mib: u32) -> Result<(), Error> {
-    let path = dir.join(DISK);
+    let path = dir.join(DISK_FILE);
     files::create(&path, 0o600)?
         .set_len(u64::from(disk_mib) << 20)
         .and_then(|()| ext4::format(&path, Durability::Scratch))
@@ -47,35 +48,44 @@ pub(crate) fn process_name(dir: &Path) -> String {
     format!("sw-{}", &files::sha256(dir.as_os_str().as_encoded_bytes())[..24])
 }
 
-/// Writes the seed and join drives.
-pub(crate) fn write_drives(dir: &Path, seed: &[u8], join: &[u8]) -> Result<(), Error> {
-    files::write_atomically(&dir.join(SEED), &[seed])?;
-    files::write_atomically(&dir.join(JOIN), &[join])
+/// Writes the seed drive, which holds the boot configuration, and the join drive, which holds the join secret.
+pub(crate) fn write_drives(dir: &Path, seed_image: &[u8], join_drive: &[u8]) -> Result<(), Error> {
+    files::write_atomically(&dir.join(SEED_FILE), &[seed_image])?;
+    files::write_atomically(&dir.join(JOIN_FILE), &[join_drive])
 }
 
 /// Builds the configuration of the VM in `dir`.
-pub(crate) fn guest(dir: &Path, size: Size, memory: Memory, prepared: &Prepared, options: &HostOptions) -> Guest {
-    let drive = |serial: String, path: PathBuf| Drive { serial, path, writable: false };
-    let mut drives = vec![drive("cidata".to_owned(), dir.join(SEED)), drive("join".to_owned(), dir.join(JOIN))];
+pub(crate) fn node_vm_config(
+    dir: &Path,
+    size: Size,
+    memory: Memory,
+    boot_files: &BootFiles,
+    options: &HostOptions,
+) -> VmConfig {
+    let read_only_drive = |serial: String, path: PathBuf| Drive { serial, path, writable: false };
+    let mut drives = vec![
+        read_only_drive("cidata".to_owned(), dir.join(SEED_FILE)),
+        read_only_drive("join".to_owned(), dir.join(JOIN_FILE)),
+    ];
     for (index, archive) in options.image_archives.iter().enumerate() {
-        drives.push(drive(format!("image{index}"), archive.clone()));
+        drives.push(read_only_drive(format!("image{index}"), archive.clone()));
     }
-    drives.push(Drive { serial: NODE_DISK_SERIAL.to_owned(), path: dir.join(DISK), writable: true });
-    Guest {
+    drives.push(Drive { serial: NODE_DISK_SERIAL.to_owned(), path: dir.join(DISK_FILE), writable: true });
+    VmConfig {
         name: process_name(dir),
-        acceleration: prepared.acceleration,
+        acceleration: boot_files.acceleration,
         translation_cache_mib: TRANSLATION_CACHE_MIB,
         cpus: size.cpus,
         memory_mib: size.memory_mib,
         memory,
-        kernel: prepared.kernel.clone(),
-        initramfs: Some(prepared.initramfs.clone()),
-        command_line: COMMAND_LINE,
-        node_devices: true,
+        kernel: boot_files.kernel.clone(),
+        initramfs: Some(boot_files.initramfs.clone()),
+        kernel_command_line: KERNEL_COMMAND_LINE,
+        has_node_devices: true,
         descriptors: None,
         drives,
-        console: dir.join(CONSOLE),
-        log: dir.join(LOG),
+        console_path: dir.join(CONSOLE_FILE),
+        log_path: dir.join(QEMU_LOG_FILE),
     }
 }
 

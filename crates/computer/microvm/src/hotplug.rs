@@ -16,50 +16,52 @@ use std::time::{Duration, Instant};
 
 const DEVICE_PREFIX: &str = "target";
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// A child of this process holds copies of its descriptors, and so their locks, between `fork` and `exec`.
+/// How long to retry locking a file. Between `fork` and `exec`, a child of this process briefly holds copies of its
+/// descriptors, and therefore their locks.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Attaches a file, or completes an interrupted attachment.
 pub(crate) fn attach(monitor: &mut Monitor, path: &Path, access: DiskAccess) -> Result<DiskAddress, DiskError> {
-    let name = node_name(path);
+    let name = block_node_name(path);
     let read_only = access == DiskAccess::ReadOnly;
-    let file = File::options().read(true).write(!read_only).open(path).map_err(failed)?;
-    let targets = targets(monitor).map_err(failed)?;
-    let existing = targets.get(&name).copied();
-    let target = existing.or_else(|| (0..=u8::MAX).find(|free| !targets.values().any(|used| used == free)));
+    let file = File::options().read(true).write(!read_only).open(path).map_err(disk_error)?;
+    let targets = scsi_targets(monitor).map_err(disk_error)?;
+    let existing_target = targets.get(&name).copied();
+    let target =
+        existing_target.or_else(|| (0..=u8::MAX).find(|candidate| !targets.values().any(|used| used == candidate)));
     let target = target.ok_or_else(|| DiskError::Failed("the node has the maximum of 256 disks".to_owned()))?;
-    match find_node(monitor, &name).map_err(failed)? {
-        Some(attached) if attached != access => return Err(DiskError::InUse),
+    match block_node_access(monitor, &name).map_err(disk_error)? {
+        Some(current_access) if current_access != access => return Err(DiskError::InUse),
         Some(DiskAccess::ReadOnly) => {}
         Some(DiskAccess::ReadWrite) => {
-            let size = file.metadata().map_err(failed)?.len();
-            monitor.execute("block_resize", &json!({"node-name": name, "size": size}), None).map_err(failed)?;
+            let size = file.metadata().map_err(disk_error)?.len();
+            monitor.execute("block_resize", &json!({"node-name": name, "size": size}), None).map_err(disk_error)?;
         }
         None => {
-            lock(&file, access)?;
-            add_node(monitor, &name, file, access).map_err(failed)?;
+            lock_file(&file, access)?;
+            add_block_node(monitor, &name, file, access).map_err(disk_error)?;
         }
     }
-    if existing.is_none() {
+    if existing_target.is_none() {
         // If the host's disk is full, QEMU pauses the machine and repeats the write later.
         let device = json!({
             "driver": "scsi-hd", "id": format!("{DEVICE_PREFIX}{target}"), "bus": "scsi.0", "scsi-id": target, "lun": 0,
             "drive": name, "serial": name, "werror": "enospc", "rotation_rate": 1,
         });
-        monitor.execute("device_add", &device, None).map_err(failed)?;
+        monitor.execute("device_add", &device, None).map_err(disk_error)?;
     }
     Ok(DiskAddress::Scsi { target, serial: name })
 }
 
 /// Detaches a file. QEMU flushes and closes it before this returns.
 pub(crate) fn detach(monitor: &mut Monitor, path: &Path) -> io::Result<()> {
-    let name = node_name(path);
-    if let Some(target) = targets(monitor)?.get(&name) {
+    let name = block_node_name(path);
+    if let Some(target) = scsi_targets(monitor)?.get(&name) {
         monitor.execute("device_del", &json!({"id": format!("{DEVICE_PREFIX}{target}")}), None)?;
     }
     let deadline = Instant::now() + REMOVAL_TIMEOUT;
-    while find_node(monitor, &name)?.is_some() {
+    while block_node_access(monitor, &name)?.is_some() {
         match monitor.execute("blockdev-del", &json!({"node-name": name}), None) {
             // QEMU destroys the device asynchronously.
             Err(_) if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
@@ -69,48 +71,49 @@ pub(crate) fn detach(monitor: &mut Monitor, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-pub(crate) fn failed(error: io::Error) -> DiskError {
+pub(crate) fn disk_error(error: io::Error) -> DiskError {
     DiskError::Failed(error.to_string())
 }
 
-/// The name of a file's block node, and the serial number of its disk. The state directory may be reached by another
-/// path after a restart.
-fn node_name(path: &Path) -> String {
+/// Returns the name of a file's QEMU block node, which is also the disk's serial number. The path is canonicalized,
+/// because the state directory may be reached by another path after a restart.
+fn block_node_name(path: &Path) -> String {
     let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     format!("d{}", &files::sha256(path.as_os_str().as_encoded_bytes())[..19])
 }
 
-fn lock(file: &File, access: DiskAccess) -> Result<(), DiskError> {
+fn lock_file(file: &File, access: DiskAccess) -> Result<(), DiskError> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match if access == DiskAccess::ReadOnly { file.try_lock_shared() } else { file.try_lock() } {
             Ok(()) => return Ok(()),
             Err(TryLockError::WouldBlock) if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
             Err(TryLockError::WouldBlock) => return Err(DiskError::InUse),
-            Err(TryLockError::Error(error)) => return Err(failed(error)),
+            Err(TryLockError::Error(error)) => return Err(disk_error(error)),
         }
     }
 }
 
-fn add_node(monitor: &mut Monitor, name: &str, file: File, access: DiskAccess) -> io::Result<()> {
-    let set = monitor.execute("add-fd", &json!({}), Some(file.into()))?["fdset-id"].clone();
-    let node = json!({
-        "driver": "file", "node-name": name, "filename": format!("/dev/fdset/{set}"), "locking": "off",
+fn add_block_node(monitor: &mut Monitor, name: &str, file: File, access: DiskAccess) -> io::Result<()> {
+    let fdset_id = monitor.execute("add-fd", &json!({}), Some(file.into()))?["fdset-id"].clone();
+    let block_node = json!({
+        "driver": "file", "node-name": name, "filename": format!("/dev/fdset/{fdset_id}"), "locking": "off",
         "read-only": access == DiskAccess::ReadOnly, "discard": "unmap", "cache": {"no-flush": false},
     });
-    let added = monitor.execute("blockdev-add", &node, None);
-    // The node has its own duplicate of the descriptor.
-    monitor.execute("remove-fd", &json!({"fdset-id": set}), None).and(added).map(drop)
+    let added = monitor.execute("blockdev-add", &block_node, None);
+    // The block node has its own duplicate of the descriptor.
+    monitor.execute("remove-fd", &json!({"fdset-id": fdset_id}), None).and(added).map(drop)
 }
 
-fn find_node(monitor: &mut Monitor, name: &str) -> io::Result<Option<DiskAccess>> {
-    let nodes = monitor.execute("query-named-block-nodes", &json!({"flat": true}), None)?;
-    let node = nodes.as_array().into_iter().flatten().find(|node| node["node-name"] == name);
-    Ok(node.map(|node| if node["ro"] == true { DiskAccess::ReadOnly } else { DiskAccess::ReadWrite }))
+/// Returns the access mode of a block node, or `None` if QEMU has no block node with this name.
+fn block_node_access(monitor: &mut Monitor, name: &str) -> io::Result<Option<DiskAccess>> {
+    let block_nodes = monitor.execute("query-named-block-nodes", &json!({"flat": true}), None)?;
+    let block_node = block_nodes.as_array().into_iter().flatten().find(|block_node| block_node["node-name"] == name);
+    Ok(block_node.map(|block_node| if block_node["ro"] == true { DiskAccess::ReadOnly } else { DiskAccess::ReadWrite }))
 }
 
 /// The SCSI target of each attached block node.
-fn targets(monitor: &mut Monitor) -> io::Result<BTreeMap<String, u8>> {
+fn scsi_targets(monitor: &mut Monitor) -> io::Result<BTreeMap<String, u8>> {
     let devices = monitor.execute("query-block", &json!({}), None)?;
     let targets = devices.as_array().into_iter().flatten().filter_map(|device| {
         let target = device["qdev"].as_str()?.strip_prefix(DEVICE_PREFIX)?.parse().ok()?;

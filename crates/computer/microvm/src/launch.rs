@@ -1,9 +1,9 @@
 //! Creates a machine: its files, its network links and its QEMU process.
 
-use crate::guest::{self, Hardware, RECORD};
+use crate::guest::{self, Hardware, RECORD_FILE};
 use crate::machine::now_ms;
 use crate::network::{self, Links};
-use crate::prepared::Prepared;
+use crate::prepared::BootFiles;
 use crate::qemu::Memory;
 use crate::record::{Record, Timings};
 use crate::template::{self, Template};
@@ -14,31 +14,32 @@ use os_linux::process::{self, Process};
 use std::path::Path;
 
 /// Lists the machine's egress rules for the operator.
-const EGRESS_RULES: &str = "egress.rules";
+const EGRESS_RULES_FILE: &str = "egress.rules";
 
-/// Everything that determines a new machine.
+/// The parameters of a new machine.
 #[derive(Clone, Debug)]
-pub(crate) struct Launch {
+pub(crate) struct LaunchSpec {
     pub request: NodeRequest,
     pub hardware: Hardware,
-    pub prepared: Prepared,
+    pub boot_files: BootFiles,
     /// The snapshot to restore. Without one the machine boots.
     pub template: Option<Template>,
+    /// When the machine was requested, in milliseconds since the Unix epoch.
     pub requested_ms: u64,
 }
 
-impl Launch {
+impl LaunchSpec {
     /// Starts the machine in `dir`. The caller saves the returned record, or releases the machine after an error.
     pub(crate) fn run(
         &self,
         dir: &Path,
-        logs: &mut LogWriters,
+        log_writers: &mut LogWriters,
         options: &HostOptions,
     ) -> Result<(Record, Process), Error> {
-        let Self { request, hardware, prepared, template, requested_ms } = self;
+        let Self { request, hardware, boot_files, template, requested_ms } = self;
         let config = seed::boot_config(request, options)?;
-        let seed_image = seed::image(request, &config)?;
-        let join_drive = seed::join_drive(request)?;
+        let seed_image = seed::build_image(request, &config)?;
+        let join_drive = seed::build_join_drive(request)?;
         let boot_id = process::boot_id().map_err(Error::file("read the boot id of", Path::new("/proc")))?;
         let rules = network::egress_rules(options, &network::required_endpoints(&config))?;
         let (vmm_links, network_links) =
@@ -46,11 +47,18 @@ impl Launch {
 
         files::create_dir(dir)?;
         let timings = Timings { requested_ms: *requested_ms, ..Timings::default() };
-        let mut record =
-            Record { boot_id, copy: template.is_some(), process: None, network: None, timings, lost: None };
-        record.write(&dir.join(RECORD))?;
-        let listing: String = rules.iter().map(|rule| format!("{rule}\n")).collect();
-        std::fs::write(dir.join(EGRESS_RULES), listing).map_err(Error::file("write the egress rules in", dir))?;
+        let mut record = Record {
+            boot_id,
+            from_snapshot: template.is_some(),
+            process: None,
+            network_process: None,
+            timings,
+            lost_reason: None,
+        };
+        record.write(&dir.join(RECORD_FILE))?;
+        let rules_text: String = rules.iter().map(|rule| format!("{rule}\n")).collect();
+        std::fs::write(dir.join(EGRESS_RULES_FILE), rules_text)
+            .map_err(Error::file("write the egress rules in", dir))?;
 
         let mut start_vmm = |links| {
             guest::write_drives(dir, &seed_image, &join_drive)?;
@@ -58,17 +66,25 @@ impl Launch {
                 Some(template) => template.copy_disk_to(dir)?,
                 None => guest::create_disk(dir, hardware.disk_mib)?,
             }
-            let memory = template.as_ref().map_or(Memory::Empty, |template| Memory::Copy(template.memory.clone()));
+            let memory =
+                template.as_ref().map_or(Memory::Anonymous, |template| Memory::Snapshot(template.memory_file.clone()));
             record.timings.started_ms = Some(now_ms());
-            vmm::start(dir, guest::guest(dir, hardware.size, memory, prepared, options), links, logs, options)
+            vmm::start(
+                dir,
+                guest::node_vm_config(dir, hardware.size, memory, boot_files, options),
+                links,
+                log_writers,
+                options,
+            )
         };
-        let (process, network) = std::thread::scope(|scope| {
-            let network = scope.spawn(|| network::connect(options, &request.cluster, &request.id.0, network_links));
-            (start_vmm(vmm_links), network.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        let (process, network_process) = std::thread::scope(|scope| {
+            let network_thread =
+                scope.spawn(|| network::connect(options, &request.cluster, &request.id.0, network_links));
+            (start_vmm(vmm_links), network_thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
         });
         let process = process?;
-        let resumed = network.and_then(|network| {
-            record.network = Some(network.into());
+        let resumed = network_process.and_then(|network_process| {
+            record.network_process = Some(network_process.into());
             template.as_ref().map_or(Ok(()), |template| template::resume(template, dir, options))
         });
         if let Err(error) = resumed {

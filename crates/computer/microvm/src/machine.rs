@@ -1,8 +1,8 @@
 //! Starts, adopts, observes and releases one machine.
 
-use crate::console::{ConsoleStatus, Scanner};
-use crate::guest::{CONSOLE, JOIN, LOG, RECORD, process_name};
-use crate::launch::Launch;
+use crate::console::{ConsoleScanner, ConsoleStatus};
+use crate::guest::{CONSOLE_FILE, JOIN_FILE, QEMU_LOG_FILE, RECORD_FILE, process_name};
+use crate::launch::LaunchSpec;
 use crate::monitor::{self, Monitor};
 use crate::record::{Record, Recovery, Timings, plan_recovery};
 use crate::sandbox::cgroup;
@@ -21,7 +21,7 @@ use std::time::{Duration, SystemTime};
 const NETWORK_EXITED: &str = "the network process of its cluster has exited";
 const START_INTERRUPTED: &str = "the machine's start was interrupted";
 const MAX_ID_BYTES: usize = 64;
-const MAX_DETAIL_BYTES: u64 = 1000;
+const MAX_LOG_EXCERPT_BYTES: u64 = 1000;
 
 /// A machine that this provider started or adopted. Every method blocks on files or processes.
 #[derive(Debug)]
@@ -36,10 +36,10 @@ pub(crate) struct Machine {
 struct State {
     record: Option<Record>,
     vmm: VmmState,
-    scanner: Scanner,
-    logs: LogWriters,
+    scanner: ConsoleScanner,
+    log_writers: LogWriters,
     /// Whether the record has changes that are not on disk.
-    unsaved: bool,
+    record_dirty: bool,
 }
 
 #[derive(Debug)]
@@ -69,10 +69,10 @@ pub(crate) fn now_ms() -> u64 {
 
 impl Machine {
     /// Creates the machine's files and starts QEMU, from a snapshot if there is one. Cleans up on failure.
-    pub(crate) fn start(launch: &Launch, options: Arc<HostOptions>) -> Result<Self, Error> {
-        files::require_free(&options.state_dir, options.min_free_state_mib)?;
+    pub(crate) fn start(launch: &LaunchSpec, options: Arc<HostOptions>) -> Result<Self, Error> {
+        files::require_free_space(&options.state_dir, options.min_free_state_mib)?;
         let machine = Self::new(&launch.request.id, options);
-        let launched = launch.run(&machine.dir, &mut machine.lock().logs, &machine.options);
+        let launched = launch.run(&machine.dir, &mut machine.lock().log_writers, &machine.options);
         let (record, process) = launched.inspect_err(|_| {
             if let Err(error) = machine.release() {
                 tracing::warn!(error = %error, "cannot clean up after a failed machine start");
@@ -80,7 +80,7 @@ impl Machine {
         })?;
         let mut state = machine.lock();
         // If this fails, the next check retries it, and a later provider finds the process by name.
-        state.unsaved = record.write(&machine.dir.join(RECORD)).is_err();
+        state.record_dirty = record.write(&machine.dir.join(RECORD_FILE)).is_err();
         (state.record, state.vmm) = (Some(record), VmmState::Open(process));
         drop(state);
         Ok(machine)
@@ -96,34 +96,39 @@ impl Machine {
     fn new(id: &MachineId, options: Arc<HostOptions>) -> Self {
         let dir = options.machines_dir().join(&id.0);
         let vmm = VmmState::Unknown("not observed yet".to_owned());
-        let state =
-            State { record: None, vmm, scanner: Scanner::default(), logs: LogWriters::default(), unsaved: false };
+        let state = State {
+            record: None,
+            vmm,
+            scanner: ConsoleScanner::default(),
+            log_writers: LogWriters::default(),
+            record_dirty: false,
+        };
         Self { id: id.clone(), dir, options, state: Mutex::new(state) }
     }
 
     pub(crate) fn attach(&self, file: &Path, access: DiskAccess) -> Result<DiskAddress, DiskError> {
-        hotplug::attach(&mut self.monitor().map_err(hotplug::failed)?, file, access)
+        hotplug::attach(&mut self.connect_monitor().map_err(hotplug::disk_error)?, file, access)
     }
 
     pub(crate) fn detach(&self, file: &Path) -> Result<(), DiskError> {
-        match self.monitor() {
+        match self.connect_monitor() {
             // QEMU has exited, which closed the file.
             Err(error) if matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound) => Ok(()),
-            monitor => monitor.and_then(|mut monitor| hotplug::detach(&mut monitor, file)).map_err(hotplug::failed),
+            monitor => monitor.and_then(|mut monitor| hotplug::detach(&mut monitor, file)).map_err(hotplug::disk_error),
         }
     }
 
     /// Resumes the machine if a full disk has paused it and there is free space again.
     pub(crate) fn resume_after_disk_full(&self) {
-        if self.dir.join(monitor::SOCKET).exists()
-            && files::require_free(&self.dir, self.options.min_free_state_mib).is_ok()
-            && let Err(error) = self.monitor().and_then(|mut monitor| monitor.resume_after_disk_full())
+        if self.dir.join(monitor::SOCKET_FILE).exists()
+            && files::require_free_space(&self.dir, self.options.min_free_state_mib).is_ok()
+            && let Err(error) = self.connect_monitor().and_then(|mut monitor| monitor.resume_after_disk_full())
         {
             tracing::debug!(%error, "cannot query the status of a machine");
         }
     }
 
-    fn monitor(&self) -> std::io::Result<Monitor> {
+    fn connect_monitor(&self) -> std::io::Result<Monitor> {
         Monitor::connect(&self.dir, self.options.monitor_timeout)
     }
 
@@ -133,21 +138,22 @@ impl Machine {
         if matches!(state.vmm, VmmState::Unknown(_)) {
             self.recover(&mut state);
         }
-        let current = self.examine(&mut state);
-        if state.unsaved
+        let machine_state = self.determine_state(&mut state);
+        if state.record_dirty
             && let Some(record) = &state.record
         {
-            match record.write(&self.dir.join(RECORD)) {
-                Ok(()) => state.unsaved = false,
+            match record.write(&self.dir.join(RECORD_FILE)) {
+                Ok(()) => state.record_dirty = false,
                 // The record stays in memory, and the next poll retries the write.
                 Err(error) => tracing::warn!(error = %runtime::error_chain(&error), "cannot save a machine's record"),
             }
         }
-        current
+        machine_state
     }
 
+    /// Reads the machine's record and reopens its QEMU process.
     fn recover(&self, state: &mut State) {
-        let record = Record::read(&self.dir.join(RECORD));
+        let record = Record::read(&self.dir.join(RECORD_FILE));
         let recovery = plan_recovery(&record, &process::boot_id());
         state.record = record.ok().flatten();
         state.vmm = match recovery {
@@ -158,17 +164,17 @@ impl Machine {
                 Ok(None) => VmmState::Lost(self.exit_reason(state, None)),
                 Err(error) => VmmState::Unknown(format!("process {} cannot be examined: {error}", id.pid)),
             },
-            Recovery::Search => match self.find_processes().map(|mut found| found.pop()) {
+            Recovery::Search => match self.find_processes().map(|mut matches| matches.pop()) {
                 Ok(Some(process)) => {
-                    self.scan(state);
+                    self.scan_console(state);
                     let ready = state.scanner.status.ready;
                     match &mut state.record {
                         // The restore may never have completed. Only a ready message proves that it did.
-                        Some(record) if record.copy && !ready => VmmState::Lost(START_INTERRUPTED.to_owned()),
+                        Some(record) if record.from_snapshot && !ready => VmmState::Lost(START_INTERRUPTED.to_owned()),
                         record => {
                             if let Some(record) = record {
                                 record.process = Some(process.id().into());
-                                state.unsaved = true;
+                                state.record_dirty = true;
                             }
                             VmmState::Open(process)
                         }
@@ -181,34 +187,37 @@ impl Machine {
         self.record_loss(state);
     }
 
-    fn examine(&self, state: &mut State) -> MachineState {
-        let ended = match &state.vmm {
+    fn determine_state(&self, state: &mut State) -> MachineState {
+        let has_exited = match &state.vmm {
             VmmState::Unknown(reason) => return MachineState::Unknown { reason: reason.clone() },
             VmmState::Lost(reason) => return MachineState::Lost { reason: reason.clone() },
             VmmState::Released => return MachineState::Lost { reason: "the machine was released".to_owned() },
             VmmState::Open(process) => process.wait_ended(Duration::ZERO),
         };
-        let ended = match ended {
-            Ok(ended) => ended,
+        let has_exited = match has_exited {
+            Ok(has_exited) => has_exited,
             Err(error) => return MachineState::Unknown { reason: format!("its QEMU cannot be examined: {error}") },
         };
-        if ended {
+        if has_exited {
             let exit = if let VmmState::Open(process) = &state.vmm { process.reap() } else { None };
             let reason = self.exit_reason(state, exit);
             state.vmm = VmmState::Lost(reason.clone());
             self.record_loss(state);
             return MachineState::Lost { reason };
         }
-        self.scan(state);
-        let network = state.record.as_ref().and_then(|record| record.network);
-        let disconnected = network.is_some_and(|network| matches!(Process::open(network.into()), Ok(None)));
-        if let Some(reason) = state.scanner.status.fatal.clone().or(disconnected.then(|| NETWORK_EXITED.to_owned())) {
+        self.scan_console(state);
+        let network_process = state.record.as_ref().and_then(|record| record.network_process);
+        let network_exited =
+            network_process.is_some_and(|network_process| matches!(Process::open(network_process.into()), Ok(None)));
+        if let Some(reason) =
+            state.scanner.status.fatal_error.clone().or(network_exited.then(|| NETWORK_EXITED.to_owned()))
+        {
             // QEMU may keep running until the machine is released.
             if let Some(record) = &mut state.record
-                && record.lost.is_none()
+                && record.lost_reason.is_none()
             {
-                record.lost = Some(reason.clone());
-                state.unsaved = true;
+                record.lost_reason = Some(reason.clone());
+                state.record_dirty = true;
             }
             return MachineState::Lost { reason };
         }
@@ -218,7 +227,7 @@ impl Machine {
                 return MachineState::Starting;
             }
             record.timings.ready_ms = Some(now_ms());
-            state.unsaved = true;
+            state.record_dirty = true;
             // A ready node has joined, so its secret is no longer needed.
             if let Err(error) = self.remove_join_secret() {
                 tracing::warn!(error = %runtime::error_chain(&error), "cannot remove a used join secret");
@@ -227,37 +236,37 @@ impl Machine {
         MachineState::Running
     }
 
-    fn scan(&self, state: &mut State) {
-        if let Err(error) = state.scanner.poll(&self.dir.join(CONSOLE), self.options.max_log_bytes) {
+    fn scan_console(&self, state: &mut State) {
+        if let Err(error) = state.scanner.poll(&self.dir.join(CONSOLE_FILE), self.options.max_log_bytes) {
             tracing::warn!(error = %runtime::error_chain(&error), "a machine's console cannot be read");
         }
     }
 
     /// Explains why QEMU exited, using the console and QEMU's log.
     fn exit_reason(&self, state: &mut State, exit: Option<Ended>) -> String {
-        state.logs.finish();
-        self.scan(state);
+        state.log_writers.finish();
+        self.scan_console(state);
         state.scanner.finish();
-        let ConsoleStatus { fatal, last, .. } = &state.scanner.status;
-        if let Some(fatal) = fatal {
-            return fatal.clone();
+        let ConsoleStatus { fatal_error, last_line, .. } = &state.scanner.status;
+        if let Some(fatal_error) = fatal_error {
+            return fatal_error.clone();
         }
         let exit = exit.map_or_else(|| "is gone".to_owned(), |exit| exit.to_string());
-        let log = files::tail(&self.dir.join(LOG), MAX_DETAIL_BYTES).unwrap_or_default();
-        let message = log.lines().rev().map(|line| console::printable(line.as_bytes())).find(|line| !line.is_empty());
+        let log = files::read_tail(&self.dir.join(QEMU_LOG_FILE), MAX_LOG_EXCERPT_BYTES).unwrap_or_default();
+        let message = log.lines().rev().map(|line| console::sanitize(line.as_bytes())).find(|line| !line.is_empty());
         match message {
             Some(message) => format!("its QEMU {exit}: {message}"),
-            None if last.is_empty() => format!("its QEMU {exit}"),
-            None => format!("its QEMU {exit}; last on the console: {last}"),
+            None if last_line.is_empty() => format!("its QEMU {exit}"),
+            None => format!("its QEMU {exit}; last on the console: {last_line}"),
         }
     }
 
     fn record_loss(&self, state: &mut State) {
         if let (VmmState::Lost(reason), Some(record)) = (&state.vmm, &mut state.record)
-            && record.lost.is_none()
+            && record.lost_reason.is_none()
         {
-            record.lost = Some(reason.clone());
-            state.unsaved = true;
+            record.lost_reason = Some(reason.clone());
+            state.record_dirty = true;
         }
     }
 
@@ -271,18 +280,18 @@ impl Machine {
         for stray in self.find_processes().map_err(Error::file("list the processes of", &self.dir))? {
             self.stop(&stray)?;
         }
-        state.logs.finish();
+        state.log_writers.finish();
         cgroup::remove(&process_name(&self.dir));
         network::disconnect(&self.options, &self.id.0)?;
         files::remove(&self.dir)?;
         files::sync_dir(&self.options.machines_dir())?;
         state.vmm = VmmState::Released;
-        state.unsaved = false;
+        state.record_dirty = false;
         Ok(())
     }
 
     fn stop(&self, process: &Process) -> Result<(), Error> {
-        let failed = Error::file("stop the QEMU of", &self.dir);
+        let stop_error = Error::file("stop the QEMU of", &self.dir);
         let stop = || {
             process.terminate()?;
             if !process.wait_ended(self.options.release_timeout)? {
@@ -296,18 +305,18 @@ impl Machine {
             let _ = process.reap();
             Ok(())
         };
-        stop().map_err(failed)
+        stop().map_err(stop_error)
     }
 
     fn find_processes(&self) -> std::io::Result<Vec<Process>> {
-        qemu::find(&process_name(&self.dir))
+        qemu::find_processes(&process_name(&self.dir))
     }
 
     /// Overwrites and removes the join secret, which a guest must not be able to read again.
     pub(crate) fn remove_join_secret(&self) -> Result<(), Error> {
-        let path = self.dir.join(JOIN);
+        let path = self.dir.join(JOIN_FILE);
         let length = match fs::metadata(&path) {
-            Ok(found) => found.len(),
+            Ok(metadata) => metadata.len(),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
             Err(error) => return Err(Error::file("remove", &path)(error)),
         };
@@ -333,8 +342,8 @@ impl Machine {
     }
 
     /// Returns the path of the console log.
-    pub(crate) fn console(&self) -> PathBuf {
-        self.dir.join(CONSOLE)
+    pub(crate) fn console_path(&self) -> PathBuf {
+        self.dir.join(CONSOLE_FILE)
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

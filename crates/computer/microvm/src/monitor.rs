@@ -18,16 +18,16 @@ const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The QMP name of the migration stream's descriptor.
-const STREAM: &str = "devices";
+const MIGRATION_FD_NAME: &str = "devices";
 
 /// Creates a monitor socket pair. The second end becomes QEMU's standard input.
-pub(crate) fn socket() -> io::Result<(UnixStream, Stdio)> {
-    let (ours, theirs) = UnixStream::pair()?;
-    Ok((ours, OwnedFd::from(theirs).into()))
+pub(crate) fn socket_pair() -> io::Result<(UnixStream, Stdio)> {
+    let (client_end, qemu_end) = UnixStream::pair()?;
+    Ok((client_end, OwnedFd::from(qemu_end).into()))
 }
 
 /// The name of the monitor's socket in the directory of a QEMU process.
-pub(crate) const SOCKET: &str = "monitor.sock";
+pub(crate) const SOCKET_FILE: &str = "monitor.sock";
 
 /// Creates the socket on which a QEMU process accepts monitor connections, one at a time.
 pub(crate) fn listen(dir: &Path) -> io::Result<OwnedFd> {
@@ -36,7 +36,7 @@ pub(crate) fn listen(dir: &Path) -> io::Result<OwnedFd> {
 
 /// A path that fits into a socket address, however long the directory's own path is.
 fn socket_path(dir: &File) -> String {
-    format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd())
+    format!("/proc/self/fd/{}/{SOCKET_FILE}", dir.as_raw_fd())
 }
 
 /// A QMP connection. Closing it does not affect the VM.
@@ -61,7 +61,7 @@ impl Monitor {
         use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
         let socket =
             UnixStream::from(socket_with(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?);
-        // This also bounds the wait for a place in the listener's backlog.
+        // The write timeout also limits how long `connect` blocks while the listener's backlog is full.
         socket.set_write_timeout(Some(timeout))?;
         connect(&socket, &SocketAddrUnix::new(socket_path(&File::open(dir)?))?)?;
         Self::new(socket, timeout)
@@ -83,26 +83,26 @@ impl Monitor {
     }
 
     /// Pauses the VM and saves its CPU and device state.
-    pub(crate) fn save(&mut self, mut to: File) -> io::Result<()> {
+    pub(crate) fn save(&mut self, mut state_file: File) -> io::Result<()> {
         self.exclude_memory()?;
         self.execute("stop", &json!({}), None)?;
         // QEMU cannot migrate to a regular file descriptor.
-        let (mut stream, end) = UnixStream::pair()?;
-        self.execute("getfd", &json!({"fdname": STREAM}), Some(end.into()))?;
-        let written = std::thread::spawn(move || io::copy(&mut stream, &mut to));
-        self.execute("migrate", &json!({"uri": format!("fd:{STREAM}")}), None)?;
+        let (mut stream, qemu_end) = UnixStream::pair()?;
+        self.execute("getfd", &json!({"fdname": MIGRATION_FD_NAME}), Some(qemu_end.into()))?;
+        let copy_thread = std::thread::spawn(move || io::copy(&mut stream, &mut state_file));
+        self.execute("migrate", &json!({"uri": format!("fd:{MIGRATION_FD_NAME}")}), None)?;
         self.wait_for_status("query-migrate", "completed", &["setup", "active", "device"])?;
-        written.join().map_err(|_| io::Error::other("the writing thread panicked"))?.map(drop)
+        copy_thread.join().map_err(|_| io::Error::other("the writing thread panicked"))?.map(drop)
     }
 
     /// Restores the state that [`save`](Self::save) wrote, and resumes the VM.
-    pub(crate) fn load(&mut self, mut from: File) -> io::Result<()> {
+    pub(crate) fn load(&mut self, mut state_file: File) -> io::Result<()> {
         self.exclude_memory()?;
-        let (mut stream, end) = UnixStream::pair()?;
-        self.execute("getfd", &json!({"fdname": STREAM}), Some(end.into()))?;
+        let (mut stream, qemu_end) = UnixStream::pair()?;
+        self.execute("getfd", &json!({"fdname": MIGRATION_FD_NAME}), Some(qemu_end.into()))?;
         // The thread exits when QEMU has read everything or has exited. QMP reports any failure.
-        std::thread::spawn(move || io::copy(&mut from, &mut stream));
-        self.execute("migrate-incoming", &json!({"uri": format!("fd:{STREAM}")}), None)?;
+        std::thread::spawn(move || io::copy(&mut state_file, &mut stream));
+        self.execute("migrate-incoming", &json!({"uri": format!("fd:{MIGRATION_FD_NAME}")}), None)?;
         // The VM was paused when it was saved.
         self.wait_for_status("query-status", "paused", &["inmigrate"])?;
         self.execute("cont", &json!({}), None).map(drop)
@@ -110,12 +110,12 @@ impl Monitor {
 
     /// Polls until the status is `expected`. Only the statuses in `pending` may occur meanwhile.
     fn wait_for_status(&mut self, command: &str, expected: &str, pending: &[&str]) -> io::Result<()> {
-        let start = Instant::now();
+        let started_at = Instant::now();
         loop {
             let response = self.execute(command, &json!({}), None)?;
             match response["status"].as_str() {
                 Some(status) if status == expected => return Ok(()),
-                Some(status) if pending.contains(&status) && start.elapsed() < self.timeout => {
+                Some(status) if pending.contains(&status) && started_at.elapsed() < self.timeout => {
                     std::thread::sleep(POLL_INTERVAL)
                 }
                 _ => return Err(io::Error::other(format!("{command} returned {response}"))),
@@ -124,19 +124,24 @@ impl Monitor {
     }
 
     /// Sends a command with an optional descriptor, and returns its result.
-    pub(crate) fn execute(&mut self, command: &str, arguments: &Value, passed: Option<OwnedFd>) -> io::Result<Value> {
+    pub(crate) fn execute(
+        &mut self,
+        command: &str,
+        arguments: &Value,
+        fd_to_send: Option<OwnedFd>,
+    ) -> io::Result<Value> {
         let line = json!({"execute": command, "arguments": arguments}).to_string();
-        let descriptor = passed.as_ref().map(AsFd::as_fd);
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let mut control = SendAncillaryBuffer::new(&mut space);
+        let descriptor = fd_to_send.as_ref().map(AsFd::as_fd);
+        let mut ancillary_storage = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut ancillary = SendAncillaryBuffer::new(&mut ancillary_storage);
         if let Some(descriptor) = &descriptor {
-            control.push(SendAncillaryMessage::ScmRights(std::slice::from_ref(descriptor)));
+            ancillary.push(SendAncillaryMessage::ScmRights(std::slice::from_ref(descriptor)));
         }
         // A command is much smaller than the socket buffer, so the write is never partial.
-        sendmsg(self.reader.get_ref(), &[IoSlice::new(line.as_bytes())], &mut control, SendFlags::NOSIGNAL)?;
-        let start = Instant::now();
+        sendmsg(self.reader.get_ref(), &[IoSlice::new(line.as_bytes())], &mut ancillary, SendFlags::NOSIGNAL)?;
+        let started_at = Instant::now();
         loop {
-            if start.elapsed() > self.timeout {
+            if started_at.elapsed() > self.timeout {
                 return Err(io::ErrorKind::TimedOut.into());
             }
             let mut line = String::new();

@@ -28,10 +28,10 @@ use std::sync::{Condvar, Mutex, PoisonError};
 use std::{fs, io};
 
 /// Subdirectory of a network with one empty file per connected machine.
-const MEMBERS: &str = "members";
-const CLUSTER_HUB: u32 = 0;
+const MEMBERS_DIR: &str = "members";
+const CLUSTER_HUB_ID: u32 = 0;
 
-/// One end of the two links of a machine.
+/// One end of each of a machine's two network links.
 #[derive(Debug)]
 pub(crate) struct Links {
     pub uplink: OwnedFd,
@@ -41,15 +41,16 @@ pub(crate) struct Links {
 impl Links {
     /// Creates both links. Returns the VMM's ends and the network process's ends.
     pub(crate) fn pair(rules: &[Rule]) -> io::Result<(Self, Self)> {
-        let link = |filter: &[Instruction]| -> io::Result<(OwnedFd, OwnedFd)> {
-            let (vmm, network) = UnixDatagram::pair()?;
-            socket_filter::attach_locked(&network, filter)?;
-            Ok((vmm.into(), network.into()))
+        let filtered_socket_pair = |filter: &[Instruction]| -> io::Result<(OwnedFd, OwnedFd)> {
+            let (vmm_end, network_end) = UnixDatagram::pair()?;
+            socket_filter::attach_locked(&network_end, filter)?;
+            Ok((vmm_end.into(), network_end.into()))
         };
-        let create = || Ok((link(&egress::compile(rules))?, link(&egress::ACCEPT_ALL)?));
+        let create =
+            || Ok((filtered_socket_pair(&egress::compile(rules))?, filtered_socket_pair(&egress::ACCEPT_ALL)?));
         // A datagram socket can address the abstract sockets of the namespace in which it was created.
-        let (uplink, cluster) = match crate::sandbox::mode()? {
-            crate::sandbox::Mode::OwnUser => {
+        let (uplink, cluster) = match crate::sandbox::confinement_mode()? {
+            crate::sandbox::ConfinementMode::DedicatedUid => {
                 os_linux::namespace::within_new(os_linux::namespace::Namespace::Network, create)?
             }
             _ => create()?,
@@ -62,7 +63,7 @@ impl Links {
 pub(crate) fn egress_rules(options: &HostOptions, required: &[SocketAddrV4]) -> Result<Vec<Rule>, Error> {
     let path = Path::new("/proc/thread-self/net/fib_trie");
     let routes = fs::read_to_string(path).map_err(Error::file("read the host's addresses from", path))?;
-    Ok(egress::rules(&options.egress, required, &egress::local_addresses(&routes)))
+    Ok(egress::build_rules(&options.egress, required, &egress::local_addresses(&routes)))
 }
 
 /// The API server and the registries that the operator has configured for a node.
@@ -88,83 +89,88 @@ pub(crate) fn required_endpoints(config: &BootConfig) -> Vec<SocketAddrV4> {
 
 /// Connects a machine to its cluster's network process, which is started if necessary. After an error the caller must
 /// still call [`disconnect`].
-pub(crate) fn connect(options: &HostOptions, cluster: &str, machine: &str, links: Links) -> Result<ProcessId, Error> {
+pub(crate) fn connect(
+    options: &HostOptions,
+    cluster: &str,
+    machine_id: &str,
+    links: Links,
+) -> Result<ProcessId, Error> {
     let dir = options.networks_dir().join(&files::sha256(cluster.as_bytes())[..16]);
     let _lock = NetworkLock::acquire(&dir);
-    files::create_dir(&dir.join(MEMBERS))?;
-    files::create(&dir.join(MEMBERS).join(machine), 0o600)?;
-    let id = process::ensure(&dir, cluster, options)?;
-    let add = || {
+    files::create_dir(&dir.join(MEMBERS_DIR))?;
+    files::create(&dir.join(MEMBERS_DIR).join(machine_id), 0o600)?;
+    let id = process::ensure_running(&dir, cluster, options)?;
+    let add_netdevs = || {
         let mut monitor = Monitor::connect(&dir, options.monitor_timeout)?;
         monitor.execute("getfd", &json!({"fdname": "uplink"}), Some(links.uplink))?;
         monitor.execute("getfd", &json!({"fdname": "cluster"}), Some(links.cluster))?;
-        netdevs(machine).iter().try_for_each(|netdev| monitor.execute("netdev_add", netdev, None).map(drop))
+        netdevs(machine_id).iter().try_for_each(|netdev| monitor.execute("netdev_add", netdev, None).map(drop))
     };
-    add().map_err(|error| process::failure(&dir, &error))?;
+    add_netdevs().map_err(|error| process::error_with_log(&dir, &error))?;
     Ok(id)
 }
 
 /// Removes a machine from its network, and stops the network process after the last one.
-pub(crate) fn disconnect(options: &HostOptions, machine: &str) -> Result<(), Error> {
-    let networks = options.networks_dir();
-    for entry in fs::read_dir(&networks).map_err(Error::file("read", &networks))? {
-        let dir = entry.map_err(Error::file("read", &networks))?.path();
-        let members = dir.join(MEMBERS);
-        if !members.join(machine).exists() {
+pub(crate) fn disconnect(options: &HostOptions, machine_id: &str) -> Result<(), Error> {
+    let networks_dir = options.networks_dir();
+    for entry in fs::read_dir(&networks_dir).map_err(Error::file("read", &networks_dir))? {
+        let dir = entry.map_err(Error::file("read", &networks_dir))?.path();
+        let members_dir = dir.join(MEMBERS_DIR);
+        if !members_dir.join(machine_id).exists() {
             continue;
         }
         let _lock = NetworkLock::acquire(&dir);
-        if fs::read_dir(&members).map_err(Error::file("read", &members))?.count() == 1 {
+        if fs::read_dir(&members_dir).map_err(Error::file("read", &members_dir))?.count() == 1 {
             process::stop(&dir, options)?;
             return files::remove(&dir);
         }
         // The process may have exited, or may not have these devices. Any that remain are inert.
         if let Ok(mut monitor) = Monitor::connect(&dir, options.monitor_timeout) {
-            for netdev in netdevs(machine) {
+            for netdev in netdevs(machine_id) {
                 let _ = monitor.execute("netdev_del", &json!({"id": netdev["id"]}), None);
             }
         }
-        return files::remove(&members.join(machine));
+        return files::remove(&members_dir.join(machine_id));
     }
     Ok(())
 }
 
-/// The devices of one machine in the network process. Backends come before their hub ports, for deletion too: the frames
-/// queued in a backend refer to its port.
-fn netdevs(machine: &str) -> [Value; 7] {
-    let hash = files::sha256(machine.as_bytes());
+/// Returns the QMP definitions of a machine's devices in the network process. Backends come before their hub ports.
+/// They must also be deleted in this order, because the frames that are queued in a backend refer to its port.
+fn netdevs(machine_id: &str) -> [Value; 7] {
+    let hash = files::sha256(machine_id.as_bytes());
     let id = |role: &str| format!("{role}-{}", &hash[..16]);
-    let hub = 1 + u32::from_str_radix(&hash[..7], 16).expect("a hash is hexadecimal");
-    let port = |role: &str, hub: u32| json!({"type": "hubport", "id": id(&format!("{role}-port")), "hubid": hub, "netdev": id(role)});
+    let hub_id = 1 + u32::from_str_radix(&hash[..7], 16).expect("a hash is hexadecimal");
+    let hub_port = |role: &str, hub_id: u32| json!({"type": "hubport", "id": id(&format!("{role}-port")), "hubid": hub_id, "netdev": id(role)});
     [
         json!({"type": "user", "id": id("nat"), "ipv6": false}),
         json!({"type": "socket", "id": id("uplink"), "fd": "uplink"}),
         json!({"type": "socket", "id": id("cluster"), "fd": "cluster"}),
         // An unconnected port is always ready. Without one, a hub stops reading when all other ports are busy.
-        json!({"type": "hubport", "id": id("sink"), "hubid": hub}),
-        port("nat", hub),
-        port("uplink", hub),
-        port("cluster", CLUSTER_HUB),
+        json!({"type": "hubport", "id": id("sink"), "hubid": hub_id}),
+        hub_port("nat", hub_id),
+        hub_port("uplink", hub_id),
+        hub_port("cluster", CLUSTER_HUB_ID),
     ]
 }
 
 /// Serializes the changes to one network without blocking other networks.
 struct NetworkLock(PathBuf);
 
-static LOCKED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
-static UNLOCKED: Condvar = Condvar::new();
+static LOCKED_NETWORKS: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+static NETWORK_UNLOCKED: Condvar = Condvar::new();
 
 impl NetworkLock {
     fn acquire(dir: &Path) -> Self {
-        let locked = LOCKED.lock().unwrap_or_else(PoisonError::into_inner);
-        drop(UNLOCKED.wait_while(locked, |locked| !locked.insert(dir.to_owned())));
+        let locked = LOCKED_NETWORKS.lock().unwrap_or_else(PoisonError::into_inner);
+        drop(NETWORK_UNLOCKED.wait_while(locked, |locked| !locked.insert(dir.to_owned())));
         Self(dir.to_owned())
     }
 }
 
 impl Drop for NetworkLock {
     fn drop(&mut self) {
-        LOCKED.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.0);
-        UNLOCKED.notify_all();
+        LOCKED_NETWORKS.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.0);
+        NETWORK_UNLOCKED.notify_all();
     }
 }

@@ -32,7 +32,7 @@ pub struct HostOptions {
     pub egress: EgressOptions,
     /// Size of a node's disk if the request does not specify one, in MiB.
     pub default_disk_mib: u32,
-    /// KVM or emulation.
+    /// Whether machines use KVM or emulation.
     pub acceleration: AccelerationChoice,
     /// The QEMU program.
     pub qemu: PathBuf,
@@ -56,7 +56,7 @@ pub struct HostOptions {
     pub min_free_cache_mib: u64,
     /// Size at which a log is rotated. While no provider runs, a log can grow to four times this size.
     pub max_log_bytes: u64,
-    /// How many initramfs images to keep.
+    /// Maximum number of cached initramfs images.
     pub max_initramfs: usize,
     /// Number of VM snapshots to cache. Each takes as much disk space as its VM used memory.
     pub max_templates: usize,

@@ -7,24 +7,24 @@ use std::path::PathBuf;
 
 /// The kernel, initramfs and accelerator for new machines.
 #[derive(Clone, Debug)]
-pub(crate) struct Prepared {
+pub(crate) struct BootFiles {
     pub kernel: PathBuf,
     pub initramfs: PathBuf,
     pub acceleration: Acceleration,
 }
 
 /// Fills the cache while holding its lock. Stops early if `should_continue` returns false.
-pub(crate) fn prepare(options: &HostOptions, should_continue: &dyn Fn() -> bool) -> Result<Prepared, Error> {
+pub(crate) fn prepare(options: &HostOptions, should_continue: &dyn Fn() -> bool) -> Result<BootFiles, Error> {
     // Run the cheap checks first.
     initramfs::read_agent(&options.agent_binary)?;
     for archive in &options.image_archives {
         fs::File::open(archive).map_err(Error::file("read the image archive", archive))?;
     }
-    let _lock = lock(options, should_continue)?;
+    let _lock = lock_cache(options, should_continue)?;
     let kernel = kernel::ensure(options)?;
     let initramfs = initramfs::ensure(options, &kernel)?;
     let acceleration = acceleration::choose(options, &kernel, should_continue)?;
-    Ok(Prepared { kernel: kernel.image, initramfs, acceleration })
+    Ok(BootFiles { kernel: kernel.image, initramfs, acceleration })
 }
 
 /// Fills the cache for machines of this size, without a state directory. Blocks. Returns `Ok(Some(error))` if only the
@@ -33,26 +33,26 @@ pub(crate) fn prepare(options: &HostOptions, should_continue: &dyn Fn() -> bool)
 /// # Errors
 /// When this host cannot start machines.
 pub fn prepare_host(options: &HostOptions, size: Size) -> Result<Option<Error>, Error> {
-    let prepared = prepare(options, &|| true)?;
+    let boot_files = prepare(options, &|| true)?;
     let hardware = Hardware { size, disk_mib: options.default_disk_mib };
-    Ok(template::ensure(options, &prepared, hardware, &|| true).err())
+    Ok(template::ensure(options, &boot_files, hardware, &|| true).err())
 }
 
 /// Prepares the kernel and accelerator for a VM with its own initramfs.
 pub(crate) fn prepare_kernel(options: &HostOptions) -> Result<(PathBuf, Acceleration), Error> {
     let should_continue = || true;
-    let _lock = lock(options, &should_continue)?;
+    let _lock = lock_cache(options, &should_continue)?;
     let kernel = kernel::ensure(options)?;
     let acceleration = acceleration::choose(options, &kernel, &should_continue)?;
     Ok((kernel.image, acceleration))
 }
 
 /// Locks the cache until the returned file is dropped, and removes stale temporary files.
-fn lock(options: &HostOptions, should_continue: &dyn Fn() -> bool) -> Result<File, Error> {
+fn lock_cache(options: &HostOptions, should_continue: &dyn Fn() -> bool) -> Result<File, Error> {
     files::create_dir(&options.cache_dir)?;
     let path = options.cache_dir.join("lock");
-    let limit = options.fetch_timeout + options.kvm_probe_timeout + options.tcg_probe_timeout;
-    let lock = files::lock(&path, limit, should_continue)?.ok_or(Error::Locked { path, limit })?;
+    let timeout = options.fetch_timeout + options.kvm_probe_timeout + options.tcg_probe_timeout;
+    let lock = files::lock(&path, timeout, should_continue)?.ok_or(Error::Locked { path, limit: timeout })?;
     for dir in ["", "kernels", "initramfs"] {
         files::remove_temp_files(&options.cache_dir.join(dir))?;
     }

@@ -8,31 +8,37 @@ use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_OUTPUT_BYTES: u64 = 1 << 20;
-const MAX_DETAIL_BYTES: u64 = 2000;
+const MAX_LOG_EXCERPT_BYTES: u64 = 2000;
 
 /// Runs `command` and returns its standard output. Temporary files are created in `dir`.
 pub(crate) fn run(command: &mut Command, dir: &Path, timeout: Duration) -> Result<String, Error> {
     let name = command.get_program().to_string_lossy().into_owned();
-    let (out, err) = (files::temp_path(dir), files::temp_path(dir));
-    let result = run_into(command, &name, &out, &err, timeout);
-    files::remove(&out)?;
-    files::remove(&err)?;
+    let (stdout_path, stderr_path) = (files::temp_path(dir), files::temp_path(dir));
+    let result = run_with_output_files(command, &name, &stdout_path, &stderr_path, timeout);
+    files::remove(&stdout_path)?;
+    files::remove(&stderr_path)?;
     result
 }
 
-fn run_into(command: &mut Command, name: &str, out: &Path, err: &Path, timeout: Duration) -> Result<String, Error> {
-    let start = Instant::now();
+fn run_with_output_files(
+    command: &mut Command,
+    name: &str,
+    stdout_path: &Path,
+    stderr_path: &Path,
+    timeout: Duration,
+) -> Result<String, Error> {
+    let started_at = Instant::now();
     let mut child = command
         .env("LC_ALL", "C")
         .stdin(Stdio::null())
-        .stdout(files::create(out, 0o600)?)
-        .stderr(files::create(err, 0o600)?)
+        .stdout(files::create(stdout_path, 0o600)?)
+        .stderr(files::create(stderr_path, 0o600)?)
         .spawn()
         .map_err(|source| Error::Program { program: name.to_owned(), source })?;
     let status = loop {
         match child.try_wait().map_err(|source| Error::Program { program: name.to_owned(), source })? {
             Some(status) => break status,
-            None if start.elapsed() >= timeout => {
+            None if started_at.elapsed() >= timeout => {
                 // The child may have exited in the meantime.
                 let _ = child.kill();
                 let _ = child.wait();
@@ -43,13 +49,13 @@ fn run_into(command: &mut Command, name: &str, out: &Path, err: &Path, timeout: 
         }
     };
     if !status.success() {
-        let stderr = files::tail(err, MAX_DETAIL_BYTES).unwrap_or_default();
+        let stderr = files::read_tail(stderr_path, MAX_LOG_EXCERPT_BYTES).unwrap_or_default();
         let detail = if stderr.trim().is_empty() { status.to_string() } else { stderr.trim().replace('\n', "; ") };
         return Err(Error::ProgramFailed { program: name.to_owned(), detail });
     }
-    if fs::metadata(out).map_err(Error::file("read", out))?.len() > MAX_OUTPUT_BYTES {
+    if fs::metadata(stdout_path).map_err(Error::file("read", stdout_path))?.len() > MAX_OUTPUT_BYTES {
         let detail = format!("it printed more than {MAX_OUTPUT_BYTES} bytes");
         return Err(Error::ProgramFailed { program: name.to_owned(), detail });
     }
-    fs::read_to_string(out).map_err(Error::file("read", out))
+    fs::read_to_string(stdout_path).map_err(Error::file("read", stdout_path))
 }

@@ -1,9 +1,9 @@
 //! The host's [`NodeProvider`]. It tracks the machines and serializes the operations on each.
 
 use crate::guest::Hardware;
-use crate::launch::Launch;
+use crate::launch::LaunchSpec;
 use crate::machine::{self, Machine};
-use crate::prepared::{Prepared, prepare};
+use crate::prepared::{BootFiles, prepare};
 use crate::record::Timings;
 use crate::template::{self, Template};
 use crate::{Error, HostOptions, Size, check, files};
@@ -34,8 +34,8 @@ pub struct HostProvider {
 #[derive(Debug)]
 struct Inner {
     options: Arc<HostOptions>,
-    slots: Mutex<BTreeMap<MachineId, Arc<Slot>>>,
-    prepared: OnceCell<Prepared>,
+    slots: Mutex<BTreeMap<MachineId, Arc<MachineSlot>>>,
+    boot_files: OnceCell<BootFiles>,
     /// Set after a snapshot has failed. Later machines boot normally.
     snapshots_disabled: AtomicBool,
     _lock: File,
@@ -43,16 +43,16 @@ struct Inner {
 
 /// The entry of one machine, from its request until its release.
 #[derive(Debug, Default)]
-struct Slot {
-    /// Held during provision and release; true once the slot is out of the map.
+struct MachineSlot {
+    /// Locked during provision and release. The value becomes true when the slot is removed from the map.
     removed: tokio::sync::Mutex<bool>,
     machine: OnceLock<Arc<Machine>>,
-    /// Held during a disk operation, so that one machine occupies at most one blocking thread with them.
-    monitor: Arc<tokio::sync::Mutex<()>>,
+    /// Serializes a machine's disk operations, so that they occupy at most one blocking thread.
+    monitor_lock: Arc<tokio::sync::Mutex<()>>,
     watcher: OnceLock<AbortHandle>,
 }
 
-impl Drop for Slot {
+impl Drop for MachineSlot {
     fn drop(&mut self) {
         if let Some(watcher) = self.watcher.get() {
             watcher.abort();
@@ -60,12 +60,12 @@ impl Drop for Slot {
     }
 }
 
-impl Slot {
+impl MachineSlot {
     /// Stores the machine and watches it until it is lost or the slot is dropped.
-    fn fill(&self, machine: Arc<Machine>, options: &Arc<HostOptions>) {
-        let watch = runtime::spawn(watch(machine.clone(), options.clone()));
+    fn set_machine(&self, machine: Arc<Machine>, options: &Arc<HostOptions>) {
+        let watcher = runtime::spawn(watch_machine(machine.clone(), options.clone()));
         // Both cells are set only here, by the single operation that owns the slot.
-        let _ = self.watcher.set(watch.abort_handle());
+        let _ = self.watcher.set(watcher.abort_handle());
         let _ = self.machine.set(machine);
     }
 }
@@ -76,11 +76,11 @@ impl HostProvider {
     /// # Errors
     /// When the directory is inaccessible or locked by another process.
     pub async fn open(options: HostOptions) -> Result<Self, Error> {
-        let Opened { options, lock, machines } = blocking(move || open(options)).await??;
+        let OpenedStateDir { options, lock, machines } = run_blocking(move || open_state_dir(options)).await??;
         let options = Arc::new(options);
         let slots = machines.into_iter().map(|(id, machine)| {
-            let slot = Slot::default();
-            slot.fill(Arc::new(machine), &options);
+            let slot = MachineSlot::default();
+            slot.set_machine(Arc::new(machine), &options);
             (id, Arc::new(slot))
         });
         let slots = Mutex::new(slots.collect());
@@ -88,7 +88,7 @@ impl HostProvider {
             inner: Arc::new(Inner {
                 options,
                 slots,
-                prepared: OnceCell::new(),
+                boot_files: OnceCell::new(),
                 snapshots_disabled: AtomicBool::new(false),
                 _lock: lock,
             }),
@@ -101,9 +101,9 @@ impl HostProvider {
     /// # Errors
     /// When this host cannot start machines.
     pub async fn prepare(&self, size: Size) -> Result<(), Error> {
-        let prepared = self.inner.prepared().await?;
+        let boot_files = self.inner.ensure_boot_files().await?;
         let hardware = Hardware { size, disk_mib: self.inner.options.default_disk_mib };
-        self.inner.template(&prepared, hardware).await.map(drop)
+        self.inner.ensure_template(&boot_files, hardware).await.map(drop)
     }
 
     /// Returns when a machine was requested, started and ready.
@@ -115,16 +115,16 @@ impl HostProvider {
     /// The file that a machine's serial console goes to.
     #[must_use]
     pub fn console(&self, id: &MachineId) -> Option<PathBuf> {
-        Some(self.inner.slot(id)?.machine.get()?.console())
+        Some(self.inner.slot(id)?.machine.get()?.console_path())
     }
 }
 
 impl Inner {
-    fn slots(&self) -> MutexGuard<'_, BTreeMap<MachineId, Arc<Slot>>> {
+    fn slots(&self) -> MutexGuard<'_, BTreeMap<MachineId, Arc<MachineSlot>>> {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn slot(&self, id: &MachineId) -> Option<Arc<Slot>> {
+    fn slot(&self, id: &MachineId) -> Option<Arc<MachineSlot>> {
         self.slots().get(id).cloned()
     }
 
@@ -136,30 +136,30 @@ impl Inner {
     ) -> Option<Result<T, DiskError>> {
         let slot = self.slot(id)?;
         let machine = slot.machine.get()?.clone();
-        let guard = slot.monitor.clone().lock_owned().await;
-        let result = blocking(move || {
+        let guard = slot.monitor_lock.clone().lock_owned().await;
+        let result = run_blocking(move || {
             let _guard = guard;
             operation(&machine)
         });
         Some(result.await.unwrap_or_else(|error| Err(DiskError::Failed(error.to_string()))))
     }
 
-    async fn prepared(&self) -> Result<Prepared, Error> {
-        let make = || async {
+    async fn ensure_boot_files(&self) -> Result<BootFiles, Error> {
+        let initialize = || async {
             let options = self.options.clone();
-            blocking_cancellable(move |should_continue| prepare(&options, should_continue)).await
+            run_blocking_cancellable(move |should_continue| prepare(&options, should_continue)).await
         };
-        self.prepared.get_or_try_init(make).await.cloned()
+        self.boot_files.get_or_try_init(initialize).await.cloned()
     }
 
     /// Returns the snapshot for this hardware, or `None` if machines must boot.
-    async fn template(&self, prepared: &Prepared, hardware: Hardware) -> Result<Option<Template>, Error> {
+    async fn ensure_template(&self, boot_files: &BootFiles, hardware: Hardware) -> Result<Option<Template>, Error> {
         if self.snapshots_disabled.load(Ordering::Relaxed) {
             return Ok(None);
         }
-        let (options, prepared) = (self.options.clone(), prepared.clone());
-        match blocking_cancellable(move |should_continue| {
-            template::ensure(&options, &prepared, hardware, should_continue)
+        let (options, boot_files) = (self.options.clone(), boot_files.clone());
+        match run_blocking_cancellable(move |should_continue| {
+            template::ensure(&options, &boot_files, hardware, should_continue)
         })
         .await
         {
@@ -184,14 +184,14 @@ impl Inner {
     async fn provision(&self, request: NodeRequest, disk_mib: u32) -> Result<Accepted, ProvisionError> {
         let requested_ms = machine::now_ms();
         loop {
-            let slot = self.slot_for(&request)?;
+            let slot = self.get_or_create_slot(&request)?;
             let mut removed = slot.removed.lock().await;
             if *removed {
                 continue;
             }
             if slot.machine.get().is_none() {
                 match self.start(&request, disk_mib, requested_ms).await {
-                    Ok(machine) => slot.fill(Arc::new(machine), &self.options),
+                    Ok(machine) => slot.set_machine(Arc::new(machine), &self.options),
                     Err(error) => {
                         *removed = true;
                         self.slots().remove(&request.id);
@@ -204,37 +204,39 @@ impl Inner {
     }
 
     /// Returns the machine's slot, creating it if the host has capacity.
-    fn slot_for(&self, request: &NodeRequest) -> Result<Arc<Slot>, ProvisionError> {
+    fn get_or_create_slot(&self, request: &NodeRequest) -> Result<Arc<MachineSlot>, ProvisionError> {
         let mut slots = self.slots();
         if let Some(slot) = slots.get(&request.id) {
             return Ok(slot.clone());
         }
         let options = &self.options;
-        validate(request, options).map_err(|error| failed(&error))?;
+        validate_request(request, options).map_err(|error| provision_failed(&error))?;
         if slots.len() >= options.max_machines {
             return Err(ProvisionError::Declined(format!("this host runs {} machines, its limit", slots.len())));
         }
-        let needed = u64::from(request.memory_mib) + options.memory_overhead_mib + options.memory_reserve_mib;
-        if let Some(free) = check::available_memory_mib()
-            && free < needed
+        let needed_mib = u64::from(request.memory_mib) + options.memory_overhead_mib + options.memory_reserve_mib;
+        if let Some(free_mib) = check::available_memory_mib()
+            && free_mib < needed_mib
         {
             return Err(ProvisionError::Declined(format!(
-                "the host has {free} MiB of memory available, and {needed} MiB are needed"
+                "the host has {free_mib} MiB of memory available, and {needed_mib} MiB are needed"
             )));
         }
-        let slot = Arc::new(Slot::default());
+        let slot = Arc::new(MachineSlot::default());
         slots.insert(request.id.clone(), slot.clone());
         Ok(slot)
     }
 
     async fn start(&self, request: &NodeRequest, disk_mib: u32, requested_ms: u64) -> Result<Machine, ProvisionError> {
-        let prepared = self.prepared().await.map_err(|error| failed(&error))?;
+        let boot_files = self.ensure_boot_files().await.map_err(|error| provision_failed(&error))?;
         let size = Size { cpus: request.cpus, memory_mib: request.memory_mib };
         let hardware = Hardware { size, disk_mib };
-        let template = self.template(&prepared, hardware).await.map_err(|error| failed(&error))?;
+        let template = self.ensure_template(&boot_files, hardware).await.map_err(|error| provision_failed(&error))?;
         let start = |template: Option<Template>| {
-            let (request, prepared, options) = (request.clone(), prepared.clone(), self.options.clone());
-            blocking(move || Machine::start(&Launch { request, hardware, prepared, template, requested_ms }, options))
+            let (request, boot_files, options) = (request.clone(), boot_files.clone(), self.options.clone());
+            run_blocking(move || {
+                Machine::start(&LaunchSpec { request, hardware, boot_files, template, requested_ms }, options)
+            })
         };
         let mut started = start(template.clone()).await.and_then(|started| started);
         if let (Err(error @ Error::Template(_)), Some(template)) = (&started, template) {
@@ -244,7 +246,7 @@ impl Inner {
             }
             started = start(None).await.and_then(|started| started);
         }
-        started.map_err(|error| failed(&error))
+        started.map_err(|error| provision_failed(&error))
     }
 
     async fn release(&self, id: &MachineId) -> Result<(), Error> {
@@ -254,7 +256,7 @@ impl Inner {
             return Ok(());
         }
         if let Some(machine) = slot.machine.get().cloned() {
-            blocking(move || machine.release()).await??;
+            run_blocking(move || machine.release()).await??;
         }
         *removed = true;
         self.slots().remove(id);
@@ -277,7 +279,7 @@ impl NodeProvider for HostProvider {
         let (inner, request) = (self.inner.clone(), request.clone());
         // Use a separate task, so that cancellation cannot leave a partly created machine.
         let task = runtime::spawn(async move { inner.provision(request, disk_mib).await });
-        task.await.map_err(|_| failed(&Error::ShuttingDown))?
+        task.await.map_err(|_| provision_failed(&Error::ShuttingDown))?
     }
 
     async fn observe(&self, id: &MachineId) -> MachineState {
@@ -285,7 +287,7 @@ impl NodeProvider for HostProvider {
             return MachineState::Lost { reason: "this host has no such machine".to_owned() };
         };
         let Some(machine) = slot.machine.get().cloned() else { return MachineState::Starting };
-        match blocking(move || machine.poll()).await {
+        match run_blocking(move || machine.poll()).await {
             Ok(state) => state,
             Err(error) => MachineState::Unknown { reason: error.to_string() },
         }
@@ -294,7 +296,7 @@ impl NodeProvider for HostProvider {
     async fn joined(&self, id: &MachineId) {
         let machine = self.inner.slot(id).and_then(|slot| slot.machine.get().cloned());
         let Some(machine) = machine else { return };
-        if let Err(error) = blocking(move || machine.remove_join_secret()).await.and_then(|removed| removed) {
+        if let Err(error) = run_blocking(move || machine.remove_join_secret()).await.and_then(|removed| removed) {
             tracing::warn!(%id, error = %runtime::error_chain(&error), "cannot remove a used join secret");
         }
     }
@@ -308,7 +310,7 @@ impl NodeProvider for HostProvider {
 
     async fn list(&self) -> Result<Vec<MachineId>, String> {
         let dir = self.inner.options.machines_dir();
-        let on_disk = blocking(move || machine_ids(&dir)).await.and_then(|ids| ids);
+        let on_disk = run_blocking(move || machine_ids(&dir)).await.and_then(|ids| ids);
         let mut ids = on_disk.map_err(|error| runtime::error_chain(&error))?;
         ids.extend(self.inner.slots().keys().cloned());
         Ok(ids.into_iter().collect())
@@ -330,29 +332,29 @@ impl DiskAttacher for HostProvider {
 }
 
 /// Polls a machine until it is lost: periodically, and immediately when QEMU exits.
-async fn watch(machine: Arc<Machine>, options: Arc<HostOptions>) {
-    let (mut signal, mut signalled) = (None, false);
-    let mut resume_checked = Instant::now();
+async fn watch_machine(machine: Arc<Machine>, options: Arc<HostOptions>) {
+    let (mut exit_fd, mut exit_seen) = (None, false);
+    let mut last_resume_check = Instant::now();
     loop {
         let polled = machine.clone();
-        let Ok(state) = blocking(move || polled.poll()).await else { return };
+        let Ok(state) = run_blocking(move || polled.poll()).await else { return };
         let interval = match state {
             MachineState::Lost { .. } => return,
             MachineState::Starting => options.starting_interval,
             MachineState::Running | MachineState::Unknown { .. } => options.running_interval,
         };
-        if resume_checked.elapsed() >= options.running_interval {
-            let paused = machine.clone();
-            let _ = blocking(move || paused.resume_after_disk_full()).await;
-            resume_checked = Instant::now();
+        if last_resume_check.elapsed() >= options.running_interval {
+            let maybe_paused = machine.clone();
+            let _ = run_blocking(move || maybe_paused.resume_after_disk_full()).await;
+            last_resume_check = Instant::now();
         }
-        if signal.is_none() {
-            signal = machine.exit_fd().and_then(readable);
+        if exit_fd.is_none() {
+            exit_fd = machine.exit_fd().and_then(register_readable);
         }
-        match &signal {
+        match &exit_fd {
             // The pidfd stays readable, so wait for it only once. The next poll should return `Lost`.
-            Some(signal) if !signalled => {
-                signalled = tokio::time::timeout(interval, signal.readable()).await.is_ok();
+            Some(exit_fd) if !exit_seen => {
+                exit_seen = tokio::time::timeout(interval, exit_fd.readable()).await.is_ok();
             }
             _ => tokio::time::sleep(interval).await,
         }
@@ -360,7 +362,7 @@ async fn watch(machine: Arc<Machine>, options: Arc<HostOptions>) {
 }
 
 /// A locked state directory and its machines.
-struct Opened {
+struct OpenedStateDir {
     options: HostOptions,
     lock: File,
     machines: Vec<(MachineId, Machine)>,
@@ -369,11 +371,11 @@ struct Opened {
 /// Registers a descriptor with tokio. The constructor is deprecated because some types can change their descriptor
 /// while registered, which an `OwnedFd` cannot.
 #[allow(deprecated)]
-fn readable(fd: OwnedFd) -> Option<AsyncFd<OwnedFd>> {
+fn register_readable(fd: OwnedFd) -> Option<AsyncFd<OwnedFd>> {
     AsyncFd::with_interest(fd, Interest::READABLE).ok()
 }
 
-fn open(mut options: HostOptions) -> Result<Opened, Error> {
+fn open_state_dir(mut options: HostOptions) -> Result<OpenedStateDir, Error> {
     files::create_dir(&options.state_dir)?;
     // Process names are derived from this path, so it must be canonical.
     options.state_dir = fs::canonicalize(&options.state_dir).map_err(Error::file("resolve", &options.state_dir))?;
@@ -388,13 +390,13 @@ fn open(mut options: HostOptions) -> Result<Opened, Error> {
     let dir = options.machines_dir();
     files::create_dir(&dir)?;
     files::create_dir(&options.networks_dir())?;
-    let shared = Arc::new(options.clone());
+    let shared_options = Arc::new(options.clone());
     let adopt = |id: MachineId| {
-        let machine = Machine::adopt(&id, shared.clone());
+        let machine = Machine::adopt(&id, shared_options.clone());
         (id, machine)
     };
     let machines = machine_ids(&dir)?.into_iter().map(adopt).collect();
-    Ok(Opened { options, lock, machines })
+    Ok(OpenedStateDir { options, lock, machines })
 }
 
 fn machine_ids(dir: &Path) -> Result<BTreeSet<MachineId>, Error> {
@@ -409,7 +411,7 @@ fn machine_ids(dir: &Path) -> Result<BTreeSet<MachineId>, Error> {
     Ok(ids)
 }
 
-fn validate(request: &NodeRequest, options: &HostOptions) -> Result<(), Error> {
+fn validate_request(request: &NodeRequest, options: &HostOptions) -> Result<(), Error> {
     let cause = if !machine::is_valid_id(&request.id.0) {
         format!("{:?} is not a valid machine ID", request.id.0)
     } else if request.cpus == 0 || request.cpus > options.max_cpus {
@@ -422,22 +424,22 @@ fn validate(request: &NodeRequest, options: &HostOptions) -> Result<(), Error> {
     Err(Error::Request(cause))
 }
 
-fn failed(error: &Error) -> ProvisionError {
+fn provision_failed(error: &Error) -> ProvisionError {
     ProvisionError::Failed(runtime::error_chain(error))
 }
 
 /// Runs blocking work, and passes it a callback that returns false after this future is dropped.
-async fn blocking_cancellable<T: Send + 'static>(
+async fn run_blocking_cancellable<T: Send + 'static>(
     work: impl FnOnce(&dyn Fn() -> bool) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     // Dropping the future drops the only strong reference.
     let guard = Arc::new(());
     let weak_guard = Arc::downgrade(&guard);
-    let done = blocking(move || work(&|| weak_guard.strong_count() > 0)).await?;
+    let result = run_blocking(move || work(&|| weak_guard.strong_count() > 0)).await?;
     drop(guard);
-    done
+    result
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
     runtime::spawn_blocking(work).await.map_err(|_| Error::ShuttingDown)
 }

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 /// While no provider rotates a log, it may grow to this multiple of `max_log_bytes`.
-const LOG_GROWTH: u64 = 4;
+const LOG_GROWTH_FACTOR: u64 = 4;
 
 /// Arguments of every QEMU process: no default devices, and the seccomp filter.
 pub(crate) const COMMON_ARGUMENTS: [&str; 7] = [
@@ -28,9 +28,9 @@ pub(crate) const COMMON_ARGUMENTS: [&str; 7] = [
     "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny",
 ];
 
-/// The descriptors that the QEMU of a node inherits.
+/// The file descriptors that a node's QEMU process inherits.
 #[derive(Clone, Debug)]
-pub(crate) struct Descriptors {
+pub(crate) struct InheritedFds {
     /// The drives and the console, by path.
     pub files: BTreeMap<PathBuf, RawFd>,
     /// The listening socket of the monitor.
@@ -54,19 +54,19 @@ pub(crate) struct Drive {
 #[derive(Clone, Debug)]
 pub(crate) enum Memory {
     /// Anonymous memory. The guest boots.
-    Empty,
+    Anonymous,
     /// A shared mapping of an empty file. The guest boots and can be snapshotted.
     Template(PathBuf),
     /// A private mapping of a snapshot. The guest waits until its device state is loaded.
-    Copy(PathBuf),
-    /// Like `Copy`, but the file belongs to this guest, which writes to it.
-    OwnCopy(PathBuf),
+    Snapshot(PathBuf),
+    /// Like `Snapshot`, but the file belongs to this guest, which writes to it.
+    SnapshotCopy(PathBuf),
 }
 
 /// The configuration of one VM.
 #[derive(Clone, Debug)]
-pub(crate) struct Guest {
-    /// Unique on this host; the process is found by [`name_argument`].
+pub(crate) struct VmConfig {
+    /// A name that is unique on this host. It identifies the process through [`name_argument`].
     pub name: String,
     pub acceleration: Acceleration,
     /// Size of the translation cache under emulation.
@@ -78,17 +78,17 @@ pub(crate) struct Guest {
     pub kernel: PathBuf,
     pub initramfs: Option<PathBuf>,
     /// Kernel command line.
-    pub command_line: &'static str,
+    pub kernel_command_line: &'static str,
     /// Whether it has the two network cards and the SCSI controller of a node.
-    pub node_devices: bool,
+    pub has_node_devices: bool,
     /// Without descriptors, QEMU opens its files by path and its network cards are not connected.
-    pub descriptors: Option<Descriptors>,
+    pub descriptors: Option<InheritedFds>,
     /// Drives, in order.
     pub drives: Vec<Drive>,
     /// The file that receives the serial console.
-    pub console: PathBuf,
+    pub console_path: PathBuf,
     /// The file that receives QEMU's own output.
-    pub log: PathBuf,
+    pub log_path: PathBuf,
 }
 
 /// Returns the `-name` argument, which identifies the guest's process.
@@ -96,63 +96,63 @@ pub(crate) fn name_argument(name: &str) -> String {
     format!("guest={name},process={name}")
 }
 
-/// QEMU's arguments.
-pub(crate) fn arguments(guest: &Guest) -> Vec<OsString> {
+/// Builds QEMU's command line arguments.
+pub(crate) fn arguments(guest: &VmConfig) -> Vec<OsString> {
     let mut arguments: Vec<OsString> = Vec::new();
     let mut add = |option: &str, value: OsString| arguments.extend([OsString::from(option), value]);
     add("-name", name_argument(&guest.name).into());
     let files = guest.descriptors.as_ref().map(|descriptors| &descriptors.files);
     for (path, fd) in files.into_iter().flatten() {
-        add("-add-fd", with_path(&format!("fd={fd},set={fd},opaque="), path, ""));
+        add("-add-fd", option_with_path(&format!("fd={fd},set={fd},opaque="), path, ""));
     }
-    let source = |path: &Path| match files.and_then(|files| files.get(path)) {
+    let path_for_qemu = |path: &Path| match files.and_then(|files| files.get(path)) {
         Some(fd) => PathBuf::from(format!("/dev/fdset/{fd}")),
         None => path.to_owned(),
     };
-    let machine = match &guest.memory {
-        Memory::Empty => "q35",
-        Memory::Template(path) | Memory::Copy(path) | Memory::OwnCopy(path) => {
-            let shared = if matches!(guest.memory, Memory::Copy(_)) { "off" } else { "on" };
-            let before = format!("memory-backend-file,id=memory,size={}M,share={shared},mem-path=", guest.memory_mib);
-            add("-object", with_path(&before, path, ""));
+    let machine_type = match &guest.memory {
+        Memory::Anonymous => "q35",
+        Memory::Template(path) | Memory::Snapshot(path) | Memory::SnapshotCopy(path) => {
+            let shared = if matches!(guest.memory, Memory::Snapshot(_)) { "off" } else { "on" };
+            let prefix = format!("memory-backend-file,id=memory,size={}M,share={shared},mem-path=", guest.memory_mib);
+            add("-object", option_with_path(&prefix, path, ""));
             "q35,memory-backend=memory"
         }
     };
     match guest.memory {
-        Memory::Empty => {}
+        Memory::Anonymous => {}
         Memory::Template(_) => {
             add("-chardev", "socket,id=monitor,fd=0".into());
             add("-mon", "chardev=monitor,mode=control".into());
         }
-        Memory::Copy(_) | Memory::OwnCopy(_) => add("-incoming", "defer".into()),
+        Memory::Snapshot(_) | Memory::SnapshotCopy(_) => add("-incoming", "defer".into()),
     }
-    add("-M", machine.into());
-    add("-accel", guest.acceleration.argument(guest.translation_cache_mib).into());
+    add("-M", machine_type.into());
+    add("-accel", guest.acceleration.accel_argument(guest.translation_cache_mib).into());
     add("-cpu", "max".into());
     add("-smp", guest.cpus.to_string().into());
     add("-m", guest.memory_mib.to_string().into());
     // Append mode avoids a hole when the file is truncated while QEMU runs.
-    add("-chardev", with_path("file,id=console,append=on,path=", &source(&guest.console), ""));
+    add("-chardev", option_with_path("file,id=console,append=on,path=", &path_for_qemu(&guest.console_path), ""));
     add("-serial", "chardev:console".into());
     add("-kernel", guest.kernel.clone().into());
     if let Some(initramfs) = &guest.initramfs {
         add("-initrd", initramfs.clone().into());
     }
-    add("-append", guest.command_line.into());
+    add("-append", guest.kernel_command_line.into());
     for (index, drive) in guest.drives.iter().enumerate() {
         let access = if drive.writable { "cache.no-flush=on,discard=unmap" } else { "read-only=on" };
         let options = format!(",node-name=d{index},locking=off,drop-cache=off,{access}");
-        add("-blockdev", with_path("driver=file,filename=", &source(&drive.path), &options));
+        add("-blockdev", option_with_path("driver=file,filename=", &path_for_qemu(&drive.path), &options));
         add("-device", format!("virtio-blk-pci,drive=d{index},werror=enospc,serial={}", drive.serial).into());
     }
-    if guest.node_devices {
-        for card in 0..2 {
+    if guest.has_node_devices {
+        for nic in 0..2 {
             let backend = match &guest.descriptors {
-                Some(descriptors) => format!("socket,id=n{card},fd={}", descriptors.links[card]),
-                None => format!("hubport,id=n{card},hubid=0"),
+                Some(descriptors) => format!("socket,id=n{nic},fd={}", descriptors.links[nic]),
+                None => format!("hubport,id=n{nic},hubid=0"),
             };
             add("-netdev", backend.into());
-            add("-device", format!("virtio-net-pci,netdev=n{card},romfile=").into());
+            add("-device", format!("virtio-net-pci,netdev=n{nic},romfile=").into());
         }
         // The agent scans for the disks that it has requested, so the guest needs no events.
         add("-device", "virtio-scsi-pci,id=scsi,hotplug=off,param_change=off".into());
@@ -169,34 +169,34 @@ pub(crate) fn monitor_arguments(listener: RawFd) -> [OsString; 4] {
 }
 
 /// The running QEMU processes of this name.
-pub(crate) fn find(name: &str) -> io::Result<Vec<Process>> {
+pub(crate) fn find_processes(name: &str) -> io::Result<Vec<Process>> {
     find_by_argument(&name_argument(name))?.into_iter().filter_map(|id| Process::open(id).transpose()).collect()
 }
 
 /// Resolves a program name through `PATH` and symbolic links.
-pub(crate) fn resolve(name: &Path) -> PathBuf {
-    let search = if name.components().count() == 1 { std::env::var_os("PATH") } else { None };
-    std::env::split_paths(&search.unwrap_or_default())
+pub(crate) fn resolve_program(name: &Path) -> PathBuf {
+    let search_path = if name.components().count() == 1 { std::env::var_os("PATH") } else { None };
+    std::env::split_paths(&search_path.unwrap_or_default())
         .filter_map(|dir| dir.join(name).canonicalize().ok())
         .find(|path| path.is_file())
         .unwrap_or_else(|| name.to_owned())
 }
 
-/// In QEMU's option lists a comma within a value is written twice.
-fn with_path(before: &str, path: &Path, after: &str) -> OsString {
-    let mut text = before.as_bytes().to_vec();
+/// Builds an option that contains a path. Commas in the path are doubled, which is how QEMU escapes them.
+fn option_with_path(prefix: &str, path: &Path, suffix: &str) -> OsString {
+    let mut text = prefix.as_bytes().to_vec();
     for byte in path.as_os_str().as_bytes() {
         text.push(*byte);
         if *byte == b',' {
             text.push(*byte);
         }
     }
-    text.extend(after.bytes());
+    text.extend(suffix.bytes());
     OsString::from_vec(text)
 }
 
 /// Builds the QEMU command for a guest.
-pub(crate) fn command(guest: &Guest, options: &HostOptions) -> Command {
+pub(crate) fn command(guest: &VmConfig, options: &HostOptions) -> Command {
     let mut command = base_command(options);
     command.args(arguments(guest));
     command
@@ -204,7 +204,7 @@ pub(crate) fn command(guest: &Guest, options: &HostOptions) -> Command {
 
 /// Builds a QEMU command with no arguments and a cleared environment.
 pub(crate) fn base_command(options: &HostOptions) -> Command {
-    let program = resolve(&options.qemu);
+    let program = resolve_program(&options.qemu);
     let mut command = Command::new(&program);
     // A jail has no /proc, so a relocated QEMU finds its firmware through its first argument.
     command
@@ -218,16 +218,16 @@ pub(crate) fn base_command(options: &HostOptions) -> Command {
 
 /// The file size limit of a process that writes a log.
 pub(crate) fn log_limit(options: &HostOptions) -> DetachedOptions {
-    DetachedOptions { max_file_bytes: options.max_log_bytes.saturating_mul(LOG_GROWTH) }
+    DetachedOptions { max_file_bytes: options.max_log_bytes.saturating_mul(LOG_GROWTH_FACTOR) }
 }
 
 /// Starts a guest that runs no tenant's code and has no disk. It is not confined.
-pub(crate) fn start(guest: &Guest, options: &HostOptions) -> Result<Process, Error> {
-    let log = files::create(&guest.log, 0o600)?;
-    let errors = log.try_clone().map_err(Error::file("open", &guest.log))?;
-    drop(files::create(&guest.console, 0o600)?);
+pub(crate) fn start_unconfined(guest: &VmConfig, options: &HostOptions) -> Result<Process, Error> {
+    let log = files::create(&guest.log_path, 0o600)?;
+    let stderr_log = log.try_clone().map_err(Error::file("open", &guest.log_path))?;
+    drop(files::create(&guest.console_path, 0o600)?);
     let mut command = command(guest, options);
-    command.stdout(log).stderr(errors);
+    command.stdout(log).stderr(stderr_log);
     spawn_detached(&mut command, log_limit(options))
         .map_err(|source| Error::Program { program: options.qemu.display().to_string(), source })
 }

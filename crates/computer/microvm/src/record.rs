@@ -27,16 +27,17 @@ pub(crate) struct Record {
     /// The host's boot ID when the machine was started.
     pub boot_id: String,
     /// Whether it starts from a snapshot. Such a VM does not run until its state has been loaded.
-    #[serde(default)]
-    pub copy: bool,
+    #[serde(default, rename = "copy")]
+    pub from_snapshot: bool,
     /// The QEMU process, once started.
     pub process: Option<RecordedProcess>,
     /// The network process of its cluster. Machines of release 0.1.0 have none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub network: Option<RecordedProcess>,
+    #[serde(default, rename = "network", skip_serializing_if = "Option::is_none")]
+    pub network_process: Option<RecordedProcess>,
     pub timings: Timings,
     /// The reason, if the machine is lost.
-    pub lost: Option<String>,
+    #[serde(rename = "lost")]
+    pub lost_reason: Option<String>,
 }
 
 /// The serialized form of a [`ProcessId`].
@@ -92,7 +93,7 @@ pub(crate) enum Recovery {
     Unknown(String),
 }
 
-/// Decides from a machine's record and the current boot ID. Does no I/O.
+/// Decides how to recover a machine, given its record and the host's current boot ID. Does no I/O.
 pub(crate) fn plan_recovery(record: &Result<Option<Record>, Error>, boot_id: &std::io::Result<String>) -> Recovery {
     let record = match record {
         Ok(Some(record)) => record,
@@ -100,7 +101,7 @@ pub(crate) fn plan_recovery(record: &Result<Option<Record>, Error>, boot_id: &st
         Ok(None) => return Recovery::Lost("the machine was never started".to_owned()),
         Err(error) => return Recovery::Unknown(runtime::error_chain(error)),
     };
-    if let Some(reason) = &record.lost {
+    if let Some(reason) = &record.lost_reason {
         return Recovery::Lost(reason.clone());
     }
     match boot_id {

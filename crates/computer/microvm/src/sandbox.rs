@@ -21,9 +21,9 @@ const SYSTEM_PATHS: [&str; 7] =
 
 /// How QEMU processes are confined, in addition to QEMU's seccomp filter and the egress filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Mode {
+pub(crate) enum ConfinementMode {
     /// Each process has its own uid and namespaces.
-    OwnUser,
+    DedicatedUid,
     /// Each process has its own namespaces, and the uid of the control plane.
     UserNamespace,
     /// The kernel denies namespaces, for this reason.
@@ -31,29 +31,35 @@ pub(crate) enum Mode {
 }
 
 /// Determines the mode once, by starting a confined process. A transient error never selects a weaker mode.
-pub(crate) fn mode() -> io::Result<&'static Mode> {
-    static MODE: OnceLock<Mode> = OnceLock::new();
+pub(crate) fn confinement_mode() -> io::Result<&'static ConfinementMode> {
+    static MODE: OnceLock<ConfinementMode> = OnceLock::new();
     if let Some(mode) = MODE.get() {
         return Ok(mode);
     }
-    let is_denial = |error: &io::Error| {
+    let is_not_permitted = |error: &io::Error| {
         use ErrorKind::{InvalidInput, PermissionDenied, StorageFull, Unsupported};
         // ENOSPC is the result of `user.max_user_namespaces=0`.
         matches!(error.kind(), PermissionDenied | InvalidInput | StorageFull | Unsupported)
     };
-    let mut denial = String::new();
-    for (user, mode) in [(User::Unique { base: FIRST_UID }, Mode::OwnUser), (User::Namespaced, Mode::UserNamespace)] {
-        match probe(user) {
+    let mut last_error = String::new();
+    for (user, mode) in [
+        (User::Unique { base: FIRST_UID }, ConfinementMode::DedicatedUid),
+        (User::Namespaced, ConfinementMode::UserNamespace),
+    ] {
+        match probe_confinement(user) {
             Ok(()) => return Ok(MODE.get_or_init(|| mode)),
-            Err(error) if is_denial(&error) => denial = error.to_string(),
+            Err(error) if is_not_permitted(&error) => last_error = error.to_string(),
             Err(error) => return Err(error),
         }
     }
-    tracing::warn!(error = denial, "cannot create namespaces, so QEMU can access this user's files; see check-host");
-    Ok(MODE.get_or_init(|| Mode::Unconfined(denial)))
+    tracing::warn!(
+        error = last_error,
+        "cannot create namespaces, so QEMU can access this user's files; see check-host"
+    );
+    Ok(MODE.get_or_init(|| ConfinementMode::Unconfined(last_error)))
 }
 
-fn probe(user: User) -> io::Result<()> {
+fn probe_confinement(user: User) -> io::Result<()> {
     let mut command = Command::new("/bin/sh");
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let confinement = Confinement { jail: Some(system_jail(user, Network::Empty)?), ..Confinement::default() };
@@ -71,18 +77,18 @@ fn system_jail(user: User, network: Network) -> io::Result<Jail> {
 }
 
 /// A jail in which QEMU can run, or `None` if this host permits none.
-pub(crate) fn jail(program: &Path, network: Network) -> io::Result<Option<Jail>> {
-    let user = match mode()? {
-        Mode::OwnUser => User::Unique { base: FIRST_UID },
-        Mode::UserNamespace => User::Namespaced,
-        Mode::Unconfined(_) => return Ok(None),
+pub(crate) fn qemu_jail(program: &Path, network: Network) -> io::Result<Option<Jail>> {
+    let user = match confinement_mode()? {
+        ConfinementMode::DedicatedUid => User::Unique { base: FIRST_UID },
+        ConfinementMode::UserNamespace => User::Namespaced,
+        ConfinementMode::Unconfined(_) => return Ok(None),
     };
     let mut jail = system_jail(user, network)?;
-    let program = qemu::resolve(program);
+    let program = qemu::resolve_program(program);
     jail.bind(&program)?;
     if let Some(prefix) = program.parent().filter(|parent| parent.ends_with("bin")).and_then(Path::parent) {
-        let support = [prefix.join("lib"), prefix.join("share/qemu")];
-        support.iter().filter(|path| path.exists()).try_for_each(|path| jail.bind(path))?;
+        let support_dirs = [prefix.join("lib"), prefix.join("share/qemu")];
+        support_dirs.iter().filter(|path| path.exists()).try_for_each(|path| jail.bind(path))?;
     }
     Ok(Some(jail))
 }

@@ -1,4 +1,5 @@
-//! Builds a machine's NoCloud seed image and join drive.
+//! Builds the two drives that configure a machine: the seed image, which holds the boot configuration in cloud-init's
+//! NoCloud layout, and the join drive, which holds the join secret.
 
 #[cfg(test)]
 mod tests;
@@ -16,32 +17,32 @@ const HOST_FROM_GUEST: &str = "10.0.2.2";
 const MAX_CONFIG_BYTES: usize = 256 * 1024;
 
 /// The fixed size of the seed image, which fits the largest boot configuration.
-pub(crate) const SIZE: usize = MAX_CONFIG_BYTES + 64 * 1024;
+pub(crate) const IMAGE_BYTES: usize = MAX_CONFIG_BYTES + 64 * 1024;
 
 /// Parses the request's boot configuration and adds the host's registry settings.
 pub(crate) fn boot_config(request: &NodeRequest, options: &HostOptions) -> Result<BootConfig, Error> {
     let mut config: BootConfig = serde_json::from_str(&request.boot_config)
         .map_err(|error| Error::Request(format!("the boot configuration cannot be read: {error}")))?;
     for registry in &options.insecure_registries {
-        add_once(&mut config.insecure_registries, registry);
+        push_if_absent(&mut config.insecure_registries, registry);
         let Some((host, port)) = registry.rsplit_once(':') else { continue };
         if matches!(host, "localhost" | "127.0.0.1" | "[::1]") {
             let guest_address = format!("{HOST_FROM_GUEST}:{port}");
-            add_once(&mut config.insecure_registries, &guest_address);
+            push_if_absent(&mut config.insecure_registries, &guest_address);
             config.registry_mirrors.entry(registry.clone()).or_insert(guest_address);
         }
     }
     Ok(config)
 }
 
-fn add_once(list: &mut Vec<String>, item: &str) {
+fn push_if_absent(list: &mut Vec<String>, item: &str) {
     if !list.iter().any(|other| other == item) {
         list.push(item.to_owned());
     }
 }
 
-/// The seed image.
-pub(crate) fn image(request: &NodeRequest, config: &BootConfig) -> Result<Vec<u8>, Error> {
+/// Builds the seed image, padded to [`IMAGE_BYTES`].
+pub(crate) fn build_image(request: &NodeRequest, config: &BootConfig) -> Result<Vec<u8>, Error> {
     let json = serde_json::to_string(config)
         .map_err(|error| Error::Request(format!("the boot configuration cannot be written: {error}")))?;
     let user_data = format!("{USER_DATA_HEADER}\n{json}");
@@ -53,14 +54,14 @@ pub(crate) fn image(request: &NodeRequest, config: &BootConfig) -> Result<Vec<u8
         File { name: "user-data", content: user_data.as_bytes() },
         File { name: "meta-data", content: meta_data.as_bytes() },
     ];
-    let image = iso9660::image("cidata", &files).filter(|image| image.len() <= SIZE);
+    let image = iso9660::build_image("cidata", &files).filter(|image| image.len() <= IMAGE_BYTES);
     let mut image = image.ok_or_else(|| Error::Request("the seed image is too large".to_owned()))?;
-    image.resize(SIZE, 0);
+    image.resize(IMAGE_BYTES, 0);
     Ok(image)
 }
 
 /// Builds the join drive. Errors never contain the secret.
-pub(crate) fn join_drive(request: &NodeRequest) -> Result<Vec<u8>, Error> {
+pub(crate) fn build_join_drive(request: &NodeRequest) -> Result<Vec<u8>, Error> {
     let invalid = || Error::Request("the join secret is malformed".to_owned());
     let secret: JoinSecret = serde_json::from_str(request.join_secret.expose()).map_err(|_| invalid())?;
     let mut entropy = [0; join_drive::ENTROPY];

@@ -1,7 +1,7 @@
 //! A VM that is not a node. It boots a custom initramfs on the node kernel, and dies with its parent.
 
-use crate::initramfs::Archive;
-use crate::qemu::{self, Guest, Memory};
+use crate::initramfs::CpioArchive;
+use crate::qemu::{self, Memory, VmConfig};
 use crate::{Error, HostOptions, files, prepared};
 use os_linux::child::{ChildLimits, confine};
 use std::fs::File;
@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
-const REGULAR: u32 = 0o100_000;
+const REGULAR_FILE_TYPE: u32 = 0o100_000;
 
 /// A full userland needs a larger translation cache than a node.
 const LARGE_TRANSLATION_CACHE_MIB: u32 = 256;
@@ -39,46 +39,46 @@ pub struct Extra<'a> {
 }
 
 impl Standalone<'_> {
-    /// Boots the VM with the kernel in `cache`, fetching it if necessary. The child's stdout is the console and its
+    /// Boots the VM with the kernel in `cache_dir`, fetching it if necessary. The child's stdout is the console and its
     /// stderr is QEMU's. It is killed when the calling thread exits.
     ///
     /// # Errors
     /// When no kernel is available, or QEMU does not start.
-    pub fn boot(&self, cache: &Path) -> Result<Child, Error> {
+    pub fn boot(&self, cache_dir: &Path) -> Result<Child, Error> {
         // A standalone VM needs neither a state directory nor an agent.
-        let options = HostOptions::new(PathBuf::new(), cache, PathBuf::new());
+        let options = HostOptions::new(PathBuf::new(), cache_dir, PathBuf::new());
         let (kernel, acceleration) = prepared::prepare_kernel(&options)?;
-        let guest = Guest {
+        let guest = VmConfig {
             name: format!("socialweb-standalone-{}", std::process::id()),
             acceleration,
             translation_cache_mib: LARGE_TRANSLATION_CACHE_MIB,
             cpus: self.cpus,
             memory_mib: self.memory_mib,
-            memory: Memory::Empty,
+            memory: Memory::Anonymous,
             kernel,
             initramfs: Some("/proc/self/fd/0".into()),
-            command_line: "console=ttyS0 quiet loglevel=3 panic=-1 cryptomgr.notests",
-            node_devices: false,
+            kernel_command_line: "console=ttyS0 quiet loglevel=3 panic=-1 cryptomgr.notests",
+            has_node_devices: false,
             descriptors: None,
             drives: Vec::new(),
-            console: "/proc/self/fd/1".into(),
-            log: PathBuf::new(),
+            console_path: "/proc/self/fd/1".into(),
+            log_path: PathBuf::new(),
         };
         let mut command = qemu::command(&guest, &options);
-        command.stdin(self.initramfs(&options)?).stdout(Stdio::piped()).stderr(Stdio::inherit());
+        command.stdin(self.build_initramfs(&options)?).stdout(Stdio::piped()).stderr(Stdio::inherit());
         confine(&mut command, ChildLimits::default());
         command.spawn().map_err(|source| Error::Program { program: options.qemu.display().to_string(), source })
     }
 
     /// Combines the root and the extra files in an unlinked file, which is freed when the VM exits.
-    fn initramfs(&self, options: &HostOptions) -> Result<File, Error> {
+    fn build_initramfs(&self, options: &HostOptions) -> Result<File, Error> {
         let path = files::temp_path(&options.cache_dir);
         let mut combined = files::create(&path, 0o600)?;
         files::remove(&path)?;
         let mut root = File::open(self.root).map_err(Error::file("read", self.root))?;
-        let mut extras = Archive::default();
+        let mut extras = CpioArchive::default();
         for Extra { path, mode, content } in self.extras {
-            extras.add(path, REGULAR | mode, content);
+            extras.add(path, REGULAR_FILE_TYPE | mode, content);
         }
         // The kernel unpacks concatenated archives in order.
         io::copy(&mut root, &mut combined)

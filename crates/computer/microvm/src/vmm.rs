@@ -1,9 +1,9 @@
-//! Starts the confined QEMU process of a node.
+//! Starts a node's virtual machine monitor (VMM), which is a confined QEMU process.
 //!
 //! QEMU opens no file of the state directory. It inherits its drives, links and monitor socket as descriptors.
 
 use crate::network::Links;
-use crate::qemu::{self, Descriptors, Guest, Memory};
+use crate::qemu::{self, InheritedFds, Memory, VmConfig};
 use crate::sandbox::{self, cgroup};
 use crate::{Acceleration, Error, HostOptions, files, monitor};
 use os_linux::jail::{self, Confinement, Jail, Network};
@@ -19,8 +19,8 @@ use std::time::Duration;
 
 /// Memory for the host's page cache of the machine's disks, which counts against its cgroup.
 const PAGE_CACHE_MIB: u64 = 384;
-/// Threads in addition to the virtual CPUs. Most are QEMU's I/O workers.
-const EXTRA_TASKS: u32 = 256;
+/// Number of threads allowed in addition to one per virtual CPU. Most are QEMU's I/O workers.
+const EXTRA_THREADS: u32 = 256;
 const LOG_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Processes that copy QEMU's output to size-limited files, and exit after QEMU does.
@@ -30,7 +30,8 @@ const LOG_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct LogWriters(Vec<Process>);
 
 impl LogWriters {
-    fn add(&mut self, path: &Path, options: &HostOptions) -> Result<PipeWriter, Error> {
+    /// Starts a writer for the log at `path`, and returns the pipe that feeds it.
+    fn spawn_writer(&mut self, path: &Path, options: &HostOptions) -> Result<PipeWriter, Error> {
         files::create(path, 0o600)?;
         let mut spawn = || {
             let (reader, writer) = io::pipe()?;
@@ -42,7 +43,7 @@ impl LogWriters {
         spawn().map_err(Error::file("start the writer of", path))
     }
 
-    /// Waits until the output of a QEMU that has exited is in the files.
+    /// Waits for the writers to copy the remaining output. Call it after QEMU has exited.
     pub(crate) fn finish(&mut self) {
         for writer in self.0.drain(..) {
             let _ = writer.wait_ended(LOG_DRAIN_TIMEOUT);
@@ -54,62 +55,65 @@ impl LogWriters {
 /// Starts the machine in `dir`. It outlives this process.
 pub(crate) fn start(
     dir: &Path,
-    mut guest: Guest,
+    mut guest: VmConfig,
     links: Links,
-    logs: &mut LogWriters,
+    log_writers: &mut LogWriters,
     options: &HostOptions,
 ) -> Result<Process, Error> {
     let mut inherited = Vec::new();
-    let mut pass = |fd: OwnedFd| {
-        let number = fd.as_raw_fd();
+    let mut inherit = |fd: OwnedFd| {
+        let raw_fd = fd.as_raw_fd();
         inherited.push(fd);
-        number
+        raw_fd
     };
-    let mut descriptors = Descriptors {
-        files: [(guest.console.clone(), pass(logs.add(&guest.console, options)?.into()))].into(),
-        monitor: pass(monitor::listen(dir).map_err(Error::file("create the monitor socket in", dir))?),
-        links: [pass(links.uplink), pass(links.cluster)],
+    let mut descriptors = InheritedFds {
+        files: [(guest.console_path.clone(), inherit(log_writers.spawn_writer(&guest.console_path, options)?.into()))]
+            .into(),
+        monitor: inherit(monitor::listen(dir).map_err(Error::file("create the monitor socket in", dir))?),
+        links: [inherit(links.uplink), inherit(links.cluster)],
     };
     for drive in &guest.drives {
         let file = File::options().read(true).write(drive.writable).open(&drive.path);
-        descriptors.files.insert(drive.path.clone(), pass(file.map_err(Error::file("open", &drive.path))?.into()));
+        descriptors.files.insert(drive.path.clone(), inherit(file.map_err(Error::file("open", &drive.path))?.into()));
     }
     guest.descriptors = Some(descriptors);
 
-    let cannot_run = |source| Error::Program { program: options.qemu.display().to_string(), source };
-    let mut jail = sandbox::jail(&options.qemu, Network::Empty).map_err(cannot_run)?;
+    let spawn_error = |source| Error::Program { program: options.qemu.display().to_string(), source };
+    let mut jail = sandbox::qemu_jail(&options.qemu, Network::Empty).map_err(spawn_error)?;
     if let Some(jail) = &mut jail {
         add_boot_files(jail, &mut guest)?;
     }
     let overhead_mib = options.memory_overhead_mib + u64::from(guest.translation_cache_mib) + PAGE_CACHE_MIB;
     let limits = cgroup::Limits {
-        // Page tables grow with the guest's memory.
+        // Add 1/64 for the page tables, which grow with the guest's memory.
         memory_mib: u64::from(guest.memory_mib) * 65 / 64 + overhead_mib,
+        // The extra CPU is for QEMU's own threads.
         cpus: guest.cpus + 1,
-        tasks: guest.cpus + EXTRA_TASKS,
+        tasks: guest.cpus + EXTRA_THREADS,
     };
     let cgroups = cgroup::create(&guest.name, limits)?;
     let mut command = qemu::command(&guest, options);
-    command.stdout(Stdio::null()).stderr(logs.add(&guest.log, options)?);
+    command.stdout(Stdio::null()).stderr(log_writers.spawn_writer(&guest.log_path, options)?);
     let unlimited = DetachedOptions { max_file_bytes: getrlimit(Resource::Fsize).maximum.unwrap_or(u64::MAX) };
-    jail::spawn(command, unlimited, Confinement { jail, cgroups, inherited }).map_err(cannot_run)
+    jail::spawn(command, unlimited, Confinement { jail, cgroups, inherited }).map_err(spawn_error)
 }
 
 /// Adds the files that QEMU can open only by path, and points `guest` to them.
-fn add_boot_files(jail: &mut Jail, guest: &mut Guest) -> Result<(), Error> {
+fn add_boot_files(jail: &mut Jail, guest: &mut VmConfig) -> Result<(), Error> {
     for (path, target) in [(Some(&mut guest.kernel), "/kernel"), (guest.initramfs.as_mut(), "/initramfs")] {
         let Some(path) = path else { continue };
-        // These files of the cache hold no secret, and QEMU runs as another user.
+        // QEMU runs as another user, so make the cached file world-readable. It contains no secrets.
         fs::set_permissions(&*path, Permissions::from_mode(0o644))
             .and_then(|()| jail.bind_file_at(path, Path::new(target)))
             .map_err(Error::file("share", path))?;
         *path = target.into();
     }
-    if let Memory::Copy(snapshot) = &guest.memory {
-        // QEMU opens the file for writing even if it maps it privately, so it must not get the shared snapshot.
+    if let Memory::Snapshot(snapshot) = &guest.memory {
+        // QEMU opens the memory file for writing even if it maps the file privately. Give it a copy, so that it cannot
+        // modify the snapshot that other machines share.
         let target = Path::new("/memory");
         jail.copy(snapshot, target).map_err(|error| Error::Template(error.to_string()))?;
-        guest.memory = Memory::OwnCopy(target.into());
+        guest.memory = Memory::SnapshotCopy(target.into());
     }
     if guest.acceleration == Acceleration::Kvm {
         let device = Path::new("/dev/kvm");

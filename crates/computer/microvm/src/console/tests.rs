@@ -4,10 +4,10 @@
 use super::*;
 use std::io::Write;
 
-fn scan(parts: &[&[u8]]) -> ConsoleStatus {
-    let mut scanner = Scanner::default();
-    for part in parts {
-        scanner.feed(part);
+fn scan(chunks: &[&[u8]]) -> ConsoleStatus {
+    let mut scanner = ConsoleScanner::default();
+    for chunk in chunks {
+        scanner.feed(chunk);
     }
     scanner.finish();
     scanner.status
@@ -16,22 +16,22 @@ fn scan(parts: &[&[u8]]) -> ConsoleStatus {
 #[test]
 fn markers_are_found_mid_line_and_across_chunks() {
     let ready = scan(&[b"\x1b[2J\x1bcsocialweb-no", b"de: ready\r\n", b"later\r\n"]);
-    assert_eq!(ready, ConsoleStatus { ready: true, last: "later".to_owned(), ..ConsoleStatus::default() });
-    let fatal = scan(&[b"x socialweb-node: fatal: no route\n[ 1.0] Kernel panic - not syncing: init\n"]);
-    assert_eq!(fatal.fatal.as_deref(), Some("socialweb-node: fatal: no route"), "the first error wins");
+    assert_eq!(ready, ConsoleStatus { ready: true, last_line: "later".to_owned(), ..ConsoleStatus::default() });
+    let fatal_error = scan(&[b"x socialweb-node: fatal: no route\n[ 1.0] Kernel panic - not syncing: init\n"]);
+    assert_eq!(fatal_error.fatal_error.as_deref(), Some("socialweb-node: fatal: no route"), "the first error wins");
     let panic = scan(&[b"[    1.5] Kernel panic - not syncing: Attempted to kill init!"]);
-    assert_eq!(panic.fatal.as_deref(), Some("Kernel panic - not syncing: Attempted to kill init!"));
-    assert!(scan(&[b"socialweb-node: waiting\r\n"]).waiting);
+    assert_eq!(panic.fatal_error.as_deref(), Some("Kernel panic - not syncing: Attempted to kill init!"));
+    assert!(scan(&[b"socialweb-node: waiting\r\n"]).snapshot_ready);
     assert_eq!(scan(&[b"", b"\n\r\n"]), ConsoleStatus::default());
 }
 
 #[test]
 fn unterminated_line_uses_bounded_memory() {
-    let mut scanner = Scanner::default();
+    let mut scanner = ConsoleScanner::default();
     for _ in 0..100 {
         scanner.feed(&[b'x'; 1000]);
     }
-    assert_eq!(scanner.line.len(), MAX_LINE_BYTES);
+    assert_eq!(scanner.partial_line.len(), MAX_LINE_BYTES);
     scanner.feed(b"\nsocialweb-node: ready\n");
     assert!(scanner.status.ready);
 }
@@ -41,7 +41,7 @@ fn growing_file_is_followed_and_rotated() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("console.log");
     let mut file = OpenOptions::new().create(true).append(true).open(&path).unwrap();
-    let mut scanner = Scanner::default();
+    let mut scanner = ConsoleScanner::default();
     file.write_all(b"socialweb-node: rea").unwrap();
     scanner.poll(&path, 1000).unwrap();
     assert!(!scanner.status.ready);
@@ -55,5 +55,5 @@ fn growing_file_is_followed_and_rotated() {
     assert_eq!(fs::metadata(path.with_extension("old")).unwrap().len(), 250);
     file.write_all(b"\nsocialweb-node: fatal: late\n").unwrap();
     scanner.poll(&path, 1000).unwrap();
-    assert_eq!(scanner.status.fatal.as_deref(), Some("socialweb-node: fatal: late"));
+    assert_eq!(scanner.status.fatal_error.as_deref(), Some("socialweb-node: fatal: late"));
 }

@@ -13,15 +13,15 @@ pub(crate) struct Package {
 }
 
 /// The apt options that select package lists: the host's, or a fresh private copy. The host's are never modified.
-struct Lists(Vec<String>);
+struct PackageLists(Vec<String>);
 
-impl Lists {
+impl PackageLists {
     fn host() -> Self {
         Self(Vec::new())
     }
 
-    fn fresh(options: &HostOptions, work: &Path) -> Result<Self, Error> {
-        let root = work.join("apt");
+    fn fresh(options: &HostOptions, work_dir: &Path) -> Result<Self, Error> {
+        let root = work_dir.join("apt");
         for dir in ["lists/partial", "cache/archives/partial"] {
             files::create_dir(&root.join(dir))?;
         }
@@ -32,7 +32,7 @@ impl Lists {
             format!("Dir::Cache={}", root.join("cache").display()),
         ]);
         tracing::info!("fetching package lists");
-        program::run(lists.command("apt-get").arg("update"), work, options.fetch_timeout)?;
+        program::run(lists.command("apt-get").arg("update"), work_dir, options.fetch_timeout)?;
         Ok(lists)
     }
 
@@ -43,59 +43,62 @@ impl Lists {
     }
 }
 
-/// Downloads the newest kernel package into `work`.
-pub(crate) fn fetch(options: &HostOptions, work: &Path) -> Result<Package, Error> {
-    match fetch_with(&Lists::host(), options, work) {
+/// Downloads the newest kernel package into `work_dir`.
+pub(crate) fn fetch(options: &HostOptions, work_dir: &Path) -> Result<Package, Error> {
+    match fetch_with(&PackageLists::host(), options, work_dir) {
         Ok(package) => Ok(package),
         Err(error @ Error::Program { .. }) => Err(error),
-        Err(first) => {
-            tracing::debug!(error = %first, "retrying with fresh package lists");
-            fetch_latest(options, work)
+        Err(first_error) => {
+            tracing::debug!(error = %first_error, "retrying with fresh package lists");
+            fetch_latest(options, work_dir)
         }
     }
 }
 
 /// Like [`fetch`], but ignores the host's package lists, which may be stale.
-pub(super) fn fetch_latest(options: &HostOptions, work: &Path) -> Result<Package, Error> {
-    fetch_with(&Lists::fresh(options, work)?, options, work)
+pub(super) fn fetch_latest(options: &HostOptions, work_dir: &Path) -> Result<Package, Error> {
+    fetch_with(&PackageLists::fresh(options, work_dir)?, options, work_dir)
 }
 
 /// Returns the kernel package's name if the host's package lists have it. Downloads nothing.
-pub(crate) fn available(options: &HostOptions, work: &Path) -> Result<String, Error> {
-    Ok(resolve(&Lists::host(), options, work)?.name)
+pub(crate) fn find_package_name(options: &HostOptions, work_dir: &Path) -> Result<String, Error> {
+    Ok(resolve(&PackageLists::host(), options, work_dir)?.name)
 }
 
-fn fetch_with(lists: &Lists, options: &HostOptions, work: &Path) -> Result<Package, Error> {
-    let index = resolve(lists, options, work)?;
-    let dir = work.join("download");
+fn fetch_with(lists: &PackageLists, options: &HostOptions, work_dir: &Path) -> Result<Package, Error> {
+    let index_entry = resolve(lists, options, work_dir)?;
+    let dir = work_dir.join("download");
     files::create_dir(&dir)?;
-    let wanted = format!("{}={}", index.name, index.version);
+    let versioned_name = format!("{}={}", index_entry.name, index_entry.version);
     let mut download = lists.command("apt-get");
-    download.args(["download", "--quiet", &wanted]).current_dir(&dir);
-    program::run(&mut download, work, options.fetch_timeout)?;
+    download.args(["download", "--quiet", &versioned_name]).current_dir(&dir);
+    program::run(&mut download, work_dir, options.fetch_timeout)?;
     let file = std::fs::read_dir(&dir)
         .map_err(Error::file("read", &dir))?
         .filter_map(Result::ok)
         .map(|entry| entry.path())
         .find(|path| path.extension().is_some_and(|extension| extension == "deb"))
-        .ok_or_else(|| Error::Kernel(format!("apt-get downloaded no file for {wanted}")))?;
+        .ok_or_else(|| Error::Kernel(format!("apt-get downloaded no file for {versioned_name}")))?;
     let hash = files::sha256_file(&file)?;
-    if hash != index.sha256 {
-        return Err(Error::Kernel(format!("{wanted} has SHA-256 {hash}, but its index lists {}", index.sha256)));
+    if hash != index_entry.sha256 {
+        return Err(Error::Kernel(format!(
+            "{versioned_name} has SHA-256 {hash}, but its index lists {}",
+            index_entry.sha256
+        )));
     }
-    Ok(Package { name: index.name, version: index.version, file })
+    Ok(Package { name: index_entry.name, version: index_entry.version, file })
 }
 
-/// Unpacks a package's files below `tree`.
-pub(crate) fn unpack(package: &Path, tree: &Path, work: &Path, options: &HostOptions) -> Result<(), Error> {
-    let mut unpack = Command::new("dpkg-deb");
-    unpack.arg("--extract").arg(package).arg(tree);
-    program::run(&mut unpack, work, options.fetch_timeout).map(drop)
+/// Unpacks a package's files below `target_dir`.
+pub(crate) fn unpack(package: &Path, target_dir: &Path, work_dir: &Path, options: &HostOptions) -> Result<(), Error> {
+    let mut command = Command::new("dpkg-deb");
+    command.arg("--extract").arg(package).arg(target_dir);
+    program::run(&mut command, work_dir, options.fetch_timeout).map(drop)
 }
 
 /// One package as an index describes it.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Entry {
+pub(super) struct IndexEntry {
     pub name: String,
     pub version: String,
     pub sha256: String,
@@ -103,19 +106,24 @@ pub(super) struct Entry {
 }
 
 /// Follows a meta package to the one that holds the kernel.
-fn resolve(lists: &Lists, options: &HostOptions, work: &Path) -> Result<Entry, Error> {
-    let entry = show(lists, &options.kernel_package, options, work)?;
+fn resolve(lists: &PackageLists, options: &HostOptions, work_dir: &Path) -> Result<IndexEntry, Error> {
+    let entry = query_package(lists, &options.kernel_package, options, work_dir)?;
     match entry.depends.iter().find(|name| name.starts_with("linux-image-")) {
-        Some(real) => show(lists, real, options, work),
+        Some(image_package) => query_package(lists, image_package, options, work_dir),
         None => Ok(entry),
     }
 }
 
-fn show(lists: &Lists, name: &str, options: &HostOptions, work: &Path) -> Result<Entry, Error> {
-    let mut show = lists.command("apt-cache");
-    show.args(["show", "--no-all-versions", name]);
-    let text = program::run(&mut show, work, options.fetch_timeout)?;
-    parse(&text).ok_or_else(|| Error::Kernel(format!("the package lists do not describe {name}")))
+fn query_package(
+    lists: &PackageLists,
+    name: &str,
+    options: &HostOptions,
+    work_dir: &Path,
+) -> Result<IndexEntry, Error> {
+    let mut command = lists.command("apt-cache");
+    command.args(["show", "--no-all-versions", name]);
+    let text = program::run(&mut command, work_dir, options.fetch_timeout)?;
+    parse_stanza(&text).ok_or_else(|| Error::Kernel(format!("the package lists do not describe {name}")))
 }
 
 /// The value of a single-line field in a Debian control stanza.
@@ -124,11 +132,11 @@ pub(super) fn field<'a>(stanza: &'a str, name: &str) -> Option<&'a str> {
 }
 
 /// The first stanza of a package index.
-pub(super) fn parse(text: &str) -> Option<Entry> {
+pub(super) fn parse_stanza(text: &str) -> Option<IndexEntry> {
     let stanza = text.split("\n\n").next()?;
     let field = |name| field(stanza, name).map(str::to_owned);
     let depends = field("Depends").unwrap_or_default();
-    Some(Entry {
+    Some(IndexEntry {
         name: field("Package")?,
         version: field("Version")?,
         sha256: field("SHA256")?,
@@ -148,10 +156,10 @@ mod tests {
     fn a_meta_package_names_its_kernel() {
         let text =
             "Package: meta\nVersion: 1\nDepends: linux-image-6 (= 1), kmod | other\nSHA256: ab\n\nPackage: old\n";
-        let entry = parse(text).expect("a stanza");
+        let entry = parse_stanza(text).expect("a stanza");
         assert_eq!(entry.depends, ["linux-image-6", "kmod"]);
         assert_eq!((entry.name.as_str(), entry.version.as_str(), entry.sha256.as_str()), ("meta", "1", "ab"));
-        assert_eq!(parse("Package: x\nVersion: 1\n"), None, "without a hash there is nothing to check");
-        assert_eq!(parse(""), None);
+        assert_eq!(parse_stanza("Package: x\nVersion: 1\n"), None, "without a hash there is nothing to check");
+        assert_eq!(parse_stanza(""), None);
     }
 }

@@ -11,44 +11,44 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const INDEX: &str = "main/binary-amd64/Packages.xz";
+const INDEX_PATH: &str = "main/binary-amd64/Packages.xz";
 const MAX_RELEASE_BYTES: u64 = 4 << 20;
 const MAX_INDEX_BYTES: u64 = 64 << 20;
 const MAX_PACKAGE_BYTES: u64 = 256 << 20;
 
-/// Downloads the kernel package into `work`.
-pub(super) fn fetch(mirror: &KernelMirror, options: &HostOptions, work: &Path) -> Result<Package, Error> {
-    let client = Client { mirror, options, work };
-    let index = client.index(&client.release()?)?;
-    let (mut stanza, mut entry) = newest(&index, &options.kernel_package)?;
+/// Downloads the kernel package into `work_dir`.
+pub(super) fn fetch(mirror: &KernelMirror, options: &HostOptions, work_dir: &Path) -> Result<Package, Error> {
+    let client = MirrorClient { mirror, options, work_dir };
+    let index = client.fetch_index(&client.fetch_release()?)?;
+    let (mut stanza, mut entry) = find_newest(&index, &options.kernel_package)?;
     if let Some(image) = entry.depends.iter().find(|name| name.starts_with("linux-image-")) {
-        (stanza, entry) = newest(&index, image)?;
+        (stanza, entry) = find_newest(&index, image)?;
     }
     let path = field(stanza, "Filename")
         .ok_or_else(|| Error::Kernel(format!("the mirror's index names no file for {}", entry.name)))?;
     let file = client.download(path, "kernel.deb", MAX_PACKAGE_BYTES)?;
-    verify(&file, path, &entry.sha256)?;
+    verify_sha256(&file, path, &entry.sha256)?;
     Ok(Package { name: entry.name, version: entry.version, file })
 }
 
 /// The absolute path of the keyring; gpgv would look for a relative one in its home directory.
-pub(super) fn keyring(mirror: &KernelMirror) -> Result<PathBuf, Error> {
+pub(super) fn keyring_path(mirror: &KernelMirror) -> Result<PathBuf, Error> {
     fs::canonicalize(&mirror.keyring).map_err(|error| {
         let path = mirror.keyring.display();
         Error::Kernel(format!("cannot read {path}: {error}; install debian-archive-keyring or set --kernel-keyring"))
     })
 }
 
-struct Client<'a> {
+struct MirrorClient<'a> {
     mirror: &'a KernelMirror,
     options: &'a HostOptions,
-    work: &'a Path,
+    work_dir: &'a Path,
 }
 
-impl Client<'_> {
+impl MirrorClient<'_> {
     /// Returns the signed part of `InRelease`.
-    fn release(&self) -> Result<String, Error> {
-        let keyring = keyring(self.mirror)?;
+    fn fetch_release(&self) -> Result<String, Error> {
+        let keyring = keyring_path(self.mirror)?;
         let signed =
             self.download(&format!("dists/{}/InRelease", self.mirror.suite), "InRelease", MAX_RELEASE_BYTES)?;
         let mut gpgv = Command::new("gpgv");
@@ -64,22 +64,23 @@ impl Client<'_> {
         Ok(release)
     }
 
-    fn index(&self, release: &str) -> Result<String, Error> {
+    fn fetch_index(&self, release: &str) -> Result<String, Error> {
         let hashes = release.lines().skip_while(|line| line.trim_end() != "SHA256:").skip(1);
         let sha256 = hashes
             .take_while(|line| line.starts_with(' '))
-            .find(|line| line.split_whitespace().nth(2) == Some(INDEX))
+            .find(|line| line.split_whitespace().nth(2) == Some(INDEX_PATH))
             .and_then(|line| line.split_whitespace().next())
-            .ok_or_else(|| Error::Kernel(format!("the mirror's InRelease has no SHA-256 for {INDEX}")))?;
-        let file = self.download(&format!("dists/{}/{INDEX}", self.mirror.suite), "Packages.xz", MAX_INDEX_BYTES)?;
-        verify(&file, INDEX, sha256)?;
+            .ok_or_else(|| Error::Kernel(format!("the mirror's InRelease has no SHA-256 for {INDEX_PATH}")))?;
+        let file =
+            self.download(&format!("dists/{}/{INDEX_PATH}", self.mirror.suite), "Packages.xz", MAX_INDEX_BYTES)?;
+        verify_sha256(&file, INDEX_PATH, sha256)?;
         self.run(Command::new("xz").arg("-d").arg(&file))?;
         let file = file.with_extension("");
         fs::read_to_string(&file).map_err(Error::file("read", &file))
     }
 
     fn download(&self, path: &str, name: &str, max_bytes: u64) -> Result<PathBuf, Error> {
-        let (url, file) = (format!("{}/{path}", self.mirror.url.trim_end_matches('/')), self.work.join(name));
+        let (url, file) = (format!("{}/{path}", self.mirror.url.trim_end_matches('/')), self.work_dir.join(name));
         let mut curl = Command::new("curl");
         curl.args(["--disable", "--fail", "--silent", "--show-error", "--location", "--globoff", "--retry", "2"]);
         curl.args(["--proto", "=http,https", "--max-filesize", &max_bytes.to_string(), "--url", &url]);
@@ -89,24 +90,25 @@ impl Client<'_> {
     }
 
     fn run(&self, command: &mut Command) -> Result<String, Error> {
-        program::run(command, self.work, self.options.fetch_timeout)
+        program::run(command, self.work_dir, self.options.fetch_timeout)
     }
 }
 
-/// Rejects a correctly signed file of another suite or an earlier time, with which a mirror could withhold fixes.
+/// Rejects an `InRelease` file that has expired or is for another suite. A mirror could replay such a file, which is
+/// correctly signed, to withhold security fixes.
 fn check_release(release: &str, suite: &str, now: Timestamp) -> Result<(), String> {
     if ![field(release, "Suite"), field(release, "Codename")].contains(&Some(suite)) {
         return Err(format!("the mirror's InRelease is not for the suite {suite}"));
     }
-    let Some(until) = field(release, "Valid-Until") else { return Ok(()) };
-    match jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(until.replace("UTC", "+0000")) {
+    let Some(valid_until) = field(release, "Valid-Until") else { return Ok(()) };
+    match jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(valid_until.replace("UTC", "+0000")) {
         Ok(expiry) if now <= expiry => Ok(()),
-        Ok(_) => Err(format!("the mirror's InRelease expired on {until}; check the clock or use another mirror")),
+        Ok(_) => Err(format!("the mirror's InRelease expired on {valid_until}; check the clock or use another mirror")),
         Err(error) => Err(format!("the mirror's InRelease has an invalid Valid-Until: {error}")),
     }
 }
 
-fn verify(file: &Path, name: &str, expected: &str) -> Result<(), Error> {
+fn verify_sha256(file: &Path, name: &str, expected: &str) -> Result<(), Error> {
     let actual = files::sha256_file(file)?;
     if actual == expected {
         return Ok(());
@@ -115,15 +117,15 @@ fn verify(file: &Path, name: &str, expected: &str) -> Result<(), Error> {
 }
 
 /// Finds the highest version of a package. The numbers alone order the kernel versions within one suite.
-fn newest<'a>(index: &'a str, name: &str) -> Result<(&'a str, archive::Entry), Error> {
-    let numbers = |version: &str| -> Vec<u64> {
+fn find_newest<'a>(index: &'a str, name: &str) -> Result<(&'a str, archive::IndexEntry), Error> {
+    let version_numbers = |version: &str| -> Vec<u64> {
         version.split(|c: char| !c.is_ascii_digit()).filter_map(|digits| digits.parse().ok()).collect()
     };
     index
         .split("\n\n")
         .filter(|stanza| field(stanza, "Package") == Some(name))
-        .filter_map(|stanza| Some((stanza, archive::parse(stanza)?)))
-        .max_by_key(|(_, entry)| numbers(&entry.version))
+        .filter_map(|stanza| Some((stanza, archive::parse_stanza(stanza)?)))
+        .max_by_key(|(_, entry)| version_numbers(&entry.version))
         .ok_or_else(|| Error::Kernel(format!("the mirror has no package {name}")))
 }
 
@@ -143,7 +145,7 @@ mod tests {
     #[test]
     fn the_highest_version_is_selected() {
         let stanzas = ["6.1.99-1", "6.1.100-2", "6.1.100-1"].map(|v| format!("Package: k\nVersion: {v}\nSHA256: 0\n"));
-        assert_eq!(newest(&stanzas.join("\n"), "k").unwrap().1.version, "6.1.100-2");
-        assert!(newest(&stanzas[0], "other").unwrap_err().to_string().contains("no package other"));
+        assert_eq!(find_newest(&stanzas.join("\n"), "k").unwrap().1.version, "6.1.100-2");
+        assert!(find_newest(&stanzas[0], "other").unwrap_err().to_string().contains("no package other"));
     }
 }

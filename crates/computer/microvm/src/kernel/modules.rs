@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The module sets of a node. It loads `base` at boot and the others on demand.
-pub(super) const SETS: &[(&str, &[&str])] = &[
+pub(super) const MODULE_SETS: &[(&str, &[&str])] = &[
     ("base", &["virtio_pci", "virtio_blk", "virtio_net", "overlay"]),
     ("pod", &["veth", "bridge"]),
     (
@@ -37,7 +37,7 @@ pub(super) struct Module {
 
 /// The modules of an unpacked package.
 #[derive(Debug)]
-pub(super) struct Tree {
+pub(super) struct ModuleTree {
     files: BTreeMap<String, PathBuf>,
     /// Names and aliases of the built-in modules.
     builtin: BTreeSet<String>,
@@ -45,13 +45,16 @@ pub(super) struct Tree {
     aliases: OnceCell<BTreeMap<String, String>>,
 }
 
-impl Tree {
+impl ModuleTree {
     /// Finds the modules below an unpacked package.
-    pub(super) fn read(tree: &Path) -> Result<Self, Error> {
-        let mut found = Self { files: BTreeMap::new(), builtin: BTreeSet::new(), aliases: OnceCell::new() };
-        let mut rest: Vec<PathBuf> =
-            ["lib/modules", "usr/lib/modules"].iter().map(|dir| tree.join(dir)).filter(|dir| dir.is_dir()).collect();
-        while let Some(dir) = rest.pop() {
+    pub(super) fn read(package_dir: &Path) -> Result<Self, Error> {
+        let mut modules = Self { files: BTreeMap::new(), builtin: BTreeSet::new(), aliases: OnceCell::new() };
+        let mut pending_dirs: Vec<PathBuf> = ["lib/modules", "usr/lib/modules"]
+            .iter()
+            .map(|dir| package_dir.join(dir))
+            .filter(|dir| dir.is_dir())
+            .collect();
+        while let Some(dir) = pending_dirs.pop() {
             for entry in fs::read_dir(&dir).map_err(Error::file("read", &dir))? {
                 let path = entry.map_err(Error::file("read", &dir))?.path();
                 if path.is_symlink() {
@@ -59,57 +62,73 @@ impl Tree {
                 }
                 let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
                 if path.is_dir() {
-                    rest.push(path);
+                    pending_dirs.push(path);
                 } else if name == "modules.builtin" {
                     let list = fs::read_to_string(&path).map_err(Error::file("read", &path))?;
-                    found.builtin.extend(list.lines().filter_map(module_name));
+                    modules.builtin.extend(list.lines().filter_map(module_name));
                 } else if name == "modules.builtin.modinfo" {
                     // Its entries have the form `module.key=value`.
                     let info = fs::read(&path).map_err(Error::file("read", &path))?;
-                    found.builtin.extend(entries(&info).filter_map(|entry| alias(entry.split_once('.')?.1)));
+                    modules
+                        .builtin
+                        .extend(modinfo_entries(&info).filter_map(|entry| parse_alias(entry.split_once('.')?.1)));
                 } else if let Some(name) = module_name(name) {
-                    found.files.insert(name, path);
+                    modules.files.insert(name, path);
                 }
             }
         }
-        Ok(found)
+        Ok(modules)
     }
 
     /// Returns the named modules and their transitive dependencies, in load order.
-    pub(super) fn closure(&self, names: &[&str], work: &Path, options: &HostOptions) -> Result<Vec<Module>, Error> {
+    pub(super) fn with_dependencies(
+        &self,
+        names: &[&str],
+        work_dir: &Path,
+        options: &HostOptions,
+    ) -> Result<Vec<Module>, Error> {
         let mut order = Vec::new();
         for name in names {
-            self.visit(name, 0, &mut order, work, options)?;
+            self.visit(name, 0, &mut order, work_dir, options)?;
         }
         Ok(order)
     }
 
     /// Finds the module with this name or alias. Returns `None` if it is built in.
-    fn resolve(&self, wanted: &str, work: &Path, options: &HostOptions) -> Result<Option<(&String, &PathBuf)>, Error> {
-        if let Some(module) = self.files.get_key_value(wanted) {
+    fn resolve(
+        &self,
+        requested: &str,
+        work_dir: &Path,
+        options: &HostOptions,
+    ) -> Result<Option<(&String, &PathBuf)>, Error> {
+        if let Some(module) = self.files.get_key_value(requested) {
             return Ok(Some(module));
         }
-        let stable = STABLE_ALIASES.iter().find(|(name, _)| *name == wanted).map_or(wanted, |(_, alias)| *alias);
-        if self.builtin.contains(wanted) || self.builtin.contains(stable) {
+        let stable_alias =
+            STABLE_ALIASES.iter().find(|(name, _)| *name == requested).map_or(requested, |(_, alias)| *alias);
+        if self.builtin.contains(requested) || self.builtin.contains(stable_alias) {
             return Ok(None);
         }
-        let aliases = self.aliases(work, options)?;
-        let name = aliases.get(wanted).or_else(|| aliases.get(stable));
-        let name = name.ok_or_else(|| Error::Kernel(format!("{wanted} is neither built in nor a module")))?;
+        let aliases = self.aliases(work_dir, options)?;
+        let name = aliases.get(requested).or_else(|| aliases.get(stable_alias));
+        let name = name.ok_or_else(|| Error::Kernel(format!("{requested} is neither built in nor a module")))?;
         Ok(self.files.get_key_value(name))
     }
 
-    /// Packages have no `modules.alias`: depmod generates it on installation.
-    fn aliases(&self, work: &Path, options: &HostOptions) -> Result<&BTreeMap<String, String>, Error> {
+    /// Maps aliases to module names by reading every module. A package has no `modules.alias` file, because depmod
+    /// generates it on installation.
+    fn aliases(&self, work_dir: &Path, options: &HostOptions) -> Result<&BTreeMap<String, String>, Error> {
         if let Some(aliases) = self.aliases.get() {
             return Ok(aliases);
         }
         let mut aliases = BTreeMap::new();
         // Accelerated variants share the alias of the generic module, but fail to load on a CPU without their feature.
         for (name, path) in self.files.iter().filter(|(_, path)| !path.to_string_lossy().contains("/kernel/arch/")) {
-            let bytes = read(path, work, options)?;
+            let bytes = read_module(path, work_dir, options)?;
             aliases.extend(
-                entries(modinfo(&bytes).unwrap_or_default()).filter_map(alias).map(|alias| (alias, name.clone())),
+                modinfo_entries(modinfo(&bytes).unwrap_or_default())
+                    .filter_map(parse_alias)
+                    .map(|alias| (alias, name.clone())),
             );
         }
         Ok(self.aliases.get_or_init(|| aliases))
@@ -120,34 +139,34 @@ impl Tree {
         name: &str,
         depth: usize,
         order: &mut Vec<Module>,
-        work: &Path,
+        work_dir: &Path,
         options: &HostOptions,
     ) -> Result<(), Error> {
-        let Some((name, path)) = self.resolve(name, work, options)? else { return Ok(()) };
+        let Some((name, path)) = self.resolve(name, work_dir, options)? else { return Ok(()) };
         if order.iter().any(|module| module.name == *name) {
             return Ok(());
         }
         if depth > MAX_DEPTH {
             return Err(Error::Kernel(format!("the module {name} depends on itself")));
         }
-        let bytes = read(path, work, options)?;
+        let bytes = read_module(path, work_dir, options)?;
         let info = modinfo(&bytes).ok_or_else(|| Error::Kernel(format!("{name} is not a kernel module")))?;
-        for needed in depends(info) {
-            self.visit(&needed, depth + 1, order, work, options)?;
+        for dependency in parse_dependencies(info) {
+            self.visit(&dependency, depth + 1, order, work_dir, options)?;
         }
         order.push(Module { name: name.to_owned(), bytes });
         Ok(())
     }
 }
 
-/// `virtio-net.ko.xz` and `virtio_net.ko` are both `virtio_net`.
+/// Returns the module name for a file path. For example, `virtio-net.ko.xz` and `virtio_net.ko` both give `virtio_net`.
 fn module_name(path: &str) -> Option<String> {
     let file = path.rsplit('/').next()?;
-    let (name, rest) = file.split_once(".ko")?;
-    matches!(rest, "" | ".xz" | ".zst" | ".gz").then(|| name.replace('-', "_"))
+    let (name, suffix) = file.split_once(".ko")?;
+    matches!(suffix, "" | ".xz" | ".zst" | ".gz").then(|| name.replace('-', "_"))
 }
 
-fn read(path: &Path, work: &Path, options: &HostOptions) -> Result<Vec<u8>, Error> {
+fn read_module(path: &Path, work_dir: &Path, options: &HostOptions) -> Result<Vec<u8>, Error> {
     let tool = match path.extension().and_then(|extension| extension.to_str()) {
         Some("xz") => "xz",
         Some("zst") => "zstd",
@@ -155,15 +174,15 @@ fn read(path: &Path, work: &Path, options: &HostOptions) -> Result<Vec<u8>, Erro
         _ => return fs::read(path).map_err(Error::file("read", path)),
     };
     // The tools write beside their input and drop the suffix. The input may be the operator's, so it is copied.
-    let copy = files::temp_path(work).with_extension(path.extension().unwrap_or_default());
+    let copy = files::temp_path(work_dir).with_extension(path.extension().unwrap_or_default());
     fs::copy(path, &copy).map_err(Error::file("copy", path))?;
     let mut unpack = Command::new(tool);
     unpack.args(["-d", "-k", "-f"]).arg(&copy);
-    program::run(&mut unpack, work, options.fetch_timeout)?;
+    program::run(&mut unpack, work_dir, options.fetch_timeout)?;
     files::remove(&copy)?;
-    let plain = copy.with_extension("");
-    let bytes = fs::read(&plain).map_err(Error::file("read", &plain))?;
-    files::remove(&plain)?;
+    let decompressed = copy.with_extension("");
+    let bytes = fs::read(&decompressed).map_err(Error::file("read", &decompressed))?;
+    files::remove(&decompressed)?;
     Ok(bytes)
 }
 
@@ -172,33 +191,36 @@ fn modinfo(elf: &[u8]) -> Option<&[u8]> {
     if elf.get(..6)? != b"\x7fELF\x02\x01" {
         return None;
     }
-    let table = usize::try_from(le(elf, 0x28, 8)?).ok()?;
-    let (size, count, names) = (le(elf, 0x3a, 2)? as usize, le(elf, 0x3c, 2)? as usize, le(elf, 0x3e, 2)? as usize);
+    // The ELF header fields `e_shoff`, `e_shentsize`, `e_shnum` and `e_shstrndx`.
+    let section_table_offset = usize::try_from(read_le(elf, 0x28, 8)?).ok()?;
+    let (header_bytes, section_count, name_section_index) =
+        (read_le(elf, 0x3a, 2)? as usize, read_le(elf, 0x3c, 2)? as usize, read_le(elf, 0x3e, 2)? as usize);
     let section = |index: usize| {
-        let header = elf.get(table.checked_add(index.checked_mul(size)?)?..)?;
-        let (name, start, length) = (le(header, 0, 4)?, le(header, 0x18, 8)?, le(header, 0x20, 8)?);
+        let header = elf.get(section_table_offset.checked_add(index.checked_mul(header_bytes)?)?..)?;
+        // The section header fields `sh_name`, `sh_offset` and `sh_size`.
+        let (name, start, length) = (read_le(header, 0, 4)?, read_le(header, 0x18, 8)?, read_le(header, 0x20, 8)?);
         let start = usize::try_from(start).ok()?;
         let end = start.checked_add(usize::try_from(length).ok()?)?;
         Some((usize::try_from(name).ok()?, start, end))
     };
-    let (_, start, end) = section(names)?;
-    let strings = elf.get(start..end)?;
-    (0..count).filter_map(section).find_map(|(name, start, end)| {
-        let name = strings.get(name..)?;
+    let (_, start, end) = section(name_section_index)?;
+    let section_names = elf.get(start..end)?;
+    (0..section_count).filter_map(section).find_map(|(name, start, end)| {
+        let name = section_names.get(name..)?;
         if name.starts_with(b".modinfo\0") { elf.get(start..end) } else { None }
     })
 }
 
-fn entries(info: &[u8]) -> impl Iterator<Item = &str> {
+fn modinfo_entries(info: &[u8]) -> impl Iterator<Item = &str> {
     info.split(|byte| *byte == 0).filter_map(|entry| std::str::from_utf8(entry).ok())
 }
 
-fn alias(entry: &str) -> Option<String> {
+fn parse_alias(entry: &str) -> Option<String> {
     Some(entry.strip_prefix("alias=")?.replace('-', "_"))
 }
 
-fn depends(info: &[u8]) -> Vec<String> {
-    entries(info)
+fn parse_dependencies(info: &[u8]) -> Vec<String> {
+    modinfo_entries(info)
         .filter_map(|entry| entry.strip_prefix("depends="))
         .flat_map(|list| list.split(','))
         .filter(|name| !name.is_empty())
@@ -206,8 +228,8 @@ fn depends(info: &[u8]) -> Vec<String> {
         .collect()
 }
 
-fn le(bytes: &[u8], at: usize, width: usize) -> Option<u64> {
-    let field = bytes.get(at..at.checked_add(width)?)?;
+fn read_le(bytes: &[u8], offset: usize, width: usize) -> Option<u64> {
+    let field = bytes.get(offset..offset.checked_add(width)?)?;
     Some(field.iter().rev().fold(0, |value, byte| value << 8 | u64::from(*byte)))
 }
 
@@ -217,11 +239,11 @@ mod tests {
     use super::*;
 
     /// An ELF file with a name table and a `.modinfo` section.
-    fn module(depends: &str) -> Vec<u8> {
+    fn module_elf(depends: &str) -> Vec<u8> {
         let (names, info) = (b"\0.modinfo\0".to_vec(), format!("license=GPL\0depends={depends}\0name=x\0"));
         let mut elf = vec![0; 64];
         elf[..6].copy_from_slice(b"\x7fELF\x02\x01");
-        let places = [(0, 0, 0), (0, 64, names.len()), (1, 64 + names.len(), info.len())];
+        let sections = [(0, 0, 0), (0, 64, names.len()), (1, 64 + names.len(), info.len())];
         elf.extend(&names);
         elf.extend(info.bytes());
         let table = elf.len() as u64;
@@ -229,7 +251,7 @@ mod tests {
         elf[0x3a] = 64;
         elf[0x3c] = 3;
         elf[0x3e] = 1;
-        for (name, start, length) in places {
+        for (name, start, length) in sections {
             let mut header = [0u8; 64];
             header[0] = name;
             header[0x18..0x20].copy_from_slice(&(start as u64).to_le_bytes());
@@ -239,52 +261,52 @@ mod tests {
         elf
     }
 
-    fn tree(modules: &[(&str, &str)], builtin: &str) -> (tempfile::TempDir, Tree) {
+    fn module_tree(modules: &[(&str, &str)], builtin: &str) -> (tempfile::TempDir, ModuleTree) {
         let dir = tempfile::tempdir().unwrap();
         let kernel = dir.path().join("lib/modules/6/kernel");
         fs::create_dir_all(kernel.join("arch")).unwrap();
         for (name, depends) in modules {
-            fs::write(kernel.join(name), module(depends)).unwrap();
+            fs::write(kernel.join(name), module_elf(depends)).unwrap();
         }
         fs::write(dir.path().join("lib/modules/6/modules.builtin"), builtin).unwrap();
-        let tree = Tree::read(dir.path()).unwrap();
+        let tree = ModuleTree::read(dir.path()).unwrap();
         (dir, tree)
     }
 
-    fn names(tree: &Tree, wanted: &[&str]) -> Result<Vec<String>, Error> {
+    fn load_order(tree: &ModuleTree, requested: &[&str]) -> Result<Vec<String>, Error> {
         let options = HostOptions::new("s", "c", "a");
-        Ok(tree.closure(wanted, Path::new("."), &options)?.into_iter().map(|module| module.name).collect())
+        Ok(tree.with_dependencies(requested, Path::new("."), &options)?.into_iter().map(|module| module.name).collect())
     }
 
     #[test]
     fn dependencies_come_first_and_once() {
         let modules = [("a.ko", "b-x,c"), ("b-x.ko", "c,core"), ("c.ko", ""), ("d.ko", "c")];
-        let (_dir, tree) = tree(&modules, "kernel/core.ko\nkernel/veth.ko\n");
-        assert_eq!(names(&tree, &["a", "veth", "d"]).unwrap(), ["c", "b_x", "a", "d"]);
+        let (_dir, tree) = module_tree(&modules, "kernel/core.ko\nkernel/veth.ko\n");
+        assert_eq!(load_order(&tree, &["a", "veth", "d"]).unwrap(), ["c", "b_x", "a", "d"]);
     }
 
     #[test]
     fn a_renamed_module_is_found_by_alias_or_as_a_built_in() {
         let info = "\0alias=crypto-crc32c";
-        let (dir, tree) = tree(&[("crc32c-cryptoapi.ko", info), ("arch/crc32c-intel.ko", info)], "");
-        assert_eq!(names(&tree, &["crc32c_generic", "crypto_crc32c"]).unwrap(), ["crc32c_cryptoapi"]);
+        let (dir, tree) = module_tree(&[("crc32c-cryptoapi.ko", info), ("arch/crc32c-intel.ko", info)], "");
+        assert_eq!(load_order(&tree, &["crc32c_generic", "crypto_crc32c"]).unwrap(), ["crc32c_cryptoapi"]);
         fs::write(dir.path().join("lib/modules/6/modules.builtin.modinfo"), "crc32c.alias=crypto-crc32c\0").unwrap();
-        assert!(names(&Tree::read(dir.path()).unwrap(), &["crc32c_generic"]).unwrap().is_empty());
+        assert!(load_order(&ModuleTree::read(dir.path()).unwrap(), &["crc32c_generic"]).unwrap().is_empty());
     }
 
     #[test]
     fn missing_and_circular_dependencies_are_reported() {
-        let (_dir, tree) = tree(&[("a.ko", "nowhere"), ("b.ko", "c"), ("c.ko", "b")], "");
-        assert!(names(&tree, &["a"]).unwrap_err().to_string().contains("nowhere"));
-        assert!(names(&tree, &["b"]).unwrap_err().to_string().contains("depends on itself"));
+        let (_dir, tree) = module_tree(&[("a.ko", "nowhere"), ("b.ko", "c"), ("c.ko", "b")], "");
+        assert!(load_order(&tree, &["a"]).unwrap_err().to_string().contains("nowhere"));
+        assert!(load_order(&tree, &["b"]).unwrap_err().to_string().contains("depends on itself"));
     }
 
     #[test]
     fn truncated_files_are_not_modules() {
-        let whole = module("a");
-        assert!(modinfo(&whole).is_some());
-        for length in 0..whole.len() - 64 {
-            assert!(modinfo(&whole[..length]).is_none(), "cut at {length}");
+        let elf = module_elf("a");
+        assert!(modinfo(&elf).is_some());
+        for length in 0..elf.len() - 64 {
+            assert!(modinfo(&elf[..length]).is_none(), "cut at {length}");
         }
     }
 }

@@ -40,11 +40,13 @@ impl Default for KernelMirror {
 }
 
 /// Replaces [`KernelSource::Auto`] with the default mirror on a host whose apt cannot provide the kernel.
-pub(super) fn select(options: &HostOptions, work: &Path) -> KernelSource {
+pub(super) fn select(options: &HostOptions, work_dir: &Path) -> KernelSource {
     // Debian's package lists may be missing or stale; `archive::fetch` then downloads new ones.
     let is_debian =
         || std::fs::read_to_string("/etc/os-release").is_ok_and(|text| text.lines().any(|line| line == "ID=debian"));
-    let has_apt = || is_debian() && Path::new("/usr/bin/apt-get").exists() || archive::available(options, work).is_ok();
+    let has_apt = || {
+        is_debian() && Path::new("/usr/bin/apt-get").exists() || archive::find_package_name(options, work_dir).is_ok()
+    };
     match &options.kernel_source {
         KernelSource::Auto if !has_apt() => KernelSource::Mirror(KernelMirror::default()),
         source => source.clone(),
@@ -52,15 +54,15 @@ pub(super) fn select(options: &HostOptions, work: &Path) -> KernelSource {
 }
 
 /// Checks the prerequisites of the source without downloading, and describes it. `None` means that apt is the source.
-pub(crate) fn check_source(options: &HostOptions, work: &Path) -> Result<Option<String>, Error> {
-    match select(options, work) {
+pub(crate) fn check_source(options: &HostOptions, work_dir: &Path) -> Result<Option<String>, Error> {
+    match select(options, work_dir) {
         KernelSource::Auto => Ok(None),
         KernelSource::Local(path) => Ok(Some(format!("it will be read from {}", path.display()))),
         KernelSource::Mirror(mirror) => {
             for tool in ["curl", "gpgv", "tar", "xz"] {
-                program::run(Command::new(tool).arg("--version"), work, options.fetch_timeout)?;
+                program::run(Command::new(tool).arg("--version"), work_dir, options.fetch_timeout)?;
             }
-            super::mirror::keyring(&mirror)?;
+            super::mirror::keyring_path(&mirror)?;
             Ok(Some(format!("it will be downloaded from {}", mirror.url)))
         }
     }

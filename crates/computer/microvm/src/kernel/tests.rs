@@ -3,7 +3,7 @@
 use super::*;
 
 /// Options for a local kernel in `root` that has every module built in.
-fn local_kernel(root: &Path) -> HostOptions {
+fn local_kernel_options(root: &Path) -> HostOptions {
     fs::create_dir_all(root.join("boot")).unwrap();
     fs::create_dir_all(root.join("lib/modules/1")).unwrap();
     fs::write(root.join("boot/vmlinuz-1"), "image").unwrap();
@@ -15,13 +15,13 @@ fn local_kernel(root: &Path) -> HostOptions {
 #[test]
 fn a_cached_kernel_without_a_module_set_is_rebuilt() {
     let root = tempfile::tempdir().unwrap();
-    let options = local_kernel(root.path());
-    for layout in [2, LAYOUT] {
+    let options = local_kernel_options(root.path());
+    for layout in [2, CACHE_FORMAT_VERSION] {
         let Kernel { image, mut manifest, .. } = ensure(&options).unwrap();
         manifest.layout = layout;
         manifest.sets.remove("disk");
         manifest.requested.remove("disk");
-        fs::write(image.with_file_name(MANIFEST), serde_json::to_vec(&manifest).unwrap()).unwrap();
+        fs::write(image.with_file_name(MANIFEST_FILE), serde_json::to_vec(&manifest).unwrap()).unwrap();
         assert!(ensure(&options).unwrap().manifest.sets.contains_key("disk"));
     }
 }
@@ -29,7 +29,7 @@ fn a_cached_kernel_without_a_module_set_is_rebuilt() {
 #[test]
 fn a_changed_local_kernel_is_read_again_and_old_ones_are_evicted() {
     let root = tempfile::tempdir().unwrap();
-    let options = local_kernel(root.path());
+    let options = local_kernel_options(root.path());
     let images = ["a", "b", "c", "d", "e", "f"].map(|content| {
         fs::write(root.path().join("boot/vmlinuz-1"), content).unwrap();
         let image = ensure(&options).unwrap().image;
@@ -40,12 +40,12 @@ fn a_changed_local_kernel_is_read_again_and_old_ones_are_evicted() {
 }
 
 #[test]
-fn an_unusable_local_kernel_is_explained() {
+fn an_unusable_local_kernel_is_rejected_with_a_reason() {
     let root = tempfile::tempdir().unwrap();
-    let mut options = local_kernel(root.path());
-    let second = root.path().join("boot/vmlinuz-2");
-    fs::write(&second, "a bare image").unwrap();
+    let mut options = local_kernel_options(root.path());
+    let second_image = root.path().join("boot/vmlinuz-2");
+    fs::write(&second_image, "a bare image").unwrap();
     assert!(ensure(&options).unwrap_err().to_string().contains("found 2"));
-    options.kernel_source = KernelSource::Local(second);
+    options.kernel_source = KernelSource::Local(second_image);
     assert!(ensure(&options).unwrap_err().to_string().contains("neither a .deb nor a directory"));
 }

@@ -6,9 +6,9 @@ use std::io::Write;
 
 /// Replies to each command with the next of `responses`. The thread returns the command names.
 fn fake_qemu(responses: &'static [&'static str]) -> (UnixStream, std::thread::JoinHandle<Vec<String>>) {
-    let (ours, theirs) = UnixStream::pair().unwrap();
+    let (client_end, qemu_end) = UnixStream::pair().unwrap();
     let commands = std::thread::spawn(move || {
-        let mut socket = &theirs;
+        let mut socket = &qemu_end;
         writeln!(socket, r#"{{"QMP": {{"capabilities": []}}}}"#).unwrap();
         let mut commands = Vec::new();
         for response in responses {
@@ -20,16 +20,16 @@ fn fake_qemu(responses: &'static [&'static str]) -> (UnixStream, std::thread::Jo
         }
         commands
     });
-    (ours, commands)
+    (client_end, commands)
 }
 
-const DONE: &str = r#"{"return": {}}"#;
+const SUCCESS: &str = r#"{"return": {}}"#;
 
 #[test]
 fn load_resumes_the_vm_after_migration() {
     const LOADING: &str = concat!(r#"{"event": "MIGRATION"}"#, "\n", r#"{"return": {"status": "inmigrate"}}"#);
     const LOADED: &str = r#"{"return": {"status": "paused"}}"#;
-    let (socket, commands) = fake_qemu(&[DONE, DONE, DONE, DONE, LOADING, LOADED, DONE]);
+    let (socket, commands) = fake_qemu(&[SUCCESS, SUCCESS, SUCCESS, SUCCESS, LOADING, LOADED, SUCCESS]);
     let mut monitor = Monitor::new(socket, Duration::from_secs(10)).unwrap();
     monitor.load(File::open("/dev/null").unwrap()).unwrap();
     let commands = commands.join().unwrap();
@@ -38,8 +38,8 @@ fn load_resumes_the_vm_after_migration() {
 
 #[test]
 fn qmp_errors_include_the_description() {
-    const REFUSED: &str = r#"{"error": {"class": "GenericError", "desc": "no such fd"}}"#;
-    let (socket, _commands) = fake_qemu(&[DONE, DONE, DONE, REFUSED]);
+    const ERROR_RESPONSE: &str = r#"{"error": {"class": "GenericError", "desc": "no such fd"}}"#;
+    let (socket, _commands) = fake_qemu(&[SUCCESS, SUCCESS, SUCCESS, ERROR_RESPONSE]);
     let mut monitor = Monitor::new(socket, Duration::from_secs(10)).unwrap();
     let error = monitor.save(File::open("/dev/null").unwrap()).unwrap_err();
     assert_eq!(error.to_string(), "getfd: no such fd");

@@ -1,7 +1,7 @@
 //! The egress policy of a machine: an ordered list of rules, compiled to a socket filter.
 //!
-//! The host kernel applies the filter to every Ethernet frame on its way from the VMM to the network process. It needs no
-//! privileges, and neither the guest nor the VMM can remove it.
+//! The host kernel applies the filter to every Ethernet frame on its way from the VMM to the network process. It needs
+//! no privileges, and neither the guest nor the VMM can remove it.
 
 #[cfg(test)]
 mod tests;
@@ -11,15 +11,15 @@ use os_linux::socket_filter::Instruction;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 /// The address at which a guest reaches the host's loopback interface.
-pub(crate) const HOST: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 2);
+pub(crate) const HOST_IP: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 2);
 /// The address at which a guest reaches the host's resolver.
-const DNS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 0, 2, 3), 53);
+const HOST_DNS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 0, 2, 3), 53);
 
-/// Networks that lead to the host itself. The operator opens single ports instead.
+/// Networks that lead to the host itself. They are always denied; the operator can allow only individual host ports.
 const HOST_ALIASES: [Ipv4Net; 4] =
     [net([0, 0, 0, 0], 8), net([10, 0, 2, 0], 24), net([127, 0, 0, 0], 8), net([224, 0, 0, 0], 3)];
 const LINK_LOCAL: Ipv4Net = net([169, 254, 0, 0], 16);
-const PRIVATE: [Ipv4Net; 6] = [
+const PRIVATE_NETWORKS: [Ipv4Net; 6] = [
     net([10, 0, 0, 0], 8),
     net([100, 64, 0, 0], 10),
     net([172, 16, 0, 0], 12),
@@ -38,7 +38,8 @@ const fn net([a, b, c, d]: [u8; 4], prefix: u8) -> Ipv4Net {
 pub struct EgressOptions {
     /// TCP ports on the host's loopback interface. Guests reach them at 10.0.2.2.
     pub host_ports: Vec<u16>,
-    /// Networks. A wider network does not open link-local addresses or the host's own: list those separately.
+    /// Additional networks to allow. Link-local addresses and the host's own addresses stay blocked even if one of
+    /// these networks contains them, unless they are listed separately.
     pub networks: Vec<Ipv4Net>,
 }
 
@@ -62,36 +63,36 @@ impl std::fmt::Display for Rule {
     }
 }
 
-/// The rules of a machine that needs the TCP endpoints `required`, on a host with the addresses `local`.
-pub(crate) fn rules(options: &EgressOptions, required: &[SocketAddrV4], local: &[Ipv4Net]) -> Vec<Rule> {
-    let mut rules = vec![Rule::AllowUdp(DNS), Rule::AllowTcp(DNS)];
+/// The rules of a machine that needs the TCP endpoints `required`, on a host with the addresses `host_addresses`.
+pub(crate) fn build_rules(options: &EgressOptions, required: &[SocketAddrV4], host_addresses: &[Ipv4Net]) -> Vec<Rule> {
+    let mut rules = vec![Rule::AllowUdp(HOST_DNS), Rule::AllowTcp(HOST_DNS)];
     rules.extend(required.iter().copied().map(Rule::AllowTcp));
-    rules.extend(options.host_ports.iter().map(|port| Rule::AllowTcp(SocketAddrV4::new(HOST, *port))));
+    rules.extend(options.host_ports.iter().map(|port| Rule::AllowTcp(SocketAddrV4::new(HOST_IP, *port))));
     rules.extend(HOST_ALIASES.map(Rule::Deny));
-    for protected in local.iter().filter(|local| !local.addr().is_loopback()).chain([&LINK_LOCAL]) {
+    for protected in host_addresses.iter().filter(|local| !local.addr().is_loopback()).chain([&LINK_LOCAL]) {
         rules.extend(options.networks.iter().copied().filter(|network| protected.contains(network)).map(Rule::Allow));
         rules.push(Rule::Deny(*protected));
     }
     rules.extend(options.networks.iter().copied().map(Rule::Allow));
-    rules.extend(PRIVATE.map(Rule::Deny));
+    rules.extend(PRIVATE_NETWORKS.map(Rule::Deny));
     rules
 }
 
 /// Extracts the host's own addresses from the text of `/proc/net/fib_trie`.
 pub(crate) fn local_addresses(fib_trie: &str) -> Vec<Ipv4Net> {
-    let (mut found, mut address) = (Vec::new(), "");
+    let (mut addresses, mut address) = (Vec::new(), "");
     for line in fib_trie.lines() {
         match line.split_whitespace().collect::<Vec<_>>()[..] {
             ["|--", leaf] => address = leaf,
-            [prefix, _, "LOCAL", ..] => found.extend(format!("{address}{prefix}").parse::<Ipv4Net>()),
+            [prefix, _, "LOCAL", ..] => addresses.extend(format!("{address}{prefix}").parse::<Ipv4Net>()),
             _ => {}
         }
     }
-    found.sort();
-    found.dedup();
+    addresses.sort();
+    addresses.dedup();
     // Transparent proxies route 0.0.0.0/0 to the host for marked packets only.
-    found.retain(|network| network.prefix_len() > 0);
-    found
+    addresses.retain(|network| network.prefix_len() > 0);
+    addresses
 }
 
 // Opcodes, from linux/bpf_common.h.
@@ -102,7 +103,8 @@ const AND: u16 = 0x54;
 const JUMP_IF_EQUAL: u16 = 0x15;
 const RETURN: u16 = 0x06;
 
-/// A filter returns the number of bytes to deliver. The limit bounds the queues of the network process.
+/// A filter returns the number of bytes to deliver. Limiting it to one Ethernet frame bounds the memory that the
+/// network process uses for queued frames.
 const ACCEPT: u32 = 1518;
 const DROP: u32 = 0;
 
@@ -118,7 +120,7 @@ const PROTOCOL: Field = (LOAD_U8, 23);
 const DESTINATION: Field = (LOAD_U32, 30);
 const DESTINATION_PORT: Field = (LOAD_U16, 36);
 
-/// Holds if `field & mask == value`.
+/// A `(field, mask, value)` test, which holds if `field & mask == value`.
 type Condition = (Field, u32, u32);
 
 /// Compiles rules. The filter accepts ARP, and drops other protocols than IPv4 and packets with IP options.
@@ -129,30 +131,30 @@ pub(crate) fn compile(rules: &[Rule]) -> Vec<Instruction> {
     const TCP: u32 = 6;
     const UDP: u32 = 17;
     let mut program = return_if(&[(ETHER_TYPE, u32::MAX, ARP)], ACCEPT);
-    for ((load, offset), value) in [(ETHER_TYPE, IPV4), (VERSION_AND_HEADER_LENGTH, IPV4_WITHOUT_OPTIONS)] {
-        program.extend([(load, 0, 0, offset), (JUMP_IF_EQUAL, 1, 0, value), (RETURN, 0, 0, DROP)]);
+    for ((load_opcode, offset), value) in [(ETHER_TYPE, IPV4), (VERSION_AND_HEADER_LENGTH, IPV4_WITHOUT_OPTIONS)] {
+        program.extend([(load_opcode, 0, 0, offset), (JUMP_IF_EQUAL, 1, 0, value), (RETURN, 0, 0, DROP)]);
     }
     for rule in rules {
         program.extend(match *rule {
-            Rule::AllowTcp(endpoint) => return_if(&to_endpoint(TCP, endpoint), ACCEPT),
-            Rule::AllowUdp(endpoint) => return_if(&to_endpoint(UDP, endpoint), ACCEPT),
-            Rule::Allow(network) => return_if(&[to_network(network)], ACCEPT),
-            Rule::Deny(network) => return_if(&[to_network(network)], DROP),
+            Rule::AllowTcp(endpoint) => return_if(&endpoint_conditions(TCP, endpoint), ACCEPT),
+            Rule::AllowUdp(endpoint) => return_if(&endpoint_conditions(UDP, endpoint), ACCEPT),
+            Rule::Allow(network) => return_if(&[network_condition(network)], ACCEPT),
+            Rule::Deny(network) => return_if(&[network_condition(network)], DROP),
         });
     }
     program.extend(ACCEPT_ALL);
     program
 }
 
-fn to_network(network: Ipv4Net) -> Condition {
+fn network_condition(network: Ipv4Net) -> Condition {
     (DESTINATION, network.netmask().to_bits(), network.network().to_bits())
 }
 
 /// Fragments never match, because reassembly could give the packet another port.
-fn to_endpoint(protocol: u32, endpoint: SocketAddrV4) -> [Condition; 4] {
+fn endpoint_conditions(protocol: u32, endpoint: SocketAddrV4) -> [Condition; 4] {
     const ALL_BUT_DONT_FRAGMENT: u32 = 0xbfff;
     [
-        to_network((*endpoint.ip()).into()),
+        network_condition((*endpoint.ip()).into()),
         (PROTOCOL, u32::MAX, protocol),
         (FRAGMENT, ALL_BUT_DONT_FRAGMENT, 0),
         (DESTINATION_PORT, u32::MAX, endpoint.port().into()),
@@ -162,9 +164,9 @@ fn to_endpoint(protocol: u32, endpoint: SocketAddrV4) -> [Condition; 4] {
 /// Returns `verdict` if all conditions hold, and otherwise continues after the returned instructions.
 fn return_if(conditions: &[Condition], verdict: u32) -> Vec<Instruction> {
     let mut block = vec![(RETURN, 0, 0, verdict)];
-    for &((load, offset), mask, value) in conditions.iter().rev() {
+    for &((load_opcode, offset), mask, value) in conditions.iter().rev() {
         let skip = u8::try_from(block.len()).expect("a rule has at most four conditions");
-        block.splice(..0, [(load, 0, 0, offset), (AND, 0, 0, mask), (JUMP_IF_EQUAL, 0, skip, value)]);
+        block.splice(..0, [(load_opcode, 0, 0, offset), (AND, 0, 0, mask), (JUMP_IF_EQUAL, 0, skip, value)]);
     }
     block
 }

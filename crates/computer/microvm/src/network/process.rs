@@ -1,7 +1,7 @@
 //! Starts, adopts and stops the network process of a cluster.
 
-use super::{CLUSTER_HUB, legacy};
-use crate::guest::{LOG, process_name};
+use super::{CLUSTER_HUB_ID, legacy};
+use crate::guest::{QEMU_LOG_FILE, process_name};
 use crate::record::{Record, Recovery, Timings, plan_recovery};
 use crate::sandbox::{self, cgroup};
 use crate::{Error, HostOptions, files, monitor, qemu};
@@ -12,48 +12,60 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-const RECORD: &str = "record.json";
+const RECORD_FILE: &str = "record.json";
 const LIMITS: cgroup::Limits = cgroup::Limits { memory_mib: 1024, cpus: 1, tasks: 32 };
-const MAX_DETAIL_BYTES: u64 = 600;
+const MAX_LOG_EXCERPT_BYTES: u64 = 600;
 
-/// Returns the process of the network in `dir`, and starts it if it does not run.
-pub(super) fn ensure(dir: &Path, cluster: &str, options: &HostOptions) -> Result<ProcessId, Error> {
-    if let Recovery::Adopt(id) = plan_recovery(&Record::read(&dir.join(RECORD)), &process::boot_id())
+/// Returns the ID of the network process for `dir`, and starts the process if it is not running.
+pub(super) fn ensure_running(dir: &Path, cluster: &str, options: &HostOptions) -> Result<ProcessId, Error> {
+    if let Recovery::Adopt(id) = plan_recovery(&Record::read(&dir.join(RECORD_FILE)), &process::boot_id())
         && Process::open(id).map_err(Error::file("examine the process of", dir))?.is_some()
     {
         return Ok(id);
     }
-    if dir.join(LOG).exists() {
+    if dir.join(QEMU_LOG_FILE).exists() {
         stop(dir, options)?;
     }
     let id = start(dir, cluster, options)?;
     let boot_id = process::boot_id().map_err(Error::file("read the boot id of", Path::new("/proc")))?;
     let timings = Timings::default();
-    Record { boot_id, copy: false, process: Some(id.into()), network: None, timings, lost: None }
-        .write(&dir.join(RECORD))?;
+    Record {
+        boot_id,
+        from_snapshot: false,
+        process: Some(id.into()),
+        network_process: None,
+        timings,
+        lost_reason: None,
+    }
+    .write(&dir.join(RECORD_FILE))?;
     Ok(id)
 }
 
 fn start(dir: &Path, cluster: &str, options: &HostOptions) -> Result<ProcessId, Error> {
     let name = process_name(dir);
-    let log = files::create(&dir.join(LOG), 0o600)?;
+    let log = files::create(&dir.join(QEMU_LOG_FILE), 0o600)?;
     let listener = monitor::listen(dir).map_err(Error::file("create the monitor socket in", dir))?;
     let mut command = qemu::base_command(options);
     command.args(["-name", &qemu::name_argument(&name), "-M", "none", "-accel", "tcg,tb-size=1"]);
     command.args(qemu::COMMON_ARGUMENTS).args(qemu::monitor_arguments(listener.as_raw_fd()));
-    command.args(["-netdev", &format!("hubport,id=sink,hubid={CLUSTER_HUB}")]);
-    let multicast = legacy::Segment::new(&options.state_dir, cluster).backend();
-    if legacy::is_in_use(options, &multicast) {
-        command.args(["-netdev", &multicast, "-netdev", &format!("hubport,id=legacy,hubid={CLUSTER_HUB},netdev=n1")]);
+    command.args(["-netdev", &format!("hubport,id=sink,hubid={CLUSTER_HUB_ID}")]);
+    let legacy_netdev = legacy::MulticastGroup::new(&options.state_dir, cluster).netdev_argument();
+    if legacy::is_in_use(options, &legacy_netdev) {
+        command.args([
+            "-netdev",
+            &legacy_netdev,
+            "-netdev",
+            &format!("hubport,id=legacy,hubid={CLUSTER_HUB_ID},netdev=n1"),
+        ]);
     }
     let cgroups = cgroup::create(&name, LIMITS)?;
     let spawn = || {
         command.stdout(log.try_clone()?).stderr(log);
-        let mut jail = sandbox::jail(&options.qemu, Network::Host)?;
+        let mut jail = sandbox::qemu_jail(&options.qemu, Network::Host)?;
         if let Some(jail) = &mut jail
-            && let Ok(resolver) = fs::canonicalize("/etc/resolv.conf")
+            && let Ok(resolv_conf) = fs::canonicalize("/etc/resolv.conf")
         {
-            jail.bind_file_at(&resolver, Path::new("/etc/resolv.conf"))?;
+            jail.bind_file_at(&resolv_conf, Path::new("/etc/resolv.conf"))?;
         }
         let limits = DetachedOptions { max_file_bytes: options.max_log_bytes };
         jail::spawn(command, limits, Confinement { jail, cgroups, inherited: vec![listener] })
@@ -72,7 +84,7 @@ fn start(dir: &Path, cluster: &str, options: &HostOptions) -> Result<ProcessId, 
 pub(super) fn stop(dir: &Path, options: &HostOptions) -> Result<(), Error> {
     let name = process_name(dir);
     let kill = || {
-        for process in qemu::find(&name)? {
+        for process in qemu::find_processes(&name)? {
             process.kill()?;
             if !process.wait_ended(options.release_timeout)? {
                 return Err(io::ErrorKind::TimedOut.into());
@@ -82,12 +94,12 @@ pub(super) fn stop(dir: &Path, options: &HostOptions) -> Result<(), Error> {
     };
     kill().map_err(Error::file("stop the network process of", dir))?;
     cgroup::remove(&name);
-    [RECORD, monitor::SOCKET, LOG].iter().try_for_each(|file| files::remove(&dir.join(file)))
+    [RECORD_FILE, monitor::SOCKET_FILE, QEMU_LOG_FILE].iter().try_for_each(|file| files::remove(&dir.join(file)))
 }
 
-/// Adds the end of the process's log to an error of its monitor.
-pub(super) fn failure(dir: &Path, error: &io::Error) -> Error {
-    let log = files::tail(&dir.join(LOG), MAX_DETAIL_BYTES).unwrap_or_default();
+/// Converts a monitor error, and appends the last lines of the process's log.
+pub(super) fn error_with_log(dir: &Path, error: &io::Error) -> Error {
+    let log = files::read_tail(&dir.join(QEMU_LOG_FILE), MAX_LOG_EXCERPT_BYTES).unwrap_or_default();
     let detail = format!("{error}; {}", log.trim().replace('\n', "; "));
     Error::ProgramFailed { program: "the cluster's network process".to_owned(), detail }
 }

@@ -5,7 +5,14 @@ use super::*;
 
 fn record() -> Record {
     let process = Some(RecordedProcess { pid: 7, start_ticks: 70 });
-    Record { boot_id: "this".to_owned(), copy: false, network: None, process, timings: Timings::default(), lost: None }
+    Record {
+        boot_id: "this".to_owned(),
+        from_snapshot: false,
+        network_process: None,
+        process,
+        timings: Timings::default(),
+        lost_reason: None,
+    }
 }
 
 #[test]
@@ -19,7 +26,7 @@ fn machine_is_lost_only_when_certain() {
     assert!(matches!(plan_recovery(&Ok(Some(record())), &unreadable), Recovery::Unknown(_)));
     let damaged = Err(Error::Kernel("any".to_owned()));
     assert!(matches!(plan_recovery(&damaged, &boot_id), Recovery::Unknown(_)));
-    let lost = Record { lost: Some("fatal error".to_owned()), ..record() };
+    let lost = Record { lost_reason: Some("fatal error".to_owned()), ..record() };
     assert_eq!(plan_recovery(&Ok(Some(lost)), &unreadable), Recovery::Lost("fatal error".to_owned()));
 }
 

@@ -34,11 +34,12 @@ fn loopback_registries_use_the_host_address() {
 
 #[test]
 fn entropy_is_unique_and_errors_omit_the_secret() {
-    let drive = || node_api::join_drive::read(&join_drive(&request(CONFIG, r#"{"token":"abc"}"#)).unwrap()).unwrap();
-    let ((one, secret), (two, _)) = (drive().unwrap(), drive().unwrap());
+    let decode_new_drive =
+        || node_api::join_drive::read(&build_join_drive(&request(CONFIG, r#"{"token":"abc"}"#)).unwrap()).unwrap();
+    let ((first_entropy, secret), (second_entropy, _)) = (decode_new_drive().unwrap(), decode_new_drive().unwrap());
     assert_eq!(secret.token, "abc");
-    assert_ne!(one, two);
-    let error = join_drive(&request(CONFIG, r#"{"tokn":"hidden"}"#)).unwrap_err();
+    assert_ne!(first_entropy, second_entropy);
+    let error = build_join_drive(&request(CONFIG, r#"{"tokn":"hidden"}"#)).unwrap_err();
     assert!(!format!("{error:?}{error}").contains("hidden"));
 }
 
@@ -46,10 +47,10 @@ fn entropy_is_unique_and_errors_omit_the_secret() {
 fn seed_omits_the_secret_and_invalid_config_is_reported() {
     let request = request(CONFIG, r#"{"token":"abc-secret"}"#);
     let config = boot_config(&request, &HostOptions::new("s", "c", "a")).unwrap();
-    let image = image(&request, &config).unwrap();
-    assert_eq!(image.len(), SIZE);
+    let image = build_image(&request, &config).unwrap();
+    assert_eq!(image.len(), IMAGE_BYTES);
     assert!(image.windows(15).any(|window| window == USER_DATA_HEADER.as_bytes()));
     assert!(!image.windows(10).any(|window| window == b"abc-secret"));
-    let bad = super::boot_config(&self::request("{", ""), &HostOptions::new("s", "c", "a")).unwrap_err();
-    assert!(bad.to_string().contains("boot configuration"));
+    let error = super::boot_config(&self::request("{", ""), &HostOptions::new("s", "c", "a")).unwrap_err();
+    assert!(error.to_string().contains("boot configuration"));
 }

@@ -13,33 +13,37 @@ unsafe extern "C" {
     fn syscall(number: c_long, ...) -> c_long;
 }
 
+const EEXIST: i32 = 17;
+const MS_RDONLY: c_ulong = 1;
+/// Number of random bytes that precede the secret on the join drive.
+const ENTROPY_BYTES: usize = 32;
 const FINIT_MODULE: c_long = 313;
 
 fn mount_fs(source: &str, target: &str, kind: &str, flags: c_ulong) {
-    let text = |text: &str| CString::new(text).expect("no zero byte");
-    let (source, target, kind) = (text(source), text(target), text(kind));
+    let c_string = |text: &str| CString::new(text).expect("no zero byte");
+    let (source, target, kind) = (c_string(source), c_string(target), c_string(kind));
     let result = unsafe { mount(source.as_ptr(), target.as_ptr(), kind.as_ptr(), flags, std::ptr::null()) };
     assert!(result == 0, "mount: {}", std::io::Error::last_os_error());
 }
 
-fn load(set: &str) {
+fn load_modules(set: &str) {
     let order = fs::read_to_string(format!("/modules/order-{set}")).expect("an order file");
     for name in order.lines() {
         let file = File::open(format!("/modules/{name}")).expect("a module file");
         let result = unsafe { syscall(FINIT_MODULE, file.as_raw_fd(), c"".as_ptr(), 0) };
         let error = std::io::Error::last_os_error();
-        assert!(result == 0 || error.raw_os_error() == Some(17), "module {name}: {error}");
+        assert!(result == 0 || error.raw_os_error() == Some(EEXIST), "module {name}: {error}");
     }
 }
 
-fn drives() -> BTreeMap<String, String> {
-    let mut found = BTreeMap::new();
+fn drives_by_serial() -> BTreeMap<String, String> {
+    let mut devices = BTreeMap::new();
     for entry in fs::read_dir("/sys/block").expect("sysfs").flatten() {
         if let Ok(serial) = fs::read_to_string(entry.path().join("serial")) {
-            found.insert(serial.trim().to_owned(), entry.file_name().to_string_lossy().into_owned());
+            devices.insert(serial.trim().to_owned(), entry.file_name().to_string_lossy().into_owned());
         }
     }
-    found
+    devices
 }
 
 fn main() {
@@ -50,36 +54,36 @@ fn main() {
     let mut print_line = |line: String| {
         let _ = console.write_all(format!("{line}\n").as_bytes());
     };
-    load("base");
+    load_modules("base");
     let start = Instant::now();
-    while drives().len() < 2 && start.elapsed() < Duration::from_secs(20) {
+    while drives_by_serial().len() < 2 && start.elapsed() < Duration::from_secs(20) {
         std::thread::sleep(Duration::from_millis(10));
     }
-    let drives = drives();
+    let drives = drives_by_serial();
     // A template's join drive is all zeros, while a machine's starts with random bytes.
-    let mut join = [0; 4096];
-    let mut read = || {
+    let mut join_drive = [0; 4096];
+    let mut has_join_secret = || {
         let drive = File::open(format!("/dev/{}", drives["join"]));
-        drive.and_then(|mut drive| drive.read_exact(&mut join)).expect("a join drive");
-        join.iter().any(|byte| *byte != 0)
+        drive.and_then(|mut drive| drive.read_exact(&mut join_drive)).expect("a join drive");
+        join_drive.iter().any(|byte| *byte != 0)
     };
-    let restored = !read();
+    let restored = !has_join_secret();
     if restored {
         print_line("socialweb-node: waiting".to_owned());
-        while !read() {
+        while !has_join_secret() {
             std::thread::sleep(Duration::from_millis(5));
         }
     }
     print_line(format!("test: restored from a snapshot {restored}"));
     print_line(format!("test: drives {drives:?}"));
     print_line(format!("test: network {}", fs::exists("/sys/class/net/eth0").unwrap_or(false)));
-    load("iso");
+    load_modules("iso");
     fs::create_dir("/seed").expect("a directory");
-    mount_fs(&format!("/dev/{}", drives["cidata"]), "/seed", "iso9660", 1);
+    mount_fs(&format!("/dev/{}", drives["cidata"]), "/seed", "iso9660", MS_RDONLY);
     let user_data = fs::read_to_string("/seed/user-data").expect("user data");
     print_line(format!("test: header {:?}", user_data.lines().next().unwrap_or_default()));
     // Never print the secret.
-    print_line(format!("test: join drive holds JSON {}", join[32..].starts_with(b"{\"token\":")));
+    print_line(format!("test: join drive holds JSON {}", join_drive[ENTROPY_BYTES..].starts_with(b"{\"token\":")));
     if let Some(drive) = drives.get("image0") {
         let mut image = String::new();
         File::open(format!("/dev/{drive}")).and_then(|drive| drive.take(12).read_to_string(&mut image)).expect("an image");
@@ -91,7 +95,7 @@ fn main() {
         return;
     } else if user_data.contains("\"test\":\"modules\"") {
         for set in ["pod", "nft", "disk", "nft-filter"] {
-            load(set);
+            load_modules(set);
             print_line(format!("test: loaded {set}"));
         }
         print_line("socialweb-node: ready".to_owned());

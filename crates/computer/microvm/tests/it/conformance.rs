@@ -9,18 +9,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 use test_support::{WAIT_TIMEOUT, eventually};
 
-struct Host {
+struct HostHarness {
     state_dir: PathBuf,
 }
 
-impl Host {
-    fn machine(&self, id: &MachineId) -> PathBuf {
+impl HostHarness {
+    fn machine_dir(&self, id: &MachineId) -> PathBuf {
         self.state_dir.join("machines").join(&id.0)
     }
 }
 
 #[async_trait]
-impl Harness for Host {
+impl Harness for HostHarness {
     type Provider = HostProvider;
 
     async fn open(&self) -> HostProvider {
@@ -36,24 +36,26 @@ impl Harness for Host {
     }
 
     async fn destroy(&self, id: &MachineId) {
-        let pids = host::processes(&self.machine(id));
+        let pids = host::vmm_pids(&self.machine_dir(id));
         assert_eq!(pids.len(), 1, "one machine is one process");
         host::kill(pids[0]);
         eventually("the process to end", || async {
-            if host::processes(&self.machine(id)).is_empty() { Ok(()) } else { Err("it runs") }
+            if host::vmm_pids(&self.machine_dir(id)).is_empty() { Ok(()) } else { Err("it runs") }
         })
         .await;
     }
 
+    /// Lists the processes and files of a machine that still exist.
     async fn traces(&self, id: &MachineId) -> Vec<String> {
-        let dir = self.machine(id);
-        let mut traces: Vec<String> = host::processes(&dir).iter().map(|pid| format!("process {pid}")).collect();
+        let dir = self.machine_dir(id);
+        let mut leftovers: Vec<String> = host::vmm_pids(&dir).iter().map(|pid| format!("process {pid}")).collect();
         if dir.exists() {
-            traces.push(dir.display().to_string());
+            leftovers.push(dir.display().to_string());
         }
-        traces
+        leftovers
     }
 
+    /// How long the suite waits for a state change.
     fn patience(&self) -> Duration {
         WAIT_TIMEOUT
     }
@@ -61,15 +63,15 @@ impl Harness for Host {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_host_is_a_conforming_provider() {
-    let dir = host::State::new();
-    conformance::run(&Host { state_dir: dir.path().join("state") }).await;
+    let dir = host::StateDir::new();
+    conformance::run(&HostHarness { state_dir: dir.path().join("state") }).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_host_is_a_conforming_disk_attacher() {
-    let dir = host::State::new();
+    let dir = host::StateDir::new();
     let state_dir = dir.path().join("state");
-    compute_api::disk_conformance::run(&Host { state_dir: state_dir.clone() }, dir.path()).await;
+    compute_api::disk_conformance::run(&HostHarness { state_dir: state_dir.clone() }, dir.path()).await;
     assert_eq!(std::fs::read_dir(state_dir.join("networks")).unwrap().count(), 0);
-    assert!(host::all_processes(dir.path()).is_empty(), "the network process exits with the last machine");
+    assert!(host::pids_logging_to(dir.path()).is_empty(), "the network process exits with the last machine");
 }

@@ -8,60 +8,68 @@ use std::path::Path;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_guest_reports_its_fatal_error() {
-    let dir = host::State::new();
+    let dir = host::StateDir::new();
     let provider = HostProvider::open(host::options(dir.path())).await.unwrap();
     let (fatal, panic) = (host::id("fatal"), host::id("panic"));
     provider.provision(&host::request(&fatal, "fatal")).await.unwrap();
     provider.provision(&host::request(&panic, "panic")).await.unwrap();
-    assert_eq!(host::lost(&provider, &fatal).await, "socialweb-node: fatal: told to fail");
-    let message = host::lost(&provider, &panic).await;
+    assert_eq!(host::wait_until_lost(&provider, &fatal).await, "socialweb-node: fatal: told to fail");
+    let message = host::wait_until_lost(&provider, &panic).await;
     assert!(message.starts_with("Kernel panic - not syncing: Attempted to kill init!"), "{message}");
 
     drop(provider);
     let provider = HostProvider::open(host::options(dir.path())).await.unwrap();
-    assert_eq!(host::lost(&provider, &fatal).await, "socialweb-node: fatal: told to fail", "the reason is persisted");
-    assert_eq!(host::lost(&provider, &panic).await, message);
+    assert_eq!(
+        host::wait_until_lost(&provider, &fatal).await,
+        "socialweb-node: fatal: told to fail",
+        "the reason is persisted"
+    );
+    assert_eq!(host::wait_until_lost(&provider, &panic).await, message);
     for id in [fatal, panic] {
         provider.release(&id).await.unwrap();
     }
-    assert!(host::processes(dir.path()).is_empty());
+    assert!(host::vmm_pids(dir.path()).is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn early_qemu_exit_reports_its_stderr() {
-    let dir = host::State::new();
+    let dir = host::StateDir::new();
     let machine = host::id("one");
-    let broken = dir.path().join("broken-qemu");
-    let network_process = r#"case "$*" in *"-M none"*) exec qemu-system-x86_64 "$@";; esac"#;
-    fs::write(&broken, format!("#!/bin/sh\n{network_process}\necho 'qemu: no such machine' >&2\nexit 1\n")).unwrap();
-    fs::set_permissions(&broken, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-    let options = HostOptions { qemu: broken, ..host::emulated(dir.path()) };
+    let broken_qemu = dir.path().join("broken-qemu");
+    let pass_through_network_process = r#"case "$*" in *"-M none"*) exec qemu-system-x86_64 "$@";; esac"#;
+    fs::write(
+        &broken_qemu,
+        format!("#!/bin/sh\n{pass_through_network_process}\necho 'qemu: no such machine' >&2\nexit 1\n"),
+    )
+    .unwrap();
+    fs::set_permissions(&broken_qemu, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    let options = HostOptions { qemu: broken_qemu, ..host::emulated_options(dir.path()) };
     let provider = HostProvider::open(options).await.unwrap();
     provider.provision(&host::request(&machine, "ready")).await.unwrap();
-    let reason = host::lost(&provider, &machine).await;
+    let reason = host::wait_until_lost(&provider, &machine).await;
     assert_eq!(reason, "its QEMU exited with code 1: qemu: no such machine");
     provider.release(&machine).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_is_lost_with_its_network_process_and_the_next_gets_a_new_one() {
-    let dir = host::State::new();
+    let dir = host::StateDir::new();
     let provider = HostProvider::open(host::options(dir.path())).await.unwrap();
     let (first, second) = (host::id("first"), host::id("second"));
     provider.provision(&host::request(&first, "ready")).await.unwrap();
-    let [network] = host::all_processes(&dir.path().join("networks"))[..] else { panic!("one network process") };
-    host::kill(network);
-    assert_eq!(host::lost(&provider, &first).await, "the network process of its cluster has exited");
+    let [network_pid] = host::pids_logging_to(&dir.path().join("networks"))[..] else { panic!("one network process") };
+    host::kill(network_pid);
+    assert_eq!(host::wait_until_lost(&provider, &first).await, "the network process of its cluster has exited");
     provider.provision(&host::request(&second, "ready")).await.unwrap();
     provider.release(&first).await.unwrap();
-    host::running(&provider, &second).await;
+    host::wait_until_running(&provider, &second).await;
 }
 
-async fn provision_error(options: HostOptions, change: impl Fn(&mut NodeRequest)) -> ProvisionError {
+async fn provision_error(options: HostOptions, configure: impl Fn(&mut NodeRequest)) -> ProvisionError {
     let provider = HostProvider::open(options).await.unwrap();
     let machine = host::id("refused");
     let mut request = host::request(&machine, "ready");
-    change(&mut request);
+    configure(&mut request);
     let error = provider.provision(&request).await.unwrap_err();
     assert_eq!(provider.list().await.unwrap(), [], "nothing is left");
     error
@@ -69,15 +77,15 @@ async fn provision_error(options: HostOptions, change: impl Fn(&mut NodeRequest)
 
 #[tokio::test(flavor = "multi_thread")]
 async fn provision_errors_name_the_cause() {
-    let dir = host::State::new();
+    let dir = host::StateDir::new();
     let unchanged = |_: &mut NodeRequest| {};
-    let options = |change: &dyn Fn(&mut HostOptions)| {
+    let options = |configure: &dyn Fn(&mut HostOptions)| {
         let mut options = host::options(dir.path());
-        change(&mut options);
+        configure(&mut options);
         options
     };
-    let assert_error = |error: ProvisionError, declined: bool, message: &str| {
-        assert_eq!(matches!(error, ProvisionError::Declined(_)), declined, "{error}");
+    let assert_error = |error: ProvisionError, expect_declined: bool, message: &str| {
+        assert_eq!(matches!(error, ProvisionError::Declined(_)), expect_declined, "{error}");
         assert!(error.to_string().contains(message), "{error}");
     };
     assert_error(
@@ -96,8 +104,8 @@ async fn provision_errors_name_the_cause() {
         false,
         "No such file",
     );
-    let dynamic = std::env::current_exe().unwrap();
-    let with_dynamic = options(&|options| options.agent_binary = dynamic.clone());
+    let dynamic_executable = std::env::current_exe().unwrap();
+    let with_dynamic = options(&|options| options.agent_binary = dynamic_executable.clone());
     assert_error(provision_error(with_dynamic, unchanged).await, false, "linked dynamically");
     let no_qemu = options(&|options| options.qemu = "/absent/qemu".into());
     assert_error(provision_error(no_qemu, unchanged).await, false, "is it installed?");
@@ -110,35 +118,35 @@ async fn provision_errors_name_the_cause() {
         false,
         "not a valid machine ID",
     );
-    let secret = |request: &mut NodeRequest| request.join_secret = compute_api::Secret::new("s3cret");
-    let error = provision_error(options(&|_| {}), secret).await;
+    let set_malformed_secret = |request: &mut NodeRequest| request.join_secret = compute_api::Secret::new("s3cret");
+    let error = provision_error(options(&|_| {}), set_malformed_secret).await;
     assert!(!error.to_string().contains("s3cret"));
     assert_error(error, false, "join secret");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_cache_is_rebuilt() {
-    let dir = host::State::new();
+    let dir = host::StateDir::new();
     let cache = dir.path().join("cache");
     copy_cache(&host::cache_dir(), &cache).await;
     // This test boots no VM.
     let acceleration = AccelerationChoice::Fixed(Acceleration::Kvm);
     let options = || HostOptions { cache_dir: cache.clone(), acceleration, ..host::options(&dir.path().join("state")) };
-    HostProvider::open(options()).await.unwrap().prepare(host::SIZE).await.unwrap();
-    let archive = fs::read_dir(cache.join("initramfs")).unwrap().next().unwrap().unwrap().path();
-    let length = fs::metadata(&archive).unwrap().len();
-    fs::OpenOptions::new().write(true).open(&archive).unwrap().set_len(length - 1).unwrap();
+    HostProvider::open(options()).await.unwrap().prepare(host::MACHINE_SIZE).await.unwrap();
+    let initramfs = fs::read_dir(cache.join("initramfs")).unwrap().next().unwrap().unwrap().path();
+    let length = fs::metadata(&initramfs).unwrap().len();
+    fs::OpenOptions::new().write(true).open(&initramfs).unwrap().set_len(length - 1).unwrap();
     fs::create_dir(cache.join("kernels/.unfinished-1-1")).unwrap();
     let provider = HostProvider::open(options()).await.unwrap();
-    provider.prepare(host::SIZE).await.unwrap();
-    assert_eq!(fs::metadata(&archive).unwrap().len(), length);
+    provider.prepare(host::MACHINE_SIZE).await.unwrap();
+    assert_eq!(fs::metadata(&initramfs).unwrap().len(), length);
     assert!(!cache.join("kernels/.unfinished-1-1").exists(), "stale temporary files are removed");
 }
 
 /// Copies a prepared cache.
 async fn copy_cache(from: &Path, to: &Path) {
-    let dir = host::State::new();
-    HostProvider::open(host::options(dir.path())).await.unwrap().prepare(host::SIZE).await.unwrap();
+    let dir = host::StateDir::new();
+    HostProvider::open(host::options(dir.path())).await.unwrap().prepare(host::MACHINE_SIZE).await.unwrap();
     assert!(from.join("acceleration.json").exists(), "the probe result is cached");
     fs::create_dir(to).unwrap();
     let status = std::process::Command::new("cp").arg("-r").args([&from.join("kernels"), to]).status().unwrap();
@@ -146,8 +154,8 @@ async fn copy_cache(from: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_state_directory_has_one_provider() {
-    let dir = host::State::new();
+async fn a_second_provider_cannot_open_the_state_directory() {
+    let dir = host::StateDir::new();
     let first = HostProvider::open(host::options(dir.path())).await.unwrap();
     let second = HostOptions { open_timeout: std::time::Duration::ZERO, ..host::options(dir.path()) };
     let error = HostProvider::open(second).await.unwrap_err();

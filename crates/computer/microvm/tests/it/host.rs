@@ -10,10 +10,10 @@ use std::process::Command;
 use std::sync::OnceLock;
 use test_support::eventually;
 
-pub(crate) const TOKEN: &str = "a-token-that-must-stay-secret";
+pub(crate) const JOIN_TOKEN: &str = "a-token-that-must-stay-secret";
 
 /// The machine size of a [`request`].
-pub(crate) const SIZE: Size = Size { cpus: 1, memory_mib: 192 };
+pub(crate) const MACHINE_SIZE: Size = Size { cpus: 1, memory_mib: 192 };
 
 /// Returns the cache directory, which persists between test runs.
 pub(crate) fn cache_dir() -> PathBuf {
@@ -21,14 +21,14 @@ pub(crate) fn cache_dir() -> PathBuf {
 }
 
 /// Compiles the test agent once per process and installs it atomically.
-pub(crate) fn agent() -> PathBuf {
+pub(crate) fn agent_binary() -> PathBuf {
     static AGENT: OnceLock<PathBuf> = OnceLock::new();
     AGENT
         .get_or_init(|| {
-            let shared = Path::new(env!("CARGO_TARGET_TMPDIR"));
-            let destination = shared.join("microvm-test-agent");
+            let target_tmp_dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
+            let destination = target_tmp_dir.join("microvm-test-agent");
             // The compiler's own temporary files are named after the crate, so it gets a directory.
-            let dir = tempfile::tempdir_in(shared).unwrap();
+            let dir = tempfile::tempdir_in(target_tmp_dir).unwrap();
             let output = dir.path().join("agent");
             let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/agent.rs");
             let status = Command::new(std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()))
@@ -47,11 +47,11 @@ pub(crate) fn agent() -> PathBuf {
 }
 
 pub(crate) fn options(state_dir: &Path) -> HostOptions {
-    HostOptions::new(state_dir, cache_dir(), agent())
+    HostOptions::new(state_dir, cache_dir(), agent_binary())
 }
 
 /// Options that force emulation, so that machines start from a snapshot.
-pub(crate) fn emulated(state_dir: &Path) -> HostOptions {
+pub(crate) fn emulated_options(state_dir: &Path) -> HostOptions {
     HostOptions { acceleration: AccelerationChoice::Fixed(Acceleration::Tcg), ..options(state_dir) }
 }
 
@@ -59,8 +59,8 @@ pub(crate) fn id(name: &str) -> MachineId {
     MachineId(name.to_owned())
 }
 
-/// Builds a request. `test` selects the test agent's scenario.
-pub(crate) fn request(id: &MachineId, test: &str) -> NodeRequest {
+/// Builds a request. `scenario` selects the test agent's scenario.
+pub(crate) fn request(id: &MachineId, scenario: &str) -> NodeRequest {
     let config = BootConfig {
         server: "https://10.0.2.2:6443".to_owned(),
         cluster: "root".to_owned(),
@@ -71,7 +71,7 @@ pub(crate) fn request(id: &MachineId, test: &str) -> NodeRequest {
         service_cidr: "10.96.0.0/12".to_owned(),
         cluster_dns: "10.96.0.10".to_owned(),
         cluster_domain: "cluster.local".to_owned(),
-        labels: BTreeMap::from([("test".to_owned(), test.to_owned())]),
+        labels: BTreeMap::from([("test".to_owned(), scenario.to_owned())]),
         insecure_registries: Vec::new(),
         registry_mirrors: BTreeMap::new(),
     };
@@ -79,42 +79,43 @@ pub(crate) fn request(id: &MachineId, test: &str) -> NodeRequest {
         id: id.clone(),
         cluster: "root".to_owned(),
         node_name: "node-1".to_owned(),
-        cpus: SIZE.cpus,
-        memory_mib: SIZE.memory_mib,
+        cpus: MACHINE_SIZE.cpus,
+        memory_mib: MACHINE_SIZE.memory_mib,
         boot_config: serde_json::to_string(&config).unwrap(),
-        join_secret: Secret::new(format!(r#"{{"token":"{TOKEN}"}}"#)),
+        join_secret: Secret::new(format!(r#"{{"token":"{JOIN_TOKEN}"}}"#)),
     }
 }
 
-/// Ids of the processes of machines below a directory.
-pub(crate) fn processes(state_dir: &Path) -> Vec<u32> {
+/// Returns the PIDs of the QEMU processes whose arguments mention `state_dir`.
+pub(crate) fn vmm_pids(state_dir: &Path) -> Vec<u32> {
     // Commas are doubled in QEMU's arguments.
     let needle = state_dir.to_str().unwrap().replace(',', ",,");
     let needle = needle.as_bytes();
-    let mut found = Vec::new();
+    let mut pids = Vec::new();
     for entry in fs::read_dir("/proc").unwrap().flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
-        let line = fs::read(entry.path().join("cmdline")).unwrap_or_default();
-        if line.starts_with(b"qemu") && line.windows(needle.len()).any(|window| window == needle) {
-            found.push(pid);
+        let command_line = fs::read(entry.path().join("cmdline")).unwrap_or_default();
+        if command_line.starts_with(b"qemu") && command_line.windows(needle.len()).any(|window| window == needle) {
+            pids.push(pid);
         }
     }
-    found
+    pids
 }
 
 /// IDs of all processes whose output goes to a file below a directory, such as network processes.
-pub(crate) fn all_processes(dir: &Path) -> Vec<u32> {
+pub(crate) fn pids_logging_to(dir: &Path) -> Vec<u32> {
     let entries = fs::read_dir("/proc").unwrap().flatten();
-    let ours = entries.filter(|entry| fs::read_link(entry.path().join("fd/1")).is_ok_and(|file| file.starts_with(dir)));
-    ours.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+    let matching =
+        entries.filter(|entry| fs::read_link(entry.path().join("fd/1")).is_ok_and(|file| file.starts_with(dir)));
+    matching.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
 /// A test's state directory. Dropping it kills the processes that still use it.
-pub(crate) struct State {
+pub(crate) struct StateDir {
     dir: tempfile::TempDir,
 }
 
-impl State {
+impl StateDir {
     pub(crate) fn new() -> Self {
         Self { dir: test_support::tempdir() }
     }
@@ -124,9 +125,9 @@ impl State {
     }
 }
 
-impl Drop for State {
+impl Drop for StateDir {
     fn drop(&mut self) {
-        for pid in [all_processes(self.path()), processes(self.path())].concat() {
+        for pid in [pids_logging_to(self.path()), vmm_pids(self.path())].concat() {
             kill(pid);
         }
     }
@@ -138,7 +139,7 @@ pub(crate) fn kill(pid: u32) {
     assert!(status.is_ok(), "there is no shell");
 }
 
-pub(crate) async fn running(provider: &HostProvider, id: &MachineId) {
+pub(crate) async fn wait_until_running(provider: &HostProvider, id: &MachineId) {
     let state = eventually("the machine to run or to be lost", || async {
         match provider.observe(id).await {
             settled @ (MachineState::Running | MachineState::Lost { .. }) => Ok(settled),
@@ -150,7 +151,7 @@ pub(crate) async fn running(provider: &HostProvider, id: &MachineId) {
     assert_eq!(state, MachineState::Running, "console: {console:?}");
 }
 
-pub(crate) async fn lost(provider: &HostProvider, id: &MachineId) -> String {
+pub(crate) async fn wait_until_lost(provider: &HostProvider, id: &MachineId) -> String {
     eventually("the machine to be lost", || async {
         match provider.observe(id).await {
             MachineState::Lost { reason } => Ok(reason),

@@ -1,6 +1,6 @@
 //! Tests of a guest's devices, secrets and cleanup.
 
-use crate::host::{self, TOKEN};
+use crate::host::{self, JOIN_TOKEN};
 use compute_api::NodeProvider;
 use microvm::{Extra, HostProvider, Severity, Standalone, check_host};
 use std::fs;
@@ -9,32 +9,32 @@ use test_support::eventually;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guest_finds_its_drives_modules_and_network() {
-    let dir = host::State::new();
+    let dir = host::StateDir::new();
     let state_dir = dir.path().join("state, with comma");
     let image = dir.path().join("image.tar");
     fs::write(&image, "hello image!").unwrap();
-    let mut options = host::emulated(&state_dir);
+    let mut options = host::emulated_options(&state_dir);
     options.default_disk_mib = 8;
     options.image_archives = vec![image];
     let provider = HostProvider::open(options.clone()).await.unwrap();
-    provider.prepare(host::SIZE).await.unwrap();
+    provider.prepare(host::MACHINE_SIZE).await.unwrap();
     let findings = check_host(&options);
     assert!(findings.iter().all(|finding| finding.severity != Severity::Error), "{findings:?}");
 
     let machine = host::id("one");
     provider.provision(&host::request(&machine, "modules")).await.unwrap();
     let machine_dir = state_dir.join("machines/one");
-    let join = machine_dir.join("join.img");
-    if let Ok(found) = fs::metadata(&join) {
-        assert_eq!(found.permissions().mode() & 0o777, 0o600);
+    let join_drive = machine_dir.join("join.img");
+    if let Ok(metadata) = fs::metadata(&join_drive) {
+        assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
     }
-    let [pid] = host::processes(&machine_dir)[..] else { panic!("one machine is one process") };
+    let [pid] = host::vmm_pids(&machine_dir)[..] else { panic!("one machine is one process") };
     let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap();
     let environment = fs::read(format!("/proc/{pid}/environ")).unwrap();
     for bytes in [arguments, environment] {
-        assert!(!bytes.windows(TOKEN.len()).any(|window| window == TOKEN.as_bytes()));
+        assert!(!bytes.windows(JOIN_TOKEN.len()).any(|window| window == JOIN_TOKEN.as_bytes()));
     }
-    host::running(&provider, &machine).await;
+    host::wait_until_running(&provider, &machine).await;
     let console = fs::read_to_string(provider.console(&machine).unwrap()).unwrap();
     for line in [
         r#"test: drives {"cidata": "vda", "image0": "vdc", "join": "vdb", "state": "vdd"}"#,
@@ -47,8 +47,8 @@ async fn a_guest_finds_its_drives_modules_and_network() {
     ] {
         assert!(console.contains(line), "{line} in {console}");
     }
-    assert!(!console.contains(TOKEN));
-    assert!(!join.exists(), "the secret is gone once the machine is ready");
+    assert!(!console.contains(JOIN_TOKEN));
+    assert!(!join_drive.exists(), "the secret is gone once the machine is ready");
     provider.joined(&machine).await;
     for entry in fs::read_dir(&machine_dir).unwrap() {
         let path = entry.unwrap().path();
@@ -56,7 +56,7 @@ async fn a_guest_finds_its_drives_modules_and_network() {
             continue;
         }
         let content = fs::read(&path).unwrap();
-        assert!(!content.windows(TOKEN.len()).any(|window| window == TOKEN.as_bytes()), "{}", path.display());
+        assert!(!content.windows(JOIN_TOKEN.len()).any(|window| window == JOIN_TOKEN.as_bytes()), "{}", path.display());
     }
     provider.release(&machine).await.unwrap();
     assert!(!machine_dir.exists());
@@ -65,7 +65,7 @@ async fn a_guest_finds_its_drives_modules_and_network() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_joined_machine_keeps_no_secret() {
-    let dir = host::State::new();
+    let dir = host::StateDir::new();
     let provider = HostProvider::open(host::options(dir.path())).await.unwrap();
     let machine = host::id("joins");
     provider.provision(&host::request(&machine, "ready")).await.unwrap();
@@ -75,17 +75,17 @@ async fn a_joined_machine_keeps_no_secret() {
     provider.joined(&host::id("unknown")).await;
     provider.release(&machine).await.unwrap();
     eventually("no process", || async {
-        if host::processes(dir.path()).is_empty() { Ok(()) } else { Err(host::processes(dir.path())) }
+        if host::vmm_pids(dir.path()).is_empty() { Ok(()) } else { Err(host::vmm_pids(dir.path())) }
     })
     .await;
 }
 
 #[test]
 fn standalone_vm_boots_a_custom_initramfs() {
-    let dir = host::State::new();
+    let dir = host::StateDir::new();
     let root = dir.path().join("root");
     fs::write(&root, "").unwrap();
-    let agent = Extra { path: "init", mode: 0o755, content: fs::read(host::agent()).unwrap() };
+    let agent = Extra { path: "init", mode: 0o755, content: fs::read(host::agent_binary()).unwrap() };
     let machine = Standalone { root: &root, extras: &[agent], cpus: 1, memory_mib: 192 };
     let output = machine.boot(&host::cache_dir()).unwrap().wait_with_output().unwrap();
     let console = String::from_utf8_lossy(&output.stdout);

@@ -3,6 +3,11 @@
 use super::*;
 use std::os::unix::net::UnixDatagram;
 
+const ICMP: u8 = 1;
+const TCP: u8 = 6;
+const UDP: u8 = 17;
+
+/// Builds an Ethernet frame with an IPv4 packet, and sets only the fields that the filter reads.
 fn frame(protocol: u8, destination: &str) -> Vec<u8> {
     let destination: SocketAddrV4 = destination.parse().unwrap();
     let mut frame = vec![0; 60];
@@ -13,9 +18,9 @@ fn frame(protocol: u8, destination: &str) -> Vec<u8> {
     frame
 }
 
-fn passes(options: &EgressOptions, frame: &[u8]) -> bool {
-    let local = ["203.0.113.7/32".parse().unwrap(), "192.168.1.2/32".parse().unwrap()];
-    let rules = rules(options, &["10.0.2.2:6443".parse().unwrap()], &local);
+fn is_allowed(options: &EgressOptions, frame: &[u8]) -> bool {
+    let host_addresses = ["203.0.113.7/32".parse().unwrap(), "192.168.1.2/32".parse().unwrap()];
+    let rules = build_rules(options, &["10.0.2.2:6443".parse().unwrap()], &host_addresses);
     let (sender, receiver) = UnixDatagram::pair().unwrap();
     os_linux::socket_filter::attach_locked(&receiver, &compile(&rules)).unwrap();
     receiver.set_nonblocking(true).unwrap();
@@ -27,7 +32,7 @@ fn passes(options: &EgressOptions, frame: &[u8]) -> bool {
 fn check_tcp(options: &EgressOptions, allowed: &str, denied: &str) {
     for (destinations, expected) in [(allowed, true), (denied, false)] {
         for destination in destinations.split_whitespace() {
-            assert_eq!(passes(options, &frame(6, destination)), expected, "{destination}");
+            assert_eq!(is_allowed(options, &frame(TCP, destination)), expected, "{destination}");
         }
     }
 }
@@ -41,9 +46,9 @@ fn the_default_allows_only_the_internet_dns_and_the_api_server() {
         "10.0.2.2:22 10.0.2.3:22 10.0.2.4:6443 127.0.0.1:6443 0.0.0.0:22 203.0.113.7:22 10.1.1.1:80 100.64.0.1:80
          169.254.0.1:80 169.254.255.254:80 172.31.0.1:80 192.168.9.9:80 198.19.0.1:80 239.1.1.1:80 255.255.255.255:80",
     );
-    assert!(passes(&options, &frame(17, "10.0.2.3:53")));
-    assert!(!passes(&options, &frame(17, "10.0.2.2:6443")));
-    assert!(!passes(&options, &frame(1, "10.1.1.1:0")));
+    assert!(is_allowed(&options, &frame(UDP, "10.0.2.3:53")));
+    assert!(!is_allowed(&options, &frame(UDP, "10.0.2.2:6443")));
+    assert!(!is_allowed(&options, &frame(ICMP, "10.1.1.1:0")));
 }
 
 #[test]
@@ -57,24 +62,24 @@ fn a_wide_network_opens_neither_the_host_nor_link_local_addresses() {
 
 #[test]
 fn fragments_options_and_other_protocols_do_not_match_a_port_rule() {
-    let changed = |offset: usize, bytes: &[u8]| {
-        let mut frame = frame(6, "10.0.2.2:6443");
+    let is_allowed_with = |offset: usize, bytes: &[u8]| {
+        let mut frame = frame(TCP, "10.0.2.2:6443");
         frame[offset..offset + bytes.len()].copy_from_slice(bytes);
-        passes(&EgressOptions::default(), &frame)
+        is_allowed(&EgressOptions::default(), &frame)
     };
-    assert!(changed(20, &[0x40, 0]), "don't fragment");
-    assert!(changed(12, &[0x08, 0x06]), "ARP");
-    assert!(!changed(20, &[0x20, 0]), "first fragment");
-    assert!(!changed(20, &[0, 1]), "last fragment");
-    assert!(!changed(14, &[0x46]), "IP options");
-    assert!(!changed(12, &[0x86, 0xdd]), "IPv6");
-    assert!(!changed(12, &[0x81, 0x00]), "VLAN");
-    assert!(!passes(&EgressOptions::default(), &frame(6, "10.0.2.2:6443")[..32]), "truncated");
+    assert!(is_allowed_with(20, &[0x40, 0]), "don't fragment");
+    assert!(is_allowed_with(12, &[0x08, 0x06]), "ARP");
+    assert!(!is_allowed_with(20, &[0x20, 0]), "first fragment");
+    assert!(!is_allowed_with(20, &[0, 1]), "last fragment");
+    assert!(!is_allowed_with(14, &[0x46]), "IP options");
+    assert!(!is_allowed_with(12, &[0x86, 0xdd]), "IPv6");
+    assert!(!is_allowed_with(12, &[0x81, 0x00]), "VLAN");
+    assert!(!is_allowed(&EgressOptions::default(), &frame(TCP, "10.0.2.2:6443")[..32]), "truncated");
 }
 
 #[test]
 fn local_addresses_are_read_from_the_kernel() {
-    let found = local_addresses(&std::fs::read_to_string("/proc/net/fib_trie").unwrap());
-    assert!(found.contains(&"127.0.0.1/32".parse().unwrap()), "{found:?}");
-    assert!(!found.contains(&"127.255.255.255/32".parse().unwrap()), "a broadcast address: {found:?}");
+    let addresses = local_addresses(&std::fs::read_to_string("/proc/net/fib_trie").unwrap());
+    assert!(addresses.contains(&"127.0.0.1/32".parse().unwrap()), "{addresses:?}");
+    assert!(!addresses.contains(&"127.255.255.255/32".parse().unwrap()), "a broadcast address: {addresses:?}");
 }
