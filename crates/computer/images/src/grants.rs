@@ -19,6 +19,7 @@ pub(crate) struct Grants {
 }
 
 impl Grants {
+    /// Returns the `name@digest` that `name` resolved to when this cluster last pulled it.
     pub(crate) fn get(&self, name: &str) -> Option<String> {
         fs::read_to_string(self.path(name)).ok()
     }
@@ -26,12 +27,12 @@ impl Grants {
     pub(crate) fn insert(&self, name: &str, repo_digest: &str) -> io::Result<()> {
         for name in [repo_digest, name] {
             if self.get(name).as_deref() != Some(repo_digest) {
-                files::replace(&self.path(name), repo_digest.as_bytes())?;
+                files::replace_atomically(&self.path(name), repo_digest.as_bytes())?;
             }
         }
         let mut grants = files::list(&self.directory)?;
         grants.sort();
-        grants.iter().rev().skip(MAX_GRANTS).try_for_each(|grant| files::remove_unused(&grant.path))
+        grants.iter().rev().skip(MAX_GRANTS).try_for_each(|grant| files::remove_unless_pinned(&grant.path))
     }
 
     fn path(&self, name: &str) -> PathBuf {

@@ -19,26 +19,28 @@ use crate::Options;
 pub(crate) struct GuardedHttp<'a> {
     options: &'a Options,
     /// Hosts that may have a private address.
-    exempt: Vec<&'a str>,
+    exempt_hosts: Vec<&'a str>,
 }
 
 impl<'a> GuardedHttp<'a> {
-    /// A registry that the operator has not named cannot redirect the host to one that the operator has named.
+    /// Creates the transport for a pull from `registry`. Hosts that the operator has configured may have private
+    /// addresses, but only if `registry` is configured too. Otherwise any registry could redirect requests to them.
     pub(crate) fn new(options: &'a Options, registry: &str) -> Self {
         let registries = &options.registries;
-        let named = options.allowed_hosts.iter().chain(&registries.insecure_registries);
-        let named = named.chain(registries.registry_authorities.keys()).chain(registries.mirrors.values().flatten());
-        let mut exempt: Vec<_> = named.map(|host| api_host(host)).collect();
+        let configured_hosts = options.allowed_hosts.iter().chain(&registries.insecure_registries);
+        let configured_hosts =
+            configured_hosts.chain(registries.registry_authorities.keys()).chain(registries.mirrors.values().flatten());
+        let mut exempt_hosts: Vec<_> = configured_hosts.map(|host| api_host(host)).collect();
         let origin = Url::parse(&format!("https://{}", api_host(registry)));
-        let is_named = origin.is_ok_and(|origin| exempt.iter().any(|host| origin.is_on(host)));
-        if !is_named && !registries.mirrors.contains_key(registry) {
-            exempt.clear();
+        let is_configured = origin.is_ok_and(|origin| exempt_hosts.iter().any(|host| origin.is_on(host)));
+        if !is_configured && !registries.mirrors.contains_key(registry) {
+            exempt_hosts.clear();
         }
-        Self { options, exempt }
+        Self { options, exempt_hosts }
     }
 
     /// Resolves the host of a URL to the addresses that the request may use.
-    async fn addresses(
+    async fn resolve_allowed(
         &self,
         url: &Url,
         target: &reqwest::Url,
@@ -50,20 +52,20 @@ impl<'a> GuardedHttp<'a> {
             Ok(addresses) => addresses.collect(),
             Err(error) if proxy.is_none() => return Err(url.connection_error(error)),
             // The proxy may resolve the name, but the result cannot be checked.
-            Err(_) if self.exempt.is_empty() => return Err(Error::Forbidden { host: url.host().to_owned() }),
+            Err(_) if self.exempt_hosts.is_empty() => return Err(Error::Forbidden { host: url.host().to_owned() }),
             Err(_) => Vec::new(),
         };
-        let allowed = self.exempt.iter().any(|host| url.is_on(host))
+        let allowed = self.exempt_hosts.iter().any(|host| url.is_on(host))
             || addresses
                 .iter()
                 .all(|address| address_guard::is_public(address.ip()) && !address_guard::is_local(*address));
         if allowed { Ok(addresses) } else { Err(Error::Forbidden { host: url.host().to_owned() }) }
     }
 
-    fn builder(&self, url: &Url, proxy: Option<&Proxy>) -> Result<reqwest::ClientBuilder, BoxError> {
+    fn client_builder(&self, url: &Url, proxy: Option<&Proxy>) -> Result<reqwest::ClientBuilder, BoxError> {
         let registries = &self.options.registries;
         let mut roots = common_authorities(registries)?;
-        roots.extend(system_authorities().roots.iter().cloned());
+        roots.extend(system_root_certificates().roots.iter().cloned());
         let builder = reqwest::Client::builder()
             .user_agent(concat!("socialweb-computer/", env!("CARGO_PKG_VERSION")))
             .tls_backend_preconfigured(tls_config(roots, registries, url)?)
@@ -84,22 +86,28 @@ impl Transport for GuardedHttp<'_> {
     async fn send(&self, method: Method, url: &Url, headers: HeaderMap) -> Result<Response, Error> {
         let target = reqwest::Url::parse(&url.uri().to_string()).map_err(|error| url.connection_error(error))?;
         let proxy = self.options.registries.proxy.as_ref().filter(|proxy| proxy.applies_to(url));
-        let addresses = self.addresses(url, &target, proxy).await?;
-        let mut builder = self.builder(url, proxy).map_err(|error| url.connection_error(error))?;
+        let addresses = self.resolve_allowed(url, &target, proxy).await?;
+        let mut builder = self.client_builder(url, proxy).map_err(|error| url.connection_error(error))?;
         if let (Some(domain), None) = (target.domain(), proxy) {
             builder = builder.resolve_to_addrs(domain, &addresses);
         }
         // The URL of a blob store contains a signature, which must not appear in Events.
-        let failed = |error: reqwest::Error| url.connection_error(error.without_url());
-        let received =
-            builder.build().map_err(failed)?.request(method, target).headers(headers).send().await.map_err(failed)?;
+        let connection_error = |error: reqwest::Error| url.connection_error(error.without_url());
+        let received = builder
+            .build()
+            .map_err(connection_error)?
+            .request(method, target)
+            .headers(headers)
+            .send()
+            .await
+            .map_err(connection_error)?;
         let mut response = http::Response::new(());
         (*response.status_mut(), *response.headers_mut()) = (received.status(), received.headers().clone());
         Ok(response.map(|()| received.bytes_stream().map_err(|error| io::Error::other(error.without_url())).boxed()))
     }
 }
 
-fn system_authorities() -> &'static RootCertStore {
+fn system_root_certificates() -> &'static RootCertStore {
     static ROOTS: OnceLock<RootCertStore> = OnceLock::new();
     ROOTS.get_or_init(|| {
         let mut roots = RootCertStore::empty();
@@ -119,9 +127,9 @@ pub fn parse_proxy(text: &str) -> Result<Proxy, InvalidProxy> {
     let url = reqwest::Url::parse(&format!("{scheme}{text}")).map_err(|_| InvalidProxy)?;
     let host = url.host_str().filter(|_| url.scheme() == "http").ok_or(InvalidProxy)?;
     let authorization = (!url.username().is_empty()).then(|| {
-        let pair = format!("{}:{}", url.username(), url.password().unwrap_or_default());
-        let pair: Vec<u8> = percent_encoding::percent_decode_str(&pair).collect();
-        format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(pair))
+        let user_and_password = format!("{}:{}", url.username(), url.password().unwrap_or_default());
+        let user_and_password: Vec<u8> = percent_encoding::percent_decode_str(&user_and_password).collect();
+        format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(user_and_password))
     });
     Ok(Proxy { address: format!("{host}:{}", url.port().unwrap_or(80)), authorization, bypass: Vec::new() })
 }
@@ -141,7 +149,7 @@ mod tests {
             ("tenant.test", "https://127.0.0.1:5000/", false),
         ] {
             let transport = GuardedHttp::new(&options, registry);
-            let addresses = transport.addresses(&Url::parse(url).unwrap(), &url.parse().unwrap(), None).await;
+            let addresses = transport.resolve_allowed(&Url::parse(url).unwrap(), &url.parse().unwrap(), None).await;
             assert_eq!(addresses.is_ok(), allowed, "{registry} to {url}");
         }
     }

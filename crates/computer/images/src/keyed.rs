@@ -1,4 +1,4 @@
-//! Semaphores by key that exist only while they are in use.
+//! A set of semaphores, one per key. A key's semaphore exists only while it is in use.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub(crate) struct KeyedSemaphore {
-    permits: usize,
+    permits_per_key: usize,
     semaphores: Mutex<BTreeMap<String, Weak<Semaphore>>>,
 }
 
 impl KeyedSemaphore {
-    pub(crate) fn new(permits: usize) -> Self {
-        Self { permits, semaphores: Mutex::default() }
+    pub(crate) fn new(permits_per_key: usize) -> Self {
+        Self { permits_per_key, semaphores: Mutex::default() }
     }
 
     pub(crate) async fn acquire(&self, key: &str) -> OwnedSemaphorePermit {
@@ -23,7 +23,7 @@ impl KeyedSemaphore {
         let mut semaphores = crate::lock(&self.semaphores);
         semaphores.retain(|_, semaphore| semaphore.strong_count() > 0);
         semaphores.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let semaphore = Arc::new(Semaphore::new(self.permits));
+            let semaphore = Arc::new(Semaphore::new(self.permits_per_key));
             semaphores.insert(key.to_owned(), Arc::downgrade(&semaphore));
             semaphore
         })

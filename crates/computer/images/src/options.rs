@@ -7,7 +7,7 @@ use oci::ImageOptions;
 /// Bounds on the disk space of pulled images and their layers.
 #[derive(Clone, Copy, Debug)]
 pub struct CacheLimits {
-    /// Size of the cache.
+    /// Maximum total size of the cache.
     pub max_bytes: u64,
     /// Space that pulls leave free, because the API store and volumes share the disk.
     pub min_free_bytes: u64,
@@ -26,17 +26,17 @@ pub struct Options {
     pub registries: ImageOptions,
     /// Hosts (`host` or `host:port`) that may have a private address, besides those named in `registries`.
     pub allowed_hosts: Vec<String>,
-    /// Whether nodes pull for themselves. Imported images still come from the host.
+    /// Whether nodes pull directly from registries. Imported images still come from the host.
     pub direct: bool,
-    /// Pulls that one cluster runs at a time.
+    /// Maximum number of concurrent pulls per cluster.
     pub pulls_per_cluster: usize,
-    /// Pulls that one cluster may have running or queued.
+    /// Maximum number of running and queued pulls per cluster.
     pub queue_per_cluster: usize,
-    /// File systems that are built at a time. Each cluster builds one at a time.
+    /// Maximum number of file systems that are built concurrently. Each cluster builds at most one at a time.
     pub builds: usize,
     /// Time limit of a pull. The next attempt resumes its downloads.
     pub pull_timeout: Duration,
-    /// How long a request waits for a change. It must be shorter than the agent's request timeout.
+    /// How long a long poll waits for a pull's status to change. It must be shorter than the agent's request timeout.
     pub poll_timeout: Duration,
     /// A pull that no node has polled for this long is cancelled, and its result is dropped.
     pub abandon_timeout: Duration,

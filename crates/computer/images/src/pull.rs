@@ -15,27 +15,27 @@ use crate::Options;
 use crate::http::GuardedHttp;
 use crate::keyed::KeyedSemaphore;
 use crate::rootfs::Builder;
-use crate::store::cache::{Cache, WRITING};
-use crate::store::{files, key};
+use crate::store::cache::{Cache, WRITE_CONTEXT};
+use crate::store::{cache_key, files};
 
 pub(crate) struct Puller {
     pub(crate) options: Options,
     cache: Cache,
-    /// One writer per image, file system and layer, acquired in this order.
-    writers: KeyedSemaphore,
-    cluster_pulls: KeyedSemaphore,
-    cluster_builds: KeyedSemaphore,
-    builds: Arc<Semaphore>,
+    /// Allows one writer per image, per file system and per layer. The locks are acquired in that order.
+    write_locks: KeyedSemaphore,
+    cluster_pull_permits: KeyedSemaphore,
+    cluster_build_permits: KeyedSemaphore,
+    build_permits: Arc<Semaphore>,
 }
 
 impl Puller {
     pub(crate) fn new(cache: Cache, options: Options) -> Self {
         Self {
             cache,
-            writers: KeyedSemaphore::new(1),
-            cluster_pulls: KeyedSemaphore::new(options.pulls_per_cluster),
-            cluster_builds: KeyedSemaphore::new(1),
-            builds: Arc::new(Semaphore::new(options.builds)),
+            write_locks: KeyedSemaphore::new(1),
+            cluster_pull_permits: KeyedSemaphore::new(options.pulls_per_cluster),
+            cluster_build_permits: KeyedSemaphore::new(1),
+            build_permits: Arc::new(Semaphore::new(options.builds)),
             options,
         }
     }
@@ -48,41 +48,42 @@ impl Puller {
         credentials: &[RegistryAuth],
         warn: Warn<'_>,
     ) -> Result<String, Error> {
-        let _slot = self.cluster_pulls.acquire(cluster).await;
+        let _pull_permit = self.cluster_pull_permits.acquire(cluster).await;
         let transport = GuardedHttp::new(&self.options, &name.registry);
         let client = Client { transport: &transport, options: &self.options.registries, warn };
         let mut remote = client.resolve(name, credentials).await?;
         let repo_digest = remote.repo_digest();
-        let _writer = self.writers.acquire(&repo_digest).await;
-        let (wanted, tag) = (repo_digest.clone(), name.to_string());
-        if let Some(cached) = self.with_cache(move |cache| cache.find(&wanted).context(WRITING)).await? {
+        let _write_lock = self.write_locks.acquire(&repo_digest).await;
+        let (lookup_digest, tag) = (repo_digest.clone(), name.to_string());
+        if let Some(cached) = self.with_cache(move |cache| cache.find(&lookup_digest).context(WRITE_CONTEXT)).await? {
             self.with_cache(move |cache| cache.insert(tag, cached.image.clone(), Vec::new())).await?;
             return Ok(repo_digest);
         }
         let Contents { id, document, layers } = remote.contents().await?;
-        let layer_key = |layer: &Layer| key([&name.registry, layer.digest.as_str(), &layer.size.to_string()]);
+        let layer_key = |layer: &Layer| cache_key([&name.registry, layer.digest.as_str(), &layer.size.to_string()]);
         let layers: Vec<_> = layers.into_iter().map(|layer| (layer_key(&layer), layer)).collect();
-        let rootfs = key(layers.iter().flat_map(|(key, layer)| [key.as_str(), layer.diff_id.as_str()]));
-        let pinned = self.ensure_rootfs(cluster, &mut remote, &rootfs, &layers).await?;
-        let size = pinned.metadata().context(WRITING)?.len();
-        let image = Image { id, repo_digest: Some(repo_digest.clone()), config: document.config, rootfs, size };
+        let rootfs_key = cache_key(layers.iter().flat_map(|(key, layer)| [key.as_str(), layer.diff_id.as_str()]));
+        let rootfs_file = self.ensure_rootfs(cluster, &mut remote, &rootfs_key, &layers).await?;
+        let size = rootfs_file.metadata().context(WRITE_CONTEXT)?.len();
+        let image =
+            Image { id, repo_digest: Some(repo_digest.clone()), config: document.config, rootfs: rootfs_key, size };
         self.with_cache(move |cache| cache.insert(tag, image, layers.into_iter().map(|(key, _)| key).collect()))
             .await?;
         Ok(repo_digest)
     }
 
-    /// Returns the pinned file system of these layers, and builds it if the cache lacks it.
+    /// Returns the file system for these layers, pinned against eviction. Builds it if it is not cached.
     async fn ensure_rootfs(
         &self,
         cluster: &str,
         remote: &mut Remote<'_>,
-        rootfs: &Digest,
+        rootfs_key: &Digest,
         layers: &[(Digest, Layer)],
-    ) -> Result<files::Locked, Error> {
-        let writer = self.writers.acquire(rootfs.as_str()).await;
-        let path = self.cache.rootfs_path(rootfs);
-        if let Some(file) = blocking(move || files::pin_existing(&path).context(WRITING)).await? {
-            drop(writer);
+    ) -> Result<files::LockedFile, Error> {
+        let write_lock = self.write_locks.acquire(rootfs_key.as_str()).await;
+        let path = self.cache.rootfs_path(rootfs_key);
+        if let Some(file) = blocking(move || files::pin_existing(&path).context(WRITE_CONTEXT)).await? {
+            drop(write_lock);
             for (_, layer) in layers {
                 remote.check_access(layer).await?;
             }
@@ -90,24 +91,28 @@ impl Puller {
         }
         let mut blobs = Vec::new();
         for (key, layer) in layers.iter().cloned() {
-            let _writer = self.writers.acquire(key.as_str()).await;
-            let blob = Arc::new(self.with_cache(move |cache| cache.layer(&key)).await?);
+            let _write_lock = self.write_locks.acquire(key.as_str()).await;
+            let blob = Arc::new(self.with_cache(move |cache| cache.open_layer(&key)).await?);
             remote.download(&layer, blob.clone()).await?;
             blobs.push((blob, layer.diff_id));
         }
-        let permits = (writer, self.cluster_builds.acquire(cluster).await, self.builds.clone().acquire_owned().await);
-        let (path, options) = (self.cache.rootfs_path(rootfs), self.options.registries.clone());
+        let permits = (
+            write_lock,
+            self.cluster_build_permits.acquire(cluster).await,
+            self.build_permits.clone().acquire_owned().await,
+        );
+        let (path, options) = (self.cache.rootfs_path(rootfs_key), self.options.registries.clone());
         self.with_cache(move |cache| {
             // The build continues if the pull is cancelled, so it owns the permits.
             let _permits = permits;
-            let file = files::temporary(&path).context(WRITING)?;
+            let file = files::create_temporary(&path).context(WRITE_CONTEXT)?;
             let output = cache.writer(file.as_file());
             let mut builder = Builder::new(&output, &options);
             for (blob, diff_id) in blobs {
                 builder.add_layer(&mut blob.file(), &diff_id)?;
             }
             builder.finish()?;
-            files::commit(file, &path).context(WRITING)
+            files::commit(file, &path).context(WRITE_CONTEXT)
         })
         .await
     }

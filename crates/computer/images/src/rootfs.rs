@@ -20,12 +20,13 @@ pub(crate) struct Builder<'a> {
     options: &'a ImageOptions,
     output: Output<'a>,
     tree: Tree,
-    /// Bounds the build time: padding and headers cost CPU without growing the output.
+    /// Total uncompressed size of the layers so far. It is limited because tar padding and headers cost CPU time
+    /// without growing the output.
     archive_bytes: u64,
 }
 
 impl<'a> Builder<'a> {
-    /// `options.max_unpacked_bytes` bounds the whole file system.
+    /// Creates a builder that writes at most `options.max_unpacked_bytes` to `file`.
     pub(crate) fn new(file: &'a dyn BlobFile, options: &'a ImageOptions) -> Self {
         Self { options, output: Output::new(file, options.max_unpacked_bytes), tree: Tree::new(), archive_bytes: 0 }
     }
@@ -34,8 +35,8 @@ impl<'a> Builder<'a> {
     pub(crate) fn add_layer(&mut self, blob: &mut dyn Read, diff_id: &Digest) -> Result<(), Error> {
         self.tree.begin_layer();
         let summary = oci::layer::read(blob, self.options, &mut |entry, content| {
-            let block = if let Kind::File(size) = entry.kind { self.output.append(content, size)? } else { 0 };
-            self.tree.apply(entry, block)
+            let first_block = if let Kind::File(size) = entry.kind { self.output.append(content, size)? } else { 0 };
+            self.tree.apply(entry, first_block)
         })?;
         self.archive_bytes += summary.archive_bytes;
         if self.archive_bytes > oci::layer::max_archive_bytes(self.options) {

@@ -20,27 +20,27 @@ use crate::store::full_name;
 use crate::{Options, Store, lock};
 
 const MAX_REQUEST_BYTES: usize = 128 << 10;
-/// Error messages can quote a registry's documents.
+/// Error messages are truncated to this size, because they can quote a registry's documents.
 const MAX_MESSAGE_BYTES: usize = 1024;
 
 /// The [`NodeService`] for [`oci::protocol::SERVICE`].
 pub struct ImageService {
     store: Store,
-    clusters: PathBuf,
+    clusters_dir: PathBuf,
     disks: Arc<dyn DiskAttacher>,
     puller: Arc<Puller>,
     jobs: Arc<Mutex<Jobs>>,
 }
 
 /// Running and recently finished pulls by cluster.
-type Jobs = HashMap<String, HashMap<Pull, Arc<Job>>>;
+type Jobs = HashMap<String, HashMap<Pull, Arc<PullJob>>>;
 
-struct Job {
+struct PullJob {
     status: watch::Sender<PullStatus>,
     polled: Notify,
 }
 
-impl Job {
+impl PullJob {
     fn is_pending(&self) -> bool {
         matches!(*self.status.borrow(), PullStatus::Pending(_))
     }
@@ -55,7 +55,7 @@ impl NodeService for ImageService {
         let response = match serde_json::from_slice(&body).map_err(|error| ApiError::bad_request(error.to_string()))? {
             Request::Attach(name) => serde_json::to_vec(&self.attach(node, &name).await?),
             Request::Detach(rootfs) => serde_json::to_vec(&self.detach(node, &rootfs).await?),
-            Request::Pull(pull) => serde_json::to_vec(&self.pull(node, pull, Job::is_pending).await?),
+            Request::Pull(pull) => serde_json::to_vec(&self.pull(node, pull, PullJob::is_pending).await?),
             Request::Poll(pull) => serde_json::to_vec(&self.pull(node, pull, |_| true).await?),
         };
         response.map(Bytes::from).map_err(ApiError::internal)
@@ -64,9 +64,9 @@ impl NodeService for ImageService {
 
 impl ImageService {
     /// Creates the service. It records each cluster's pulls in `<clusters>/<logical cluster>/images`.
-    pub fn new(store: Store, clusters: PathBuf, disks: Arc<dyn DiskAttacher>, options: Options) -> Self {
+    pub fn new(store: Store, clusters_dir: PathBuf, disks: Arc<dyn DiskAttacher>, options: Options) -> Self {
         let puller = Arc::new(Puller::new(store.cache.clone(), options));
-        Self { store, clusters, disks, puller, jobs: Arc::default() }
+        Self { store, clusters_dir, disks, puller, jobs: Arc::default() }
     }
 
     async fn attach(&self, node: &CallingNode, reference: &str) -> Result<Option<Attached>, ApiError> {
@@ -76,7 +76,9 @@ impl ImageService {
             (None, Some(repo_digest)) => store.cache.find(&repo_digest).context("read the host's image cache"),
             (imported, _) => Ok(imported),
         });
-        let Some(pinned) = found.await.map_err(|error| ApiError::internal(describe(&error)))? else { return Ok(None) };
+        let Some(pinned) = found.await.map_err(|error| ApiError::internal(error_message(&error)))? else {
+            return Ok(None);
+        };
         let disk = self.disks.attach(&node.machine, &pinned.path, DiskAccess::ReadOnly).await;
         let disk = disk.map_err(|error| ApiError::unavailable(format!("cannot attach the image: {error}")))?;
         Ok(Some(Attached { image: pinned.image, disk }))
@@ -87,11 +89,16 @@ impl ImageService {
             self.disks.detach(&node.machine, &path).await.map_err(ApiError::internal)?;
         }
         let store = self.store.clone();
-        blocking(move || store.imported.clean()).await.map_err(|error| ApiError::internal(describe(&error)))
+        blocking(move || store.imported.clean()).await.map_err(|error| ApiError::internal(error_message(&error)))
     }
 
-    /// Waits for the next status of a pull. Starts the pull unless `reuse` accepts an existing job.
-    async fn pull(&self, node: &CallingNode, pull: Pull, reuse: fn(&Job) -> bool) -> Result<PullStatus, ApiError> {
+    /// Waits for the next status of a pull. Starts the pull unless `can_reuse` accepts an existing job.
+    async fn pull(
+        &self,
+        node: &CallingNode,
+        pull: Pull,
+        can_reuse: fn(&PullJob) -> bool,
+    ) -> Result<PullStatus, ApiError> {
         let options = &self.puller.options;
         let name = Reference::parse(&pull.reference, DEFAULT_REGISTRY)
             .map_err(|error| ApiError::bad_request(error.to_string()))?;
@@ -100,19 +107,19 @@ impl ImageService {
         }
         if options.direct || pull.in_cluster {
             let proxy = options.registries.proxy.clone().filter(|_| !pull.in_cluster);
-            return Ok(PullStatus::Direct(DirectPull { proxy, ..direct_pull(options, &name) }));
+            return Ok(PullStatus::Direct(DirectPull { proxy, ..direct_pull_settings(options, &name) }));
         }
-        let mut updates = self.subscribe(&node.cluster, pull, &name, reuse)?;
+        let mut updates = self.subscribe(&node.cluster, pull, &name, can_reuse)?;
         if matches!(*updates.borrow(), PullStatus::Pending(_)) {
             let _ = timeout(options.poll_timeout, updates.changed()).await;
         }
         let status = updates.borrow().clone();
-        // The request writes the grant, because the background task can outlive the cluster and its directory.
+        // Record the grant here instead of in the background task, which can outlive the cluster and its directory.
         if let PullStatus::Pulled(repo_digest) = status.clone() {
             let grants = self.grants(node);
             let granted = blocking(move || grants.insert(&name.to_string(), &repo_digest).context("record the pull"));
             if let Err(error) = granted.await {
-                return Ok(PullStatus::Failed(describe(&error)));
+                return Ok(PullStatus::Failed(error_message(&error)));
             }
         }
         Ok(status)
@@ -123,36 +130,40 @@ impl ImageService {
         cluster: &str,
         pull: Pull,
         name: &Reference,
-        reuse: fn(&Job) -> bool,
+        can_reuse: fn(&PullJob) -> bool,
     ) -> Result<watch::Receiver<PullStatus>, ApiError> {
-        let mut all = lock(&self.jobs);
-        let jobs = all.entry(cluster.to_owned()).or_default();
-        if let Some(job) = jobs.get(&pull).filter(|job| reuse(job)) {
+        let mut jobs_by_cluster = lock(&self.jobs);
+        let jobs = jobs_by_cluster.entry(cluster.to_owned()).or_default();
+        if let Some(job) = jobs.get(&pull).filter(|job| can_reuse(job)) {
             job.polled.notify_one();
             return Ok(job.status.subscribe());
         }
-        let limit = self.puller.options.queue_per_cluster;
-        if jobs.len() >= limit {
+        let max_jobs = self.puller.options.queue_per_cluster;
+        if jobs.len() >= max_jobs {
             jobs.retain(|_, job| job.is_pending());
         }
-        if jobs.len() >= limit {
-            return Err(ApiError::too_many_requests(format!("the cluster already has {limit} pulls in progress"), 10));
+        if jobs.len() >= max_jobs {
+            return Err(ApiError::too_many_requests(
+                format!("the cluster already has {max_jobs} pulls in progress"),
+                10,
+            ));
         }
         let (status, updates) = watch::channel(PullStatus::Pending(None));
-        let job = Arc::new(Job { status, polled: Notify::new() });
+        let job = Arc::new(PullJob { status, polled: Notify::new() });
         jobs.insert(pull.clone(), job.clone());
-        let (puller, all, cluster, name) = (self.puller.clone(), self.jobs.clone(), cluster.to_owned(), name.clone());
+        let (puller, jobs_by_cluster, cluster, name) =
+            (self.puller.clone(), self.jobs.clone(), cluster.to_owned(), name.clone());
         runtime::spawn(async move {
-            job.status.send_replace(Box::pin(run(&puller, &cluster, &name, pull, &job)).await);
+            job.status.send_replace(Box::pin(run_pull(&puller, &cluster, &name, pull, &job)).await);
             // A node that is between two polls still needs the result.
             let finished = Arc::downgrade(&job);
             drop(job);
             tokio::time::sleep(puller.options.abandon_timeout).await;
-            let mut all = lock(&all);
-            if let Some(jobs) = all.get_mut(&cluster) {
+            let mut jobs_by_cluster = lock(&jobs_by_cluster);
+            if let Some(jobs) = jobs_by_cluster.get_mut(&cluster) {
                 jobs.retain(|_, job| Arc::as_ptr(job) != finished.as_ptr());
                 if jobs.is_empty() {
-                    all.remove(&cluster);
+                    jobs_by_cluster.remove(&cluster);
                 }
             }
         });
@@ -160,12 +171,12 @@ impl ImageService {
     }
 
     fn grants(&self, node: &CallingNode) -> Grants {
-        Grants { directory: self.clusters.join(&node.cluster).join("images") }
+        Grants { directory: self.clusters_dir.join(&node.cluster).join("images") }
     }
 }
 
 /// Runs a pull until it ends, times out or is abandoned.
-async fn run(puller: &Puller, cluster: &str, name: &Reference, pull: Pull, job: &Job) -> PullStatus {
+async fn run_pull(puller: &Puller, cluster: &str, name: &Reference, pull: Pull, job: &PullJob) -> PullStatus {
     let options = &puller.options;
     let warn = |warning| drop(job.status.send_replace(PullStatus::Pending(Some(warning))));
     let abandoned = async { while timeout(options.abandon_timeout, job.polled.notified()).await.is_ok() {} };
@@ -177,10 +188,13 @@ async fn run(puller: &Puller, cluster: &str, name: &Reference, pull: Pull, job: 
         Ok(Ok(repo_digest)) => PullStatus::Pulled(repo_digest),
         Ok(Err(error @ (Error::Forbidden { .. } | Error::CacheFull { .. }))) => {
             tracing::info!(cluster, %name, %error, "the node pulls an image directly");
-            PullStatus::Direct(DirectPull { reason: Some(describe(&error)), ..direct_pull(options, name) })
+            PullStatus::Direct(DirectPull {
+                reason: Some(error_message(&error)),
+                ..direct_pull_settings(options, name)
+            })
         }
         Ok(Err(error)) => {
-            let error = describe(&error);
+            let error = error_message(&error);
             tracing::info!(cluster, %name, error, "cannot pull an image");
             PullStatus::Failed(error)
         }
@@ -189,12 +203,12 @@ async fn run(puller: &Puller, cluster: &str, name: &Reference, pull: Pull, job: 
 }
 
 /// The settings that any node may see. The proxy is not among them, because it can have a password.
-fn direct_pull(options: &Options, name: &Reference) -> DirectPull {
+fn direct_pull_settings(options: &Options, name: &Reference) -> DirectPull {
     let mirrors = options.registries.mirrors.get(&name.registry).cloned().unwrap_or_default();
     DirectPull { mirrors, authorities: options.registries.registry_authorities.clone(), ..DirectPull::default() }
 }
 
-fn describe(error: &Error) -> String {
+fn error_message(error: &Error) -> String {
     let prefix = if error.is_disk_full() { "the host's disk is full: " } else { "" };
     let mut message = format!("{prefix}{}", error_chain(error));
     message.truncate(message.floor_char_boundary(MAX_MESSAGE_BYTES));

@@ -16,8 +16,8 @@ use cache::Cache;
 use imported::Imported;
 
 /// The store is in the subdirectory `v<FORMAT>`.
-const FORMAT: u32 = 1;
-const READING: &str = "read the image store";
+const FORMAT_VERSION: u32 = 1;
+const READ_CONTEXT: &str = "read the image store";
 
 /// Imported and pulled images. Every method blocks.
 #[derive(Clone, Debug)]
@@ -56,13 +56,13 @@ pub struct Listed {
 }
 
 /// An image whose file system cannot be removed while this value exists.
-pub(crate) struct Pinned {
+pub(crate) struct PinnedImage {
     pub(crate) image: Image,
     pub(crate) path: PathBuf,
-    _file: files::Locked,
+    _file: files::LockedFile,
 }
 
-impl Pinned {
+impl PinnedImage {
     fn open(image: Image, path: PathBuf) -> io::Result<Option<Self>> {
         Ok(files::pin_existing(&path)?.map(|file| Self { image, path, _file: file }))
     }
@@ -71,13 +71,14 @@ impl Pinned {
 impl Store {
     /// Opens the store in `directory`, which need not exist. It writes nothing, so it works on a full disk.
     pub fn open(directory: &Path, limits: CacheLimits) -> Result<Self, Error> {
-        let entries = files::optional(directory.read_dir()).context(READING)?.into_iter().flatten();
+        let entries = files::none_if_not_found(directory.read_dir()).context(READ_CONTEXT)?.into_iter().flatten();
         let formats =
             entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.strip_prefix('v')?.parse::<u32>().ok());
-        if let Some(format) = formats.max().filter(|format| *format > FORMAT) {
-            return Err(io::Error::other(format!("its format {format} requires a newer release"))).context(READING);
+        if let Some(format) = formats.max().filter(|format| *format > FORMAT_VERSION) {
+            return Err(io::Error::other(format!("its format {format} requires a newer release")))
+                .context(READ_CONTEXT);
         }
-        let root = directory.join(format!("v{FORMAT}"));
+        let root = directory.join(format!("v{FORMAT_VERSION}"));
         Ok(Self {
             imported: Imported { directory: root.join("imported") },
             cache: Cache { directory: root.join("cache"), limits },
@@ -87,7 +88,7 @@ impl Store {
     /// Deletes the files that killed processes and removed images left, and shrinks the cache to its limits.
     pub fn clean(&self) -> Result<(), Error> {
         self.imported.clean()?;
-        self.cache.clean().context(cache::WRITING)
+        self.cache.clean().context(cache::WRITE_CONTEXT)
     }
 
     /// Imports an OCI layout or `docker save` tar archive, which may be compressed with gzip or zstd. `name` replaces
@@ -99,43 +100,47 @@ impl Store {
 
     /// Lists all images by name.
     pub fn list(&self) -> Result<Vec<Listed>, Error> {
-        let mut all = self.list_imported(self.imported.images()?);
-        for record in self.cache.records().context(READING)? {
+        let mut entries = self.list_imported(self.imported.images()?);
+        for record in self.cache.records().context(READ_CONTEXT)? {
             let path = self.cache.rootfs_path(&record.image.rootfs);
             if path.exists() {
-                all.extend(record.names.into_iter().map(|name| listed(name, &record.image, Source::Pulled, &path)));
+                entries.extend(
+                    record.names.into_iter().map(|name| listing_entry(name, &record.image, Source::Pulled, &path)),
+                );
             }
         }
-        all.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
-        Ok(all)
+        entries.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+        Ok(entries)
     }
 
     /// Removes an image by name, `name@digest`, ID, or at least 12 leading digits of the ID. Nodes that have the image
     /// attached keep it.
     pub fn remove(&self, reference: &str) -> Result<(), Error> {
         let name = full_name(reference)?;
-        let by_id = |image: &Image| {
-            identifies(&name, image) || (reference.len() >= 12 && image.id.hex().starts_with(reference))
+        let matches_id = |image: &Image| {
+            has_id_or_digest(&name, image) || (reference.len() >= 12 && image.id.hex().starts_with(reference))
         };
         // The cache is first, because removing from it needs no free space.
-        let pulled =
-            self.cache.remove(|record| record.names.contains(&name) || by_id(&record.image)).context(cache::WRITING)?;
-        let imported = self.imported.remove(|other, image| other == name || by_id(image))?;
-        if pulled || imported { Ok(()) } else { Err(Error::NotFound { reference: name }) }
+        let removed_pulled = self
+            .cache
+            .remove(|record| record.names.contains(&name) || matches_id(&record.image))
+            .context(cache::WRITE_CONTEXT)?;
+        let removed_imported = self.imported.remove(|image_name, image| image_name == name || matches_id(image))?;
+        if removed_pulled || removed_imported { Ok(()) } else { Err(Error::NotFound { reference: name }) }
     }
 
     fn list_imported(&self, images: imported::Images) -> Vec<Listed> {
         let path = |image: &Image| self.imported.rootfs_path(&image.rootfs);
-        images.into_iter().map(|(name, image)| listed(name, &image, Source::Imported, &path(&image))).collect()
+        images.into_iter().map(|(name, image)| listing_entry(name, &image, Source::Imported, &path(&image))).collect()
     }
 }
 
-fn listed(name: String, image: &Image, source: Source, rootfs: &Path) -> Listed {
+fn listing_entry(name: String, image: &Image, source: Source, rootfs: &Path) -> Listed {
     let (id, repo_digest) = (image.id.clone(), image.repo_digest.clone());
     Listed { name, id, repo_digest, size_bytes: image.size, source, in_use: files::is_pinned(rootfs) }
 }
 
-fn identifies(text: &str, image: &Image) -> bool {
+fn has_id_or_digest(text: &str, image: &Image) -> bool {
     image.id.as_str() == text || image.repo_digest.as_deref() == Some(text)
 }
 
@@ -148,6 +153,6 @@ pub(crate) fn full_name(reference: &str) -> Result<String, Error> {
 }
 
 /// Derives the key of a file from parts that contain no spaces.
-pub(crate) fn key<'a>(parts: impl IntoIterator<Item = &'a str>) -> Digest {
+pub(crate) fn cache_key<'a>(parts: impl IntoIterator<Item = &'a str>) -> Digest {
     Digest::of(parts.into_iter().collect::<Vec<_>>().join(" ").as_bytes())
 }

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use crate::digest::Digest;
 use crate::error::{Error, IoContext};
-use crate::model::{Descriptor, Document, ManifestOrIndex, SavedImage, select};
+use crate::model::{Descriptor, Document, ManifestOrIndex, SavedImage, select_platform_manifest};
 use crate::options::ImageOptions;
 use crate::reference::Reference;
 
@@ -18,7 +18,7 @@ use crate::reference::Reference;
 pub struct Archive {
     file: File,
     entries: HashMap<PathBuf, Location>,
-    max_document: u64,
+    max_document_bytes: u64,
 }
 
 #[derive(Clone)]
@@ -63,20 +63,20 @@ impl Archive {
             } else if let (true, Some(target)) =
                 (kind.is_symlink() || kind.is_hard_link(), entry.link_name().context("read the archive")?)
             {
-                // `docker save` links equal layers: symbolic links relative to their directory.
+                // `docker save` stores duplicate layers as symbolic links, which are relative to their directory.
                 let base = if kind.is_symlink() { path.parent().unwrap_or(Path::new("")) } else { Path::new("") };
                 entries.insert(path.clone(), Location::Link(normalized(&base.join(target))));
             }
         }
-        Ok(Self { file: archive.into_inner(), entries, max_document: options.max_document_bytes })
+        Ok(Self { file: archive.into_inner(), entries, max_document_bytes: options.max_document_bytes })
     }
 
     /// Lists the images without reading or verifying their layers.
     pub fn images(&self, options: &ImageOptions) -> Result<Vec<ArchivedImage>, Error> {
         let images = if self.entries.contains_key(Path::new("manifest.json")) {
-            self.saved(options)?
+            self.docker_save_images(options)?
         } else if self.entries.contains_key(Path::new("index.json")) {
-            self.layout(options)?
+            self.oci_layout_images(options)?
         } else {
             return Err(Error::Malformed("the archive has neither index.json nor manifest.json".into()));
         };
@@ -106,8 +106,8 @@ impl Archive {
         }
     }
 
-    fn bytes(&self, path: &Path) -> Result<Vec<u8>, Error> {
-        if self.locate(path)?.1 > self.max_document {
+    fn read_document(&self, path: &Path) -> Result<Vec<u8>, Error> {
+        if self.locate(path)?.1 > self.max_document_bytes {
             return Err(Error::TooLarge("a document of the archive"));
         }
         let mut bytes = Vec::new();
@@ -115,31 +115,31 @@ impl Archive {
         Ok(bytes)
     }
 
-    fn json<T: DeserializeOwned>(&self, path: &Path) -> Result<T, Error> {
-        serde_json::from_slice(&self.bytes(path)?).map_err(Error::malformed)
+    fn read_json<T: DeserializeOwned>(&self, path: &Path) -> Result<T, Error> {
+        serde_json::from_slice(&self.read_document(path)?).map_err(Error::malformed)
     }
 
-    fn blob(&self, digest: &Digest) -> Result<Vec<u8>, Error> {
-        let bytes = self.bytes(&blob_path(digest))?;
+    fn read_verified_blob(&self, digest: &Digest) -> Result<Vec<u8>, Error> {
+        let bytes = self.read_document(&blob_path(digest))?;
         digest.check(Digest::of(&bytes))?;
         Ok(bytes)
     }
 
-    fn saved(&self, options: &ImageOptions) -> Result<Vec<ArchivedImage>, Error> {
-        let saved: Vec<SavedImage> = self.json(Path::new("manifest.json"))?;
+    fn docker_save_images(&self, options: &ImageOptions) -> Result<Vec<ArchivedImage>, Error> {
+        let saved: Vec<SavedImage> = self.read_json(Path::new("manifest.json"))?;
         if saved.len() > options.max_images {
             return Err(Error::TooLarge("the number of the archive's images"));
         }
         let image = |saved: SavedImage| {
             let path = normalized(Path::new(&saved.config));
-            let config = self.bytes(&path)?;
+            let config = self.read_document(&path)?;
             let id = Digest::of(&config);
             // The file is named after its digest, with or without a `.json` extension.
             if let Some(expected) = path.file_stem().and_then(|stem| Digest::from_hex(stem.to_str()?).ok()) {
                 expected.check(id.clone())?;
             }
             Ok(ArchivedImage {
-                names: names(saved.repo_tags, options),
+                names: normalize_names(saved.repo_tags, options),
                 manifest: None,
                 id,
                 document: serde_json::from_slice(&config).map_err(Error::malformed)?,
@@ -149,8 +149,8 @@ impl Archive {
         saved.into_iter().map(image).collect()
     }
 
-    fn layout(&self, options: &ImageOptions) -> Result<Vec<ArchivedImage>, Error> {
-        let index: ManifestOrIndex = self.json(Path::new("index.json"))?;
+    fn oci_layout_images(&self, options: &ImageOptions) -> Result<Vec<ArchivedImage>, Error> {
+        let index: ManifestOrIndex = self.read_json(Path::new("index.json"))?;
         let descriptors = index.manifests.unwrap_or_default();
         if descriptors.len() > options.max_images {
             return Err(Error::TooLarge("the number of the archive's images"));
@@ -158,7 +158,7 @@ impl Archive {
         // One image may have several names, each with its own descriptor.
         let mut images: BTreeMap<Digest, ArchivedImage> = BTreeMap::new();
         for descriptor in descriptors {
-            let names = names(layout_names(&descriptor), options);
+            let names = normalize_names(layout_names(&descriptor), options);
             match images.get_mut(&descriptor.digest) {
                 Some(image) => image.names.extend(names),
                 None => {
@@ -172,18 +172,20 @@ impl Archive {
 
     fn layout_image(&self, descriptor: &Descriptor, names: Vec<String>) -> Result<ArchivedImage, Error> {
         let mut digest = descriptor.digest.clone();
-        let mut manifest: ManifestOrIndex = serde_json::from_slice(&self.blob(&digest)?).map_err(Error::malformed)?;
+        let mut manifest: ManifestOrIndex =
+            serde_json::from_slice(&self.read_verified_blob(&digest)?).map_err(Error::malformed)?;
         if let Some(manifests) = &manifest.manifests {
-            let chosen = select(manifests).ok_or_else(|| Error::Malformed("no image for this machine".into()))?;
+            let chosen = select_platform_manifest(manifests)
+                .ok_or_else(|| Error::Malformed("no image for this machine".into()))?;
             digest = chosen.digest.clone();
-            manifest = serde_json::from_slice(&self.blob(&digest)?).map_err(Error::malformed)?;
+            manifest = serde_json::from_slice(&self.read_verified_blob(&digest)?).map_err(Error::malformed)?;
         }
         let config = manifest.config.ok_or_else(|| Error::Malformed("a manifest without configuration".into()))?;
         let layers = manifest.layers.unwrap_or_default();
         Ok(ArchivedImage {
             names,
             manifest: Some(digest),
-            document: serde_json::from_slice(&self.blob(&config.digest)?).map_err(Error::malformed)?,
+            document: serde_json::from_slice(&self.read_verified_blob(&config.digest)?).map_err(Error::malformed)?,
             id: config.digest,
             layers: layers.into_iter().map(|layer| (blob_path(&layer.digest), Some(layer.digest))).collect(),
         })
@@ -199,9 +201,10 @@ fn layout_names(descriptor: &Descriptor) -> Vec<String> {
         .collect()
 }
 
-fn names(names: Vec<String>, options: &ImageOptions) -> Vec<String> {
-    let full = |name: String| Reference::parse(&name, &options.default_registry).ok().map(|name| name.to_string());
-    names.into_iter().filter_map(full).collect()
+fn normalize_names(names: Vec<String>, options: &ImageOptions) -> Vec<String> {
+    let normalize_name =
+        |name: String| Reference::parse(&name, &options.default_registry).ok().map(|name| name.to_string());
+    names.into_iter().filter_map(normalize_name).collect()
 }
 
 fn blob_path(digest: &Digest) -> PathBuf {

@@ -9,7 +9,7 @@ use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 /// How a stream is compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Compression {
-    /// Not at all.
+    /// Uncompressed.
     None,
     /// One or more gzip members.
     Gzip,
@@ -22,6 +22,7 @@ impl Compression {
     pub fn detect(input: &mut impl BufRead) -> io::Result<Self> {
         Ok(match input.fill_buf()? {
             [0x1f, 0x8b, ..] => Self::Gzip,
+            // The second pattern is the magic number of a skippable frame.
             [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Self::Zstd,
             _ => Self::None,
         })
@@ -32,7 +33,7 @@ impl Compression {
         match self {
             Self::None => Box::new(input),
             Self::Gzip => Box::new(MultiGzDecoder::new(input)),
-            Self::Zstd => Box::new(ZstdFrames { input, frame: FrameDecoder::new() }),
+            Self::Zstd => Box::new(ZstdFrames { input, decoder: FrameDecoder::new() }),
         }
     }
 }
@@ -40,27 +41,27 @@ impl Compression {
 /// Decodes consecutive frames and ignores skippable ones, as `zstd:chunked` layers require.
 struct ZstdFrames<'a> {
     input: &'a mut dyn BufRead,
-    frame: FrameDecoder,
+    decoder: FrameDecoder,
 }
 
 impl Read for ZstdFrames<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.frame.can_collect() == 0 {
-            if !self.frame.is_finished() {
+        while self.decoder.can_collect() == 0 {
+            if !self.decoder.is_finished() {
                 let strategy = BlockDecodingStrategy::UptoBlocks(1);
-                self.frame.decode_blocks(&mut self.input, strategy).map_err(io::Error::other)?;
+                self.decoder.decode_blocks(&mut self.input, strategy).map_err(io::Error::other)?;
                 continue;
             }
             if self.input.fill_buf()?.is_empty() {
                 return Ok(0);
             }
-            match self.frame.reset(&mut self.input) {
+            match self.decoder.reset(&mut self.input) {
                 Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame { length, .. })) => {
                     io::copy(&mut (&mut self.input).take(length.into()), &mut io::sink())?;
                 }
                 result => result.map_err(io::Error::other)?,
             }
         }
-        self.frame.read(buffer)
+        self.decoder.read(buffer)
     }
 }

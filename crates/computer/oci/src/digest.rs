@@ -83,18 +83,18 @@ impl fmt::Display for Digest {
 pub struct DigestReader<R> {
     inner: R,
     context: Context,
-    left: u64,
+    remaining_bytes: u64,
 }
 
 impl<R: Read> DigestReader<R> {
-    /// Reads at most `limit` bytes from `inner`.
-    pub fn new(inner: R, limit: u64) -> Self {
-        Self { inner, context: Context::new(&SHA256), left: limit }
+    /// Reads at most `max_bytes` bytes from `inner`.
+    pub fn new(inner: R, max_bytes: u64) -> Self {
+        Self { inner, context: Context::new(&SHA256), remaining_bytes: max_bytes }
     }
 
     /// The number of bytes that may still be read.
     pub fn remaining(&self) -> u64 {
-        self.left
+        self.remaining_bytes
     }
 
     /// Reads to EOF, and returns the digest and the inner reader.
@@ -107,8 +107,8 @@ impl<R: Read> DigestReader<R> {
 impl<R: Read> Read for DigestReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
-        self.left = self
-            .left
+        self.remaining_bytes = self
+            .remaining_bytes
             .checked_sub(count as u64)
             .ok_or_else(|| io::Error::new(io::ErrorKind::FileTooLarge, "larger than allowed"))?;
         self.context.update(&buffer[..count]);

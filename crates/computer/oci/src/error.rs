@@ -27,7 +27,7 @@ pub enum Error {
         host: String,
     },
     /// The registry returned an error status.
-    #[error("{host}: unexpected status {status} {}", reason(*.status))]
+    #[error("{host}: unexpected status {status} {}", reason_phrase(*.status))]
     Status {
         /// The registry.
         host: String,
@@ -103,18 +103,18 @@ impl Error {
     }
 }
 
-fn reason(status: u16) -> &'static str {
+fn reason_phrase(status: u16) -> &'static str {
     http::StatusCode::from_u16(status).ok().and_then(|status| status.canonical_reason()).unwrap_or_default()
 }
 
 /// Adds the operation to an I/O error.
 pub trait IoContext<T> {
     /// Turns the error into [`Error::Io`].
-    fn context(self, what: &'static str) -> Result<T, Error>;
+    fn context(self, operation: &'static str) -> Result<T, Error>;
 }
 
 impl<T, E: Into<io::Error>> IoContext<T> for Result<T, E> {
-    fn context(self, what: &'static str) -> Result<T, Error> {
-        self.map_err(|error| Error::Io { what, source: error.into() })
+    fn context(self, operation: &'static str) -> Result<T, Error> {
+        self.map_err(|error| Error::Io { what: operation, source: error.into() })
     }
 }

@@ -20,7 +20,7 @@ const BUFFER_BYTES: usize = 128 << 10;
 /// Limit for the extension headers of one entry.
 const MAX_EXTENSION_BYTES: u64 = 1 << 20;
 const MAX_PATH_BYTES: usize = 4095;
-const READING: &str = "read a layer";
+const READ_CONTEXT: &str = "read a layer";
 
 /// An entry of a layer.
 #[derive(Debug)]
@@ -89,14 +89,14 @@ type Extensions = BTreeMap<Vec<u8>, Vec<u8>>;
 /// Calls `visit` for every entry of a tar archive, which may be compressed.
 pub fn read(blob: &mut dyn Read, options: &ImageOptions, visit: &mut Visitor<'_>) -> Result<Summary, Error> {
     let mut blob = BufReader::with_capacity(BUFFER_BYTES, DigestReader::new(blob, options.max_layer_bytes));
-    let decoder = Compression::detect(&mut blob).context(READING)?.decoder(&mut blob);
-    let limit = max_archive_bytes(options);
-    let mut archive = BufReader::with_capacity(BUFFER_BYTES, DigestReader::new(decoder, limit));
-    let size = read_entries(&mut archive, options, visit).map_err(blame_input)?;
-    io::copy(&mut archive, &mut io::sink()).context(READING).map_err(blame_input)?;
-    let archive_bytes = limit - archive.get_ref().remaining();
-    let diff_id = archive.into_inner().finish().context(READING)?.0;
-    Ok(Summary { blob: blob.into_inner().finish().context(READING)?.0, diff_id, size, archive_bytes })
+    let decoder = Compression::detect(&mut blob).context(READ_CONTEXT)?.decoder(&mut blob);
+    let max_bytes = max_archive_bytes(options);
+    let mut archive = BufReader::with_capacity(BUFFER_BYTES, DigestReader::new(decoder, max_bytes));
+    let size = read_entries(&mut archive, options, visit).map_err(classify_read_error)?;
+    io::copy(&mut archive, &mut io::sink()).context(READ_CONTEXT).map_err(classify_read_error)?;
+    let archive_bytes = max_bytes - archive.get_ref().remaining();
+    let diff_id = archive.into_inner().finish().context(READ_CONTEXT)?.0;
+    Ok(Summary { blob: blob.into_inner().finish().context(READ_CONTEXT)?.0, diff_id, size, archive_bytes })
 }
 
 /// The limit for uncompressed tar data, in which headers and padding add to the size of the files.
@@ -105,7 +105,7 @@ pub fn max_archive_bytes(options: &ImageOptions) -> u64 {
 }
 
 /// Reports the I/O errors of decoders as corruption.
-fn blame_input(error: Error) -> Error {
+fn classify_read_error(error: Error) -> Error {
     use io::ErrorKind::{InvalidData, InvalidInput, Other, UnexpectedEof};
     match error {
         Error::Io { source, .. }
@@ -123,38 +123,38 @@ fn corrupt(cause: impl std::fmt::Display) -> Error {
 }
 
 fn read_entries(input: &mut dyn Read, options: &ImageOptions, visit: &mut Visitor<'_>) -> Result<u64, Error> {
-    let (mut entries, mut total) = (0, 0_u64);
+    let (mut entry_count, mut total_bytes) = (0, 0_u64);
     while let Some((header, extensions)) = next_header(input)? {
-        entries += 1;
-        if entries > options.max_layer_entries {
+        entry_count += 1;
+        if entry_count > options.max_layer_entries {
             return Err(Error::TooLarge("the number of a layer's files"));
         }
         let mut entry = parse_entry(&header, &extensions)?;
-        let stored = if let Kind::File(size) = entry.kind { size } else { 0 };
-        let gnu_map = sparse::Map::from_gnu(&header, input)?;
-        let mut data = input.take(stored);
-        let map = gnu_map.map_or_else(|| sparse::Map::from_pax(&extensions, &mut data), Ok)?;
+        let stored_bytes = if let Kind::File(size) = entry.kind { size } else { 0 };
+        let gnu_map = sparse::SparseMap::from_gnu(&header, input)?;
+        let mut data = input.take(stored_bytes);
+        let sparse_map = gnu_map.map_or_else(|| sparse::SparseMap::from_pax(&extensions, &mut data), Ok)?;
         if let Kind::File(size) = &mut entry.kind {
-            *size = map.length;
+            *size = sparse_map.length;
         }
-        total = total.saturating_add(map.length);
-        if total > options.max_unpacked_bytes {
+        total_bytes = total_bytes.saturating_add(sparse_map.length);
+        if total_bytes > options.max_unpacked_bytes {
             return Err(Error::TooLarge("the content of a layer"));
         }
-        visit(entry, &mut map.expand(&mut data))?;
-        io::copy(&mut data, &mut io::sink()).context(READING)?;
+        visit(entry, &mut sparse_map.expand(&mut data))?;
+        io::copy(&mut data, &mut io::sink()).context(READ_CONTEXT)?;
         if data.limit() > 0 {
             return Err(corrupt("it ends inside a file"));
         }
-        skip_padding(input, stored)?;
+        skip_padding(input, stored_bytes)?;
     }
-    Ok(total)
+    Ok(total_bytes)
 }
 
-/// Reads up to `limit` bytes.
-fn read_bytes(input: &mut dyn Read, limit: u64) -> Result<Vec<u8>, Error> {
+/// Reads up to `max_bytes` bytes.
+fn read_bytes(input: &mut dyn Read, max_bytes: u64) -> Result<Vec<u8>, Error> {
     let mut bytes = Vec::with_capacity(BLOCK_BYTES as usize);
-    input.take(limit).read_to_end(&mut bytes).context(READING)?;
+    input.take(max_bytes).read_to_end(&mut bytes).context(READ_CONTEXT)?;
     Ok(bytes)
 }
 
@@ -217,32 +217,33 @@ fn next_header(input: &mut dyn Read) -> Result<Option<(Header, Extensions)>, Err
 /// Parses records of the form `<length> <key>=<value>\n`, in which the length counts the whole record.
 fn parse_pax(mut data: &[u8], extensions: &mut Extensions) -> Option<()> {
     while !data.is_empty() {
-        let space = data.iter().position(|byte| *byte == b' ')?;
-        let (record, rest) = data.split_at_checked(decimal(&data[..space]).ok()?.try_into().ok()?)?;
-        let record = record.get(space + 1..)?.strip_suffix(b"\n")?;
-        let equals = record.iter().position(|byte| *byte == b'=')?;
-        extensions.insert(record[..equals].to_vec(), record[equals + 1..].to_vec());
+        let space_index = data.iter().position(|byte| *byte == b' ')?;
+        let (record, rest) = data.split_at_checked(parse_decimal(&data[..space_index]).ok()?.try_into().ok()?)?;
+        let record = record.get(space_index + 1..)?.strip_suffix(b"\n")?;
+        let equals_index = record.iter().position(|byte| *byte == b'=')?;
+        extensions.insert(record[..equals_index].to_vec(), record[equals_index + 1..].to_vec());
         data = rest;
     }
     Some(())
 }
 
-fn decimal(text: &[u8]) -> Result<u64, Error> {
+fn parse_decimal(text: &[u8]) -> Result<u64, Error> {
     str::from_utf8(text).map_err(corrupt)?.parse().map_err(corrupt)
 }
 
 fn parse_entry(header: &Header, extensions: &Extensions) -> Result<Entry, Error> {
-    let text = |key: &str| extensions.get(key.as_bytes()).map(Vec::as_slice).filter(|value| !value.is_empty());
-    let number = |key: &str, field: &[u8], parsed: io::Result<u64>| match text(key) {
-        Some(value) => decimal(value),
+    let extension = |key: &str| extensions.get(key.as_bytes()).map(Vec::as_slice).filter(|value| !value.is_empty());
+    let numeric_field = |key: &str, field: &[u8], parsed: io::Result<u64>| match extension(key) {
+        Some(value) => parse_decimal(value),
         None if field.iter().all(|byte| matches!(byte, 0 | b' ')) => Ok(0),
         None => parsed.map_err(corrupt),
     };
     // chown(2) reads the largest ID as "unchanged".
-    let id = |id: u64| u32::try_from(id).ok().filter(|id| *id != u32::MAX).ok_or_else(|| corrupt("invalid owner"));
+    let to_owner_id =
+        |id: u64| u32::try_from(id).ok().filter(|id| *id != u32::MAX).ok_or_else(|| corrupt("invalid owner"));
     let (fields, path, target) = (header.as_old(), header.path_bytes(), header.link_name_bytes().unwrap_or_default());
-    let path = text("GNU.sparse.name").or(text("path")).unwrap_or(&path);
-    let target = text("linkpath").unwrap_or(&target);
+    let path = extension("GNU.sparse.name").or(extension("path")).unwrap_or(&path);
+    let target = extension("linkpath").unwrap_or(&target);
     let [major, minor] = [header.device_major(), header.device_minor()].map(|part| part.ok().flatten().unwrap_or(0));
     let kind = match header.entry_type() {
         EntryType::Symlink | EntryType::Link if target.is_empty() => return Err(corrupt("a link has no target")),
@@ -253,15 +254,15 @@ fn parse_entry(header: &Header, extensions: &Extensions) -> Result<Entry, Error>
         EntryType::Char => Kind::CharDevice(major, minor),
         EntryType::Block => Kind::BlockDevice(major, minor),
         _ if fields.linkflag == [0] && path.ends_with(b"/") => Kind::Directory,
-        _ => Kind::File(number("size", &fields.size, header.entry_size())?),
+        _ => Kind::File(numeric_field("size", &fields.size, header.entry_size())?),
     };
     let xattrs = extensions.iter().filter_map(|(key, value)| {
         let name = key.strip_prefix(b"SCHILY.xattr.")?;
         (name == b"security.capability" || name.starts_with(b"user.")).then(|| (name.to_vec(), value.clone()))
     });
     let metadata = Metadata {
-        uid: id(number("uid", &fields.uid, header.uid())?)?,
-        gid: id(number("gid", &fields.gid, header.gid())?)?,
+        uid: to_owner_id(numeric_field("uid", &fields.uid, header.uid())?)?,
+        gid: to_owner_id(numeric_field("gid", &fields.gid, header.gid())?)?,
         mode: header.mode().unwrap_or(0) & 0o7777,
         modified: i64::try_from(header.mtime().unwrap_or(0)).unwrap_or(0),
         xattrs: xattrs.collect(),

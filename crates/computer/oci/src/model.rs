@@ -34,19 +34,19 @@ impl std::fmt::Debug for RegistryAuth {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ImageConfig {
-    /// Program, and first arguments.
+    /// The program and its leading arguments.
     #[serde(deserialize_with = "nullable")]
     pub entrypoint: Vec<String>,
     /// Arguments, or program and arguments when there is no entrypoint.
     #[serde(deserialize_with = "nullable")]
     pub cmd: Vec<String>,
-    /// `NAME=value`.
+    /// Environment variables, as `NAME=value`.
     #[serde(deserialize_with = "nullable")]
     pub env: Vec<String>,
     /// Working directory; empty is `/`.
     #[serde(deserialize_with = "nullable")]
     pub working_dir: String,
-    /// `user`, `uid`, `user:group`, `uid:gid`; empty is root.
+    /// The user, as `user`, `uid`, `user:group` or `uid:gid`. Empty means root.
     #[serde(deserialize_with = "nullable")]
     pub user: String,
     /// The signal that stops a container; empty means SIGTERM.
@@ -127,11 +127,11 @@ pub(crate) struct SavedImage {
 }
 
 /// Selects the manifest for this platform from an index.
-pub(crate) fn select(manifests: &[Descriptor]) -> Option<&Descriptor> {
-    let runs = |platform: &Platform| platform.os == "linux" && platform.architecture == ARCHITECTURE;
+pub(crate) fn select_platform_manifest(manifests: &[Descriptor]) -> Option<&Descriptor> {
+    let is_supported = |platform: &Platform| platform.os == "linux" && platform.architecture == ARCHITECTURE;
     manifests
         .iter()
-        .find(|manifest| manifest.platform.as_ref().is_some_and(runs))
+        .find(|manifest| manifest.platform.as_ref().is_some_and(is_supported))
         .or_else(|| manifests.iter().find(|manifest| manifest.platform.is_none()))
 }
 

@@ -42,11 +42,11 @@ pub struct ImageOptions {
     pub max_images: usize,
     /// Maximum number of entries of an imported archive.
     pub max_archive_entries: usize,
-    /// How often a failed request or transfer is retried.
+    /// Maximum number of retries of a failed request or transfer.
     pub retries: u32,
     /// Delay before the first retry, unless the registry sends `Retry-After`. It doubles with each retry.
     pub retry_delay: Duration,
-    /// A pull fails instead of waiting for a longer `Retry-After`.
+    /// Maximum delay before a retry. A pull fails if `Retry-After` requests a longer one.
     pub max_retry_delay: Duration,
     /// How long connecting may take.
     pub connect_timeout: Duration,

@@ -45,11 +45,11 @@ pub struct Pull {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum PullStatus {
-    /// It is running. The text describes the latest failure that is being retried.
+    /// The pull is running. The text, if any, describes the latest failure that is being retried.
     Pending(Option<String>),
     /// The cluster may attach the image by this `name@digest`.
     Pulled(String),
-    /// It failed for this reason.
+    /// The pull failed with this message.
     Failed(String),
     /// The node has to pull the image itself.
     Direct(DirectPull),

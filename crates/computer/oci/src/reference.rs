@@ -9,23 +9,23 @@ use crate::options::DEFAULT_REGISTRY;
 /// A fully qualified image reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reference {
-    /// `host` or `host:port`.
+    /// The registry, as `host` or `host:port`.
     pub registry: String,
-    /// `library/busybox`.
+    /// The repository, such as `library/busybox`.
     pub repository: String,
-    /// `latest` if neither tag nor digest was given.
+    /// The tag. It defaults to `latest` if the reference has neither a tag nor a digest.
     pub tag: Option<String>,
-    /// Takes precedence over the tag.
+    /// The manifest digest, which takes precedence over the tag.
     pub digest: Option<Digest>,
 }
 
-const MAX_NAME: usize = 255;
-const MAX_TAG: usize = 128;
+const MAX_NAME_BYTES: usize = 255;
+const MAX_TAG_BYTES: usize = 128;
 
 impl Reference {
     /// Parses a reference and applies the default registry and tag.
     pub fn parse(text: &str, default_registry: &str) -> Result<Self, Error> {
-        let invalid = || Error::Reference(text.chars().take(MAX_NAME).collect());
+        let invalid = || Error::Reference(text.chars().take(MAX_NAME_BYTES).collect());
         let (name, digest) = match text.split_once('@') {
             Some((name, digest)) => (name, Some(Digest::try_from(digest.to_owned()).map_err(|_| invalid())?)),
             None => (text, None),
@@ -45,10 +45,10 @@ impl Reference {
             false => repository,
         };
         let tag = if tag.is_none() && digest.is_none() { Some("latest".to_owned()) } else { tag };
-        let valid = name.len() <= MAX_NAME
-            && is_host(registry)
-            && repository.split('/').all(is_component)
-            && tag.as_deref().is_none_or(is_tag);
+        let valid = name.len() <= MAX_NAME_BYTES
+            && is_valid_host(registry)
+            && repository.split('/').all(is_valid_component)
+            && tag.as_deref().is_none_or(is_valid_tag);
         if valid { Ok(Self { registry: registry.to_owned(), repository, tag, digest }) } else { Err(invalid()) }
     }
 
@@ -63,10 +63,10 @@ impl Reference {
 
     /// Whether `text` is a registry's `host` or `host:port`.
     pub fn is_registry(text: &str) -> bool {
-        is_host(text)
+        is_valid_host(text)
     }
 
-    /// Registry and repository.
+    /// Returns `registry/repository`, without the tag or digest.
     pub fn name(&self) -> String {
         format!("{}/{}", self.registry, self.repository)
     }
@@ -80,13 +80,13 @@ impl fmt::Display for Reference {
     }
 }
 
-fn is_host(host: &str) -> bool {
+fn is_valid_host(host: &str) -> bool {
     let (name, port) = match host.rsplit_once(':') {
         Some((name, port)) if !port.contains(']') => (name, Some(port)),
         _ => (host, None),
     };
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    let is_label = |label: &str| !label.is_empty() && label.bytes().all(plain);
+    let is_label_byte = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    let is_label = |label: &str| !label.is_empty() && label.bytes().all(is_label_byte);
     let name_is_valid = match name.strip_prefix('[').and_then(|name| name.strip_suffix(']')) {
         Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
         None => name.split('.').all(is_label),
@@ -94,18 +94,19 @@ fn is_host(host: &str) -> bool {
     name_is_valid && port.is_none_or(|port| port.parse::<u16>().is_ok())
 }
 
-fn is_component(component: &str) -> bool {
-    let edge = |byte: Option<&u8>| byte.is_some_and(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
+fn is_valid_component(component: &str) -> bool {
+    let is_lowercase_or_digit =
+        |byte: Option<&u8>| byte.is_some_and(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
     let bytes = component.as_bytes();
-    edge(bytes.first())
-        && edge(bytes.last())
+    is_lowercase_or_digit(bytes.first())
+        && is_lowercase_or_digit(bytes.last())
         && bytes.iter().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_' | b'-'))
         && !component.contains("..")
 }
 
-fn is_tag(tag: &str) -> bool {
-    let word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
-    tag.len() <= MAX_TAG
-        && tag.bytes().next().is_some_and(word)
-        && tag.bytes().all(|byte| word(byte) || matches!(byte, b'.' | b'-'))
+fn is_valid_tag(tag: &str) -> bool {
+    let is_word_byte = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+    tag.len() <= MAX_TAG_BYTES
+        && tag.bytes().next().is_some_and(is_word_byte)
+        && tag.bytes().all(|byte| is_word_byte(byte) || matches!(byte, b'.' | b'-'))
 }

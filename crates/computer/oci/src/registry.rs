@@ -8,7 +8,7 @@ mod url;
 
 use http::Method;
 
-use crate::model::{ManifestOrIndex, select};
+use crate::model::{ManifestOrIndex, select_platform_manifest};
 use crate::{ARCHITECTURE, DEFAULT_REGISTRY, Digest, Document, Error, ImageOptions, Reference, RegistryAuth};
 pub use download::BlobFile;
 use session::{Session, header_text};
@@ -29,7 +29,7 @@ pub struct Client<'a> {
     pub warn: Warn<'a>,
 }
 
-/// An image to whose manifest a registry has granted access.
+/// An image in a registry that has granted access to its manifest.
 pub struct Remote<'a> {
     /// Digest of the manifest or index that the name refers to.
     pub digest: Digest,
@@ -89,20 +89,22 @@ impl<'a> Remote<'a> {
     async fn resolve(mut session: Session<'a>) -> Result<Self, Error> {
         let name = session.name;
         let path = format!("manifests/{}", name.selector());
-        let announced = match session.request(Method::HEAD, &path, 0).await {
+        let header_digest = match session.request(Method::HEAD, &path, 0).await {
             Ok(response) => {
                 header_text(&response, "docker-content-digest").and_then(|text| text.to_owned().try_into().ok())
             }
             Err(Error::Status { status: 400 | 405 | 501, .. }) => None,
             Err(error) => return Err(error),
         };
-        if let Some(digest) = announced.filter(|digest| name.digest.as_ref().is_none_or(|wanted| wanted == digest)) {
+        if let Some(digest) =
+            header_digest.filter(|digest| name.digest.as_ref().is_none_or(|expected| expected == digest))
+        {
             return Ok(Self { digest, session, manifest: None });
         }
-        let manifest = session.document(&path).await?;
+        let manifest = session.fetch_document(&path).await?;
         let digest = Digest::of(&manifest);
-        if let Some(wanted) = &name.digest {
-            wanted.check(digest.clone())?;
+        if let Some(expected) = &name.digest {
+            expected.check(digest.clone())?;
         }
         Ok(Self { digest, session, manifest: Some(manifest) })
     }
@@ -116,11 +118,16 @@ impl<'a> Remote<'a> {
     pub async fn contents(&mut self) -> Result<Contents, Error> {
         let mut manifest: ManifestOrIndex = match self.manifest.take() {
             Some(bytes) => serde_json::from_slice(&bytes).map_err(Error::malformed)?,
-            None => self.json("manifests", &self.digest.clone()).await?,
+            None => self.fetch_verified_json("manifests", &self.digest.clone()).await?,
         };
         if let Some(manifests) = manifest.manifests {
             let reference = format!("{}: no image for linux/{ARCHITECTURE}", self.session.name);
-            manifest = self.json("manifests", &select(&manifests).ok_or(Error::NotFound { reference })?.digest).await?;
+            manifest = self
+                .fetch_verified_json(
+                    "manifests",
+                    &select_platform_manifest(&manifests).ok_or(Error::NotFound { reference })?.digest,
+                )
+                .await?;
         }
         let id = manifest.config.ok_or_else(|| Error::malformed("the manifest has no configuration"))?.digest;
         let (blobs, options) = (manifest.layers.unwrap_or_default(), self.session.client.options);
@@ -130,7 +137,7 @@ impl<'a> Remote<'a> {
         if blobs.iter().any(|blob| blob.size > options.max_layer_bytes) {
             return Err(Error::TooLarge("a layer"));
         }
-        let document: Document = self.json("blobs", &id).await?;
+        let document: Document = self.fetch_verified_json("blobs", &id).await?;
         if blobs.len() != document.rootfs.diff_ids.len() {
             return Err(Error::malformed("the manifest and the configuration list different numbers of layers"));
         }
@@ -139,7 +146,8 @@ impl<'a> Remote<'a> {
         Ok(Contents { id, document, layers })
     }
 
-    /// Fails unless the registry would serve this layer from this repository. A manifest can list any digest.
+    /// Checks that the registry serves this layer from this repository. A manifest does not prove that, because it can
+    /// list any digest.
     pub async fn check_access(&mut self, layer: &Layer) -> Result<(), Error> {
         let path = format!("blobs/{}", layer.digest);
         match self.session.request(Method::HEAD, &path, 0).await.map(drop) {
@@ -151,8 +159,12 @@ impl<'a> Remote<'a> {
         }
     }
 
-    async fn json<T: serde::de::DeserializeOwned>(&mut self, kind: &str, digest: &Digest) -> Result<T, Error> {
-        let bytes = self.session.document(&format!("{kind}/{digest}")).await?;
+    async fn fetch_verified_json<T: serde::de::DeserializeOwned>(
+        &mut self,
+        kind: &str,
+        digest: &Digest,
+    ) -> Result<T, Error> {
+        let bytes = self.session.fetch_document(&format!("{kind}/{digest}")).await?;
         digest.check(Digest::of(&bytes))?;
         serde_json::from_slice(&bytes).map_err(Error::malformed)
     }

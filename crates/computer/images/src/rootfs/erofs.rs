@@ -16,40 +16,43 @@ const SLOT_BYTES: usize = 32;
 const INODE_BYTES: usize = 64;
 const DIRENT_BYTES: usize = 12;
 const XATTR_HEADER_BYTES: usize = 12;
+/// Attribute name prefixes, and the index by which EROFS abbreviates each.
 const XATTR_PREFIXES: [(&[u8], u8); 2] = [(b"user.", 1), (b"security.", 6)];
 const FORMAT_EXTENDED: u16 = 1;
 const LAYOUT_INLINE: u16 = 2 << 1;
 const MAX_INLINE_BYTES: usize = 1024;
 
+/// An inode's offset in the inode table, and its number of hard links.
 #[derive(Clone, Copy, Default)]
 struct Placement {
     offset: usize,
-    links: u32,
+    link_count: u32,
 }
 
 /// Appends the metadata of `tree` to the file contents in `output`.
 pub(super) fn write(tree: &Tree, mut output: Output<'_>) -> Result<(), Error> {
-    let (order, placements) = place(tree)?;
-    let mut table = Vec::new();
+    let (order, placements) = lay_out_inodes(tree)?;
+    let mut inode_table = Vec::new();
     for &index in &order {
         let inode = &tree.inodes[index];
         let (size, location) = match &inode.kind {
-            Kind::File(size) => (*size, inode.block),
+            Kind::File(size) => (*size, inode.first_block),
             Kind::Directory => {
-                let blocks = directory_blocks(tree, index, &placements);
+                let blocks = encode_directory(tree, index, &placements);
                 (blocks.len() as u64, output.append_bytes(&blocks)?)
             }
             Kind::Symlink(target) if inline_data(inode).is_some() => (target.len() as u64, 0),
             Kind::Symlink(target) => (target.len() as u64, output.append_bytes(target)?),
             Kind::CharDevice(major, minor) | Kind::BlockDevice(major, minor) => {
+                // Linux's 32-bit encoding of a device number.
                 (0, (minor & 0xff) | ((major & 0xfff) << 8) | ((minor & !0xff) << 12))
             }
             Kind::Fifo | Kind::HardLink(_) => (0, 0),
         };
-        table.resize(placements[index].offset, 0);
-        table.extend_from_slice(&encode_inode(inode, placements[index], size, location)?);
+        inode_table.resize(placements[index].offset, 0);
+        inode_table.extend_from_slice(&encode_inode(inode, placements[index], size, location)?);
     }
-    let table_block = output.append_bytes(&table)?;
+    let table_block = output.append_bytes(&inode_table)?;
     let superblock: [&[u8]; _] = [
         &MAGIC.to_le_bytes(),
         &[0; 8], // checksum and features
@@ -64,7 +67,7 @@ pub(super) fn write(tree: &Tree, mut output: Output<'_>) -> Result<(), Error> {
 }
 
 /// Orders the reachable inodes breadth first, counts their links and assigns their offsets in the table.
-fn place(tree: &Tree) -> Result<(Vec<usize>, Vec<Placement>), Error> {
+fn lay_out_inodes(tree: &Tree) -> Result<(Vec<usize>, Vec<Placement>), Error> {
     let mut placements = vec![Placement::default(); tree.inodes.len()];
     // Offset 0 stays empty, because C libraries skip directory entries with inode number 0.
     let (mut order, mut visited, mut offset) = (vec![ROOT], 0, INODE_BYTES);
@@ -79,12 +82,12 @@ fn place(tree: &Tree) -> Result<(Vec<usize>, Vec<Placement>), Error> {
         placements[index].offset = offset;
         offset += length.next_multiple_of(SLOT_BYTES);
         if inode.kind == Kind::Directory {
-            placements[index].links += 1;
-            placements[inode.parent].links += 1;
+            placements[index].link_count += 1;
+            placements[inode.parent].link_count += 1;
         }
         for child in inode.children.values() {
-            placements[child.inode].links += 1;
-            if placements[child.inode].links == 1 {
+            placements[child.inode].link_count += 1;
+            if placements[child.inode].link_count == 1 {
                 order.push(child.inode);
             }
         }
@@ -125,7 +128,7 @@ fn encode_inode(inode: &Inode, placement: Placement, size: u64, location: u32) -
         &metadata.gid.to_le_bytes(),
         &metadata.modified.to_le_bytes(),
         &[0; 4], // nanoseconds
-        &placement.links.to_le_bytes(),
+        &placement.link_count.to_le_bytes(),
         &[0; 16],
         &xattrs,
         inline.unwrap_or_default(),
@@ -152,17 +155,17 @@ fn encode_xattrs(xattrs: &[(Vec<u8>, Vec<u8>)]) -> Option<(u16, Vec<u8>)> {
 }
 
 /// Each block holds fixed-size entries followed by their names. The kernel finds names by binary search.
-fn directory_blocks(tree: &Tree, index: usize, placements: &[Placement]) -> Vec<u8> {
+fn encode_directory(tree: &Tree, index: usize, placements: &[Placement]) -> Vec<u8> {
     let directory = &tree.inodes[index];
     let mut entries: Vec<(&[u8], usize)> = vec![(b".", index), (b"..", directory.parent)];
     entries.extend(directory.children.iter().map(|(name, child)| (name.as_slice(), child.inode)));
     entries.sort();
     let (mut bytes, mut rest) = (Vec::new(), entries.as_slice());
     while !rest.is_empty() {
-        let mut used = 0;
+        let mut used_bytes = 0;
         let fitting = rest.iter().take_while(|(name, _)| {
-            used += DIRENT_BYTES + name.len();
-            used <= BLOCK_BYTES
+            used_bytes += DIRENT_BYTES + name.len();
+            used_bytes <= BLOCK_BYTES
         });
         let (block, remaining) = rest.split_at(fitting.count());
         bytes.resize(bytes.len().next_multiple_of(BLOCK_BYTES), 0);

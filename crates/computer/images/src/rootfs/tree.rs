@@ -8,13 +8,13 @@ use oci::layer::{Entry, Kind, Metadata};
 pub(super) const ROOT: usize = 0;
 const MAX_NAME_BYTES: usize = 255;
 const MAX_SYMLINKS: usize = 40;
-/// Bounds the memory of a tree.
+/// Maximum estimated memory usage of a tree.
 const MAX_METADATA_BYTES: usize = 512 << 20;
 /// Estimated memory of an entry besides its strings, of a directory's map, and of an extended attribute.
 const ENTRY_BYTES: usize = 256;
 const DIRECTORY_BYTES: usize = 512;
 const XATTR_BYTES: usize = 128;
-/// Bounds the time that chains of long symbolic links can take.
+/// Maximum number of path components to resolve per image. It limits the time spent on long chains of symbolic links.
 const MAX_LOOKUPS: usize = 50_000_000;
 
 pub(super) struct Inode {
@@ -22,11 +22,11 @@ pub(super) struct Inode {
     pub(super) kind: Kind,
     pub(super) metadata: Metadata,
     /// The first block of a regular file.
-    pub(super) block: u32,
+    pub(super) first_block: u32,
     pub(super) parent: usize,
     pub(super) children: BTreeMap<Vec<u8>, Child>,
     /// The last layer that removed the entries of lower layers from this directory.
-    opaque_in: u32,
+    opaque_in_layer: u32,
 }
 
 #[derive(Clone, Copy)]
@@ -39,44 +39,45 @@ pub(super) struct Child {
 pub(super) struct Tree {
     /// Includes inodes that are no longer reachable from [`ROOT`].
     pub(super) inodes: Vec<Inode>,
-    layer: u32,
+    current_layer: u32,
     metadata_bytes: usize,
-    lookups: usize,
+    lookup_count: usize,
 }
 
 /// How path resolution handles a missing directory.
 #[derive(Clone, Copy, PartialEq)]
-enum Missing {
+enum IfMissing {
     Create,
     Fail,
 }
 
 impl Tree {
     pub(super) fn new() -> Self {
-        let mut tree = Self { inodes: Vec::new(), layer: 0, metadata_bytes: 0, lookups: 0 };
-        tree.create(ROOT, Kind::Directory, implied_directory(), 0);
+        let mut tree = Self { inodes: Vec::new(), current_layer: 0, metadata_bytes: 0, lookup_count: 0 };
+        tree.create_inode(ROOT, Kind::Directory, implied_directory(), 0);
         tree
     }
 
     pub(super) fn begin_layer(&mut self) {
-        self.layer += 1;
+        self.current_layer += 1;
     }
 
-    /// Applies an entry. The content of a regular file starts at `block`.
-    pub(super) fn apply(&mut self, Entry { path, kind, metadata }: Entry, block: u32) -> Result<(), Error> {
-        let xattrs: usize = metadata.xattrs.iter().map(|(name, value)| XATTR_BYTES + name.len() + value.len()).sum();
-        self.metadata_bytes += xattrs;
+    /// Applies an entry. The content of a regular file starts at `first_block`.
+    pub(super) fn apply(&mut self, Entry { path, kind, metadata }: Entry, first_block: u32) -> Result<(), Error> {
+        let xattr_bytes: usize =
+            metadata.xattrs.iter().map(|(name, value)| XATTR_BYTES + name.len() + value.len()).sum();
+        self.metadata_bytes += xattr_bytes;
         if path.is_empty() {
             self.inodes[ROOT].metadata = metadata;
             return Ok(());
         }
-        let (parent, name) = self.resolve_parent(&path, Missing::Create)?;
+        let (parent, name) = self.resolve_parent(&path, IfMissing::Create)?;
         if name == b".wh..wh..opq" {
             self.make_opaque(parent);
             return Ok(());
         }
-        if let Some(hidden) = name.strip_prefix(b".wh.") {
-            self.white_out(parent, hidden);
+        if let Some(deleted_name) = name.strip_prefix(b".wh.") {
+            self.apply_whiteout(parent, deleted_name);
             return Ok(());
         }
         let existing = self.inodes[parent].children.get(name).map(|child| child.inode);
@@ -91,25 +92,25 @@ impl Tree {
                 inode
             }
             (Kind::HardLink(target), _) => {
-                let (directory, name) = self.resolve_parent(&target, Missing::Fail)?;
+                let (directory, name) = self.resolve_parent(&target, IfMissing::Fail)?;
                 let inode = self.inodes[directory].children.get(name).map(|child| child.inode);
                 let file = inode.filter(|inode| self.inodes[*inode].kind != Kind::Directory);
                 file.ok_or_else(|| invalid(&path, "is a hard link to a directory or a missing file"))?
             }
-            (kind, _) => self.create(parent, kind, metadata, block),
+            (kind, _) => self.create_inode(parent, kind, metadata, first_block),
         };
         self.link(parent, name, inode)
     }
 
     /// Returns the directory and the last component of a path. Symbolic links resolve within the tree.
-    fn resolve_parent<'p>(&mut self, path: &'p [u8], missing: Missing) -> Result<(usize, &'p [u8]), Error> {
+    fn resolve_parent<'p>(&mut self, path: &'p [u8], if_missing: IfMissing) -> Result<(usize, &'p [u8]), Error> {
         let mut components = path.rsplit(|byte| *byte == b'/');
-        let last = components.next().unwrap_or_default();
+        let file_name = components.next().unwrap_or_default();
         let mut pending: Vec<_> = components.map(<[u8]>::to_vec).collect();
-        let (mut directory, mut symlinks) = (ROOT, 0);
+        let (mut directory, mut symlink_count) = (ROOT, 0);
         while let Some(name) = pending.pop() {
-            self.lookups += 1;
-            if self.lookups > MAX_LOOKUPS {
+            self.lookup_count += 1;
+            if self.lookup_count > MAX_LOOKUPS {
                 return Err(Error::TooLarge("the number of path components in the image"));
             }
             let child = self.inodes[directory].children.get(&name).copied();
@@ -117,14 +118,14 @@ impl Tree {
                 (b"" | b".", _) => {}
                 (b"..", _) => directory = self.inodes[directory].parent,
                 (_, Some((inode, Kind::Directory))) => {
-                    if missing == Missing::Create {
-                        self.inodes[directory].children.insert(name, Child { inode, layer: self.layer });
+                    if if_missing == IfMissing::Create {
+                        self.inodes[directory].children.insert(name, Child { inode, layer: self.current_layer });
                     }
                     directory = inode;
                 }
                 (_, Some((_, Kind::Symlink(target)))) => {
-                    symlinks += 1;
-                    if symlinks > MAX_SYMLINKS {
+                    symlink_count += 1;
+                    if symlink_count > MAX_SYMLINKS {
                         return Err(invalid(path, "has too many levels of symbolic links"));
                     }
                     if target.starts_with(b"/") {
@@ -132,24 +133,24 @@ impl Tree {
                     }
                     pending.extend(target.rsplit(|byte| *byte == b'/').map(<[u8]>::to_vec));
                 }
-                _ if missing == Missing::Create && child.is_none_or(|file| file.layer < self.layer) => {
-                    let inode = self.create(directory, Kind::Directory, implied_directory(), 0);
+                _ if if_missing == IfMissing::Create && child.is_none_or(|file| file.layer < self.current_layer) => {
+                    let inode = self.create_inode(directory, Kind::Directory, implied_directory(), 0);
                     self.link(directory, &name, inode)?;
                     directory = inode;
                 }
                 _ => return Err(invalid(path, "is not in a directory")),
             }
         }
-        Ok((directory, last))
+        Ok((directory, file_name))
     }
 
-    fn create(&mut self, parent: usize, kind: Kind, metadata: Metadata, block: u32) -> usize {
+    fn create_inode(&mut self, parent: usize, kind: Kind, metadata: Metadata, first_block: u32) -> usize {
         self.metadata_bytes += match &kind {
             Kind::Symlink(target) => target.len(),
             Kind::Directory => DIRECTORY_BYTES,
             _ => 0,
         };
-        self.inodes.push(Inode { kind, metadata, block, parent, children: BTreeMap::new(), opaque_in: 0 });
+        self.inodes.push(Inode { kind, metadata, first_block, parent, children: BTreeMap::new(), opaque_in_layer: 0 });
         self.inodes.len() - 1
     }
 
@@ -161,13 +162,13 @@ impl Tree {
         if name.len() > MAX_NAME_BYTES {
             return Err(Error::TooLarge("a file name in a layer"));
         }
-        self.inodes[directory].children.insert(name.to_vec(), Child { inode, layer: self.layer });
+        self.inodes[directory].children.insert(name.to_vec(), Child { inode, layer: self.current_layer });
         Ok(())
     }
 
-    fn white_out(&mut self, directory: usize, name: &[u8]) {
+    fn apply_whiteout(&mut self, directory: usize, name: &[u8]) {
         match self.inodes[directory].children.get(name) {
-            Some(child) if child.layer == self.layer => self.make_opaque(child.inode),
+            Some(child) if child.layer == self.current_layer => self.make_opaque(child.inode),
             _ => {
                 self.inodes[directory].children.remove(name);
             }
@@ -179,8 +180,8 @@ impl Tree {
         let mut pending = vec![directory];
         while let Some(index) = pending.pop() {
             let inode = &mut self.inodes[index];
-            if std::mem::replace(&mut inode.opaque_in, self.layer) != self.layer {
-                inode.children.retain(|_, child| child.layer == self.layer);
+            if std::mem::replace(&mut inode.opaque_in_layer, self.current_layer) != self.current_layer {
+                inode.children.retain(|_, child| child.layer == self.current_layer);
                 pending.extend(inode.children.values().map(|child| child.inode));
             }
         }

@@ -18,17 +18,17 @@ use oci::registry::BlobFile;
 use oci::{Digest, Error, IoContext};
 use serde::{Deserialize, Serialize};
 
-use super::{Pinned, files};
+use super::{PinnedImage, files};
 use crate::CacheLimits;
 
-/// Writers reserve space in steps, because each reservation scans the cache.
-const MAX_STEP_BYTES: u64 = 16 << 20;
-/// Bounds the time of a scan.
+/// Maximum space that a writer reserves ahead. Writers reserve in batches, because each reservation scans the cache.
+const MAX_RESERVATION_BYTES: u64 = 16 << 20;
+/// Maximum number of files in the cache, which limits the duration of a scan.
 const MAX_FILES: usize = 32_768;
 /// Larger records are evicted without being read.
-const MAX_KEPT_RECORD_BYTES: u64 = 64 << 10;
-const MAX_NAMES: usize = 64;
-pub(crate) const WRITING: &str = "write to the host's image cache";
+const MAX_RECORD_BYTES: u64 = 64 << 10;
+const MAX_NAMES_PER_IMAGE: usize = 64;
+pub(crate) const WRITE_CONTEXT: &str = "write to the host's image cache";
 
 /// A pulled image.
 #[derive(Serialize, Deserialize)]
@@ -51,11 +51,11 @@ impl Cache {
     }
 
     /// Returns a pulled image unless part of it was evicted.
-    pub(crate) fn find(&self, repo_digest: &str) -> io::Result<Option<Pinned>> {
+    pub(crate) fn find(&self, repo_digest: &str) -> io::Result<Option<PinnedImage>> {
         let path = self.record_path(repo_digest);
         let Some(Record { image, .. }) = read_record(&path) else { return Ok(None) };
         let rootfs = self.rootfs_path(&image.rootfs);
-        let pinned = Pinned::open(image, rootfs)?;
+        let pinned = PinnedImage::open(image, rootfs)?;
         files::pin_existing(&path)?;
         Ok(pinned)
     }
@@ -64,60 +64,61 @@ impl Cache {
     pub(crate) fn insert(&self, name: String, image: Image, layers: Vec<Digest>) -> Result<(), Error> {
         let path = self.record_path(image.repo_digest.as_deref().unwrap_or_default());
         let mut record = read_record(&path).unwrap_or(Record { image, names: BTreeSet::new(), layers });
-        if record.names.len() >= MAX_NAMES || !record.names.insert(name) {
+        if record.names.len() >= MAX_NAMES_PER_IMAGE || !record.names.insert(name) {
             return Ok(());
         }
-        let content = serde_json::to_vec(&record).context(WRITING)?;
+        let content = serde_json::to_vec(&record).context(WRITE_CONTEXT)?;
         self.evict_to_fit(content.len() as u64)?;
-        files::replace(&path, &content).context(WRITING)
+        files::replace_atomically(&path, &content).context(WRITE_CONTEXT)
     }
 
     /// Opens or creates the file of a layer.
-    pub(crate) fn layer(&self, key: &Digest) -> Result<CacheFile<files::Locked>, Error> {
-        files::create_directory(&self.directory).context(WRITING)?;
+    pub(crate) fn open_layer(&self, key: &Digest) -> Result<CacheFile<files::LockedFile>, Error> {
+        files::create_directory(&self.directory).context(WRITE_CONTEXT)?;
         let path = self.path(key, "layer");
-        let file = files::pin(&path, File::options().write(true).create(true).truncate(false)).context(WRITING)?;
+        let file =
+            files::pin(&path, File::options().write(true).create(true).truncate(false)).context(WRITE_CONTEXT)?;
         self.evict_to_fit(0)?;
         Ok(self.writer(file))
     }
 
-    /// Makes writes to a pinned file of the cache respect the limits.
+    /// Wraps a pinned cache file, so that writes to it respect the cache's limits.
     pub(crate) fn writer<F>(&self, file: F) -> CacheFile<F> {
-        CacheFile { file, cache: self.clone(), reserved: Mutex::new(0) }
+        CacheFile { file, cache: self.clone(), reserved_bytes: Mutex::new(0) }
     }
 
     /// Evicts the least recently used files until `bytes` more fit. Evicts nothing if that would not be enough.
     ///
     /// Callers pass sizes of data that has arrived, so a manifest cannot claim space by declaring large layers.
     fn evict_to_fit(&self, bytes: u64) -> Result<(), Error> {
-        let mut entries = files::list(&self.directory).context(WRITING)?;
-        let disk = rustix::fs::statvfs(&self.directory).context(WRITING)?;
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        let used: u64 = entries.iter().map(|entry| entry.bytes).sum();
-        let over_limit = (used + bytes).saturating_sub(self.limits.max_bytes);
-        let over_disk = self.limits.min_free_bytes.saturating_add(bytes).saturating_sub(free);
+        let mut entries = files::list(&self.directory).context(WRITE_CONTEXT)?;
+        let disk = rustix::fs::statvfs(&self.directory).context(WRITE_CONTEXT)?;
+        let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let used_bytes: u64 = entries.iter().map(|entry| entry.bytes).sum();
+        let bytes_over_limit = (used_bytes + bytes).saturating_sub(self.limits.max_bytes);
+        let disk_shortfall = self.limits.min_free_bytes.saturating_add(bytes).saturating_sub(free_bytes);
         entries.sort();
         let mut unused = entries.iter().filter(|entry| !self.is_in_use(entry));
-        let (mut victims, mut freed) = (Vec::new(), 0);
-        while freed < over_limit.max(over_disk) || entries.len() - victims.len() > MAX_FILES {
+        let (mut victims, mut freed_bytes) = (Vec::new(), 0);
+        while freed_bytes < bytes_over_limit.max(disk_shortfall) || entries.len() - victims.len() > MAX_FILES {
             let Some(entry) = unused.next() else {
-                if freed >= over_disk {
+                if freed_bytes >= disk_shortfall {
                     return Err(Error::CacheFull { limit_mib: self.limits.max_bytes >> 20 });
                 }
-                let (free, reserve) = (free >> 20, self.limits.min_free_bytes >> 20);
-                let message = format!("No space left on device ({free} MiB are free, and pulls leave {reserve} MiB)");
-                return Err(io::Error::new(io::ErrorKind::StorageFull, message)).context(WRITING);
+                let (free_mib, reserve_mib) = (free_bytes >> 20, self.limits.min_free_bytes >> 20);
+                let message =
+                    format!("No space left on device ({free_mib} MiB are free, and pulls leave {reserve_mib} MiB)");
+                return Err(io::Error::new(io::ErrorKind::StorageFull, message)).context(WRITE_CONTEXT);
             };
-            freed += entry.bytes;
+            freed_bytes += entry.bytes;
             victims.push(&entry.path);
         }
-        victims.into_iter().try_for_each(|path| files::remove_unused(path)).context(WRITING)
+        victims.into_iter().try_for_each(|path| files::remove_unless_pinned(path)).context(WRITE_CONTEXT)
     }
 
     /// A record is in use while its file system is pinned.
     fn is_in_use(&self, entry: &files::Entry) -> bool {
-        let record =
-            (is_record(entry) && entry.bytes <= MAX_KEPT_RECORD_BYTES).then(|| read_record(&entry.path)).flatten();
+        let record = (is_record(entry) && entry.bytes <= MAX_RECORD_BYTES).then(|| read_record(&entry.path)).flatten();
         files::is_pinned(&record.map_or_else(|| entry.path.clone(), |record| self.rootfs_path(&record.image.rootfs)))
     }
 
@@ -128,15 +129,15 @@ impl Cache {
 
     /// Removes the matching records, and their files unless they are pinned or shared. Returns whether any matched.
     pub(super) fn remove(&self, matches: impl Fn(&Record) -> bool) -> io::Result<bool> {
-        let (removed, kept): (Vec<_>, Vec<_>) = self.records()?.into_iter().partition(matches);
-        let shared: BTreeSet<_> = kept.iter().flat_map(|record| self.files_of(record)).collect();
+        let (removed, remaining): (Vec<_>, Vec<_>) = self.records()?.into_iter().partition(matches);
+        let shared: BTreeSet<_> = remaining.iter().flat_map(|record| self.files_of(record)).collect();
         for record in &removed {
-            files::optional(fs::remove_file(
+            files::none_if_not_found(fs::remove_file(
                 self.record_path(record.image.repo_digest.as_deref().unwrap_or_default()),
             ))?;
             self.files_of(record)
                 .filter(|path| !shared.contains(path))
-                .try_for_each(|path| files::remove_unused(&path))?;
+                .try_for_each(|path| files::remove_unless_pinned(&path))?;
         }
         Ok(!removed.is_empty())
     }
@@ -144,7 +145,10 @@ impl Cache {
     /// Removes the temporary files of killed processes and applies a lowered size limit.
     pub(super) fn clean(&self) -> io::Result<()> {
         let entries = files::list(&self.directory)?;
-        entries.iter().filter(|entry| entry.is_temporary()).try_for_each(|entry| files::remove_unused(&entry.path))?;
+        entries
+            .iter()
+            .filter(|entry| entry.is_temporary())
+            .try_for_each(|entry| files::remove_unless_pinned(&entry.path))?;
         if !entries.is_empty()
             && let Err(error) = self.evict_to_fit(0)
         {
@@ -179,7 +183,7 @@ fn read_record(path: &Path) -> Option<Record> {
 pub(crate) struct CacheFile<F> {
     file: F,
     cache: Cache,
-    reserved: Mutex<u64>,
+    reserved_bytes: Mutex<u64>,
 }
 
 impl<F: Deref<Target = File> + Send + Sync> BlobFile for CacheFile<F> {
@@ -188,13 +192,13 @@ impl<F: Deref<Target = File> + Send + Sync> BlobFile for CacheFile<F> {
     }
 
     fn reserve(&self, bytes: u64) -> Result<(), Error> {
-        let mut reserved = crate::lock(&self.reserved);
-        if *reserved < bytes {
-            let step = MAX_STEP_BYTES.min(self.cache.limits.max_bytes / 64).max(bytes);
-            self.cache.evict_to_fit(step)?;
-            *reserved = step;
+        let mut reserved_bytes = crate::lock(&self.reserved_bytes);
+        if *reserved_bytes < bytes {
+            let reservation = MAX_RESERVATION_BYTES.min(self.cache.limits.max_bytes / 64).max(bytes);
+            self.cache.evict_to_fit(reservation)?;
+            *reserved_bytes = reservation;
         }
-        *reserved -= bytes;
+        *reserved_bytes -= bytes;
         Ok(())
     }
 }

@@ -26,10 +26,11 @@ impl Entry {
     }
 }
 
-/// A locked file. Closing it would leave the lock with any child process that is between `fork` and `exec`.
-pub(crate) struct Locked(pub(super) File);
+/// A locked file that is explicitly unlocked on drop. Closing it is not enough, because a child process that is between
+/// `fork` and `exec` would still hold the lock.
+pub(crate) struct LockedFile(pub(super) File);
 
-impl Deref for Locked {
+impl Deref for LockedFile {
     type Target = File;
 
     fn deref(&self) -> &File {
@@ -37,14 +38,14 @@ impl Deref for Locked {
     }
 }
 
-impl Drop for Locked {
+impl Drop for LockedFile {
     fn drop(&mut self) {
         let _ = self.0.unlock();
     }
 }
 
 /// Turns "not found" into `None`.
-pub(crate) fn optional<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+pub(crate) fn none_if_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
@@ -58,9 +59,9 @@ pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
 /// Lists the regular files of a directory, which need not exist.
 pub(crate) fn list(directory: &Path) -> io::Result<Vec<Entry>> {
     let mut entries = Vec::new();
-    for entry in optional(fs::read_dir(directory))?.into_iter().flatten() {
+    for entry in none_if_not_found(fs::read_dir(directory))?.into_iter().flatten() {
         let entry = entry?;
-        if let Some(file) = optional(entry.metadata())?.filter(fs::Metadata::is_file) {
+        if let Some(file) = none_if_not_found(entry.metadata())?.filter(fs::Metadata::is_file) {
             let bytes = file.len().max(1).next_multiple_of(BLOCK_BYTES);
             entries.push(Entry { last_used: file.modified()?, path: entry.path(), bytes });
         }
@@ -69,65 +70,65 @@ pub(crate) fn list(directory: &Path) -> io::Result<Vec<Entry>> {
 }
 
 /// Opens and pins a file, and marks it as used.
-pub(crate) fn pin(path: &Path, options: &mut OpenOptions) -> io::Result<Locked> {
+pub(crate) fn pin(path: &Path, options: &mut OpenOptions) -> io::Result<LockedFile> {
     loop {
         let file = options.read(true).mode(0o600).open(path)?;
-        if lock_linked(&file)? {
+        if lock_unless_removed(&file)? {
             // The time only affects the order of eviction.
             let _ = file.set_modified(SystemTime::now());
-            return Ok(Locked(file));
+            return Ok(LockedFile(file));
         }
     }
 }
 
 /// Pins a file if it exists.
-pub(crate) fn pin_existing(path: &Path) -> io::Result<Option<Locked>> {
-    optional(pin(path, &mut File::options()))
+pub(crate) fn pin_existing(path: &Path) -> io::Result<Option<LockedFile>> {
+    none_if_not_found(pin(path, &mut File::options()))
 }
 
 /// Creates a pinned temporary file beside `destination`.
-pub(crate) fn temporary(destination: &Path) -> io::Result<NamedTempFile> {
+pub(crate) fn create_temporary(destination: &Path) -> io::Result<NamedTempFile> {
     create_directory(parent(destination))?;
     loop {
         let file = NamedTempFile::with_prefix_in(TEMPORARY_PREFIX, parent(destination))?;
-        if lock_linked(file.as_file())? {
+        if lock_unless_removed(file.as_file())? {
             return Ok(file);
         }
     }
 }
 
 /// Moves a temporary file into place durably. It stays pinned.
-pub(crate) fn commit(file: NamedTempFile, destination: &Path) -> io::Result<Locked> {
+pub(crate) fn commit(file: NamedTempFile, destination: &Path) -> io::Result<LockedFile> {
     file.as_file().sync_all()?;
-    let file = Locked(file.persist(destination)?);
+    let file = LockedFile(file.persist(destination)?);
     File::open(parent(destination))?.sync_all()?;
     Ok(file)
 }
 
 /// Replaces a file atomically and durably.
-pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    let file = temporary(path)?;
+pub(crate) fn replace_atomically(path: &Path, content: &[u8]) -> io::Result<()> {
+    let file = create_temporary(path)?;
     file.as_file().write_all(content)?;
     commit(file, path).map(drop)
 }
 
 pub(crate) fn is_pinned(path: &Path) -> bool {
-    File::open(path).is_ok_and(|file| Locked(file).try_lock().is_err())
+    File::open(path).is_ok_and(|file| LockedFile(file).try_lock().is_err())
 }
 
 /// Removes a file unless it is pinned.
-pub(crate) fn remove_unused(path: &Path) -> io::Result<()> {
-    if let Some(file) = optional(File::open(path))?.map(Locked)
+pub(crate) fn remove_unless_pinned(path: &Path) -> io::Result<()> {
+    if let Some(file) = none_if_not_found(File::open(path))?.map(LockedFile)
         && file.try_lock().is_ok()
         && file.metadata()?.nlink() > 0
     {
-        optional(fs::remove_file(path))?;
+        none_if_not_found(fs::remove_file(path))?;
     }
     Ok(())
 }
 
 /// Takes the shared lock. Returns false if the file was removed first.
-fn lock_linked(file: &File) -> io::Result<bool> {
+fn lock_unless_removed(file: &File) -> io::Result<bool> {
     file.lock_shared()?;
     Ok(file.metadata()?.nlink() > 0)
 }

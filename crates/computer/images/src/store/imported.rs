@@ -14,13 +14,14 @@ use oci::protocol::Image;
 use oci::{DEFAULT_REGISTRY, Digest, Error, ImageOptions, IoContext, Reference};
 use serde::{Deserialize, Serialize};
 
-use super::{Pinned, files};
+use super::{PinnedImage, files};
 use crate::rootfs::Builder;
 
-const INDEX: &str = "index.json";
-const READING: &str = "read the archive";
-const WRITING: &str = "write to the image store";
-/// Unchanged archives beyond this number are read again when they are imported again.
+const INDEX_FILE: &str = "index.json";
+const READ_CONTEXT: &str = "read the archive";
+const WRITE_CONTEXT: &str = "write to the image store";
+/// Maximum number of archive fingerprints in the index. An archive whose fingerprint was dropped is read in full on its
+/// next import.
 const MAX_ARCHIVES: usize = 1024;
 
 /// Images by full name, or by ID if they have no name.
@@ -44,36 +45,39 @@ impl Imported {
     }
 
     /// Finds an image by full name, ID or `name@digest`.
-    pub(crate) fn find(&self, name: &str) -> Result<Option<Pinned>, Error> {
-        let found = self.images()?.into_iter().find(|(other, image)| other == name || super::identifies(name, image));
+    pub(crate) fn find(&self, name: &str) -> Result<Option<PinnedImage>, Error> {
+        let found = self
+            .images()?
+            .into_iter()
+            .find(|(image_name, image)| image_name == name || super::has_id_or_digest(name, image));
         let Some((_, image)) = found else { return Ok(None) };
         let path = self.rootfs_path(&image.rootfs);
-        Pinned::open(image, path).context("open an imported image")
+        PinnedImage::open(image, path).context("open an imported image")
     }
 
     pub(super) fn images(&self) -> Result<Images, Error> {
-        Ok(self.index()?.images)
+        Ok(self.read_index()?.images)
     }
 
     /// Imports all images of an archive or none.
     pub(super) fn import(&self, path: &Path, name: Option<&Reference>) -> Result<Images, Error> {
-        let file = File::open(path).context(READING)?;
+        let file = File::open(path).context(READ_CONTEXT)?;
         let fingerprint = fingerprint(&file).filter(|_| name.is_none());
         if let Some(fingerprint) = &fingerprint
-            && let Some(images) = self.unchanged(fingerprint)?
+            && let Some(images) = self.find_previous_import(fingerprint)?
         {
             return Ok(images);
         }
         let _lock = self.lock()?;
-        let result = self.convert(file, name).and_then(|images| {
-            let mut index = self.index()?;
+        let result = self.convert_archive(file, name).and_then(|images| {
+            let mut index = self.read_index()?;
             index.images.extend(images.clone());
             if index.archives.len() >= MAX_ARCHIVES {
                 index.archives.clear();
             }
             let ids = images.iter().map(|(name, image)| (name.clone(), image.id.clone())).collect();
             index.archives.extend(fingerprint.map(|fingerprint| (fingerprint, ids)));
-            self.save(index).map(|()| images)
+            self.write_index(index).map(|()| images)
         });
         self.remove_unreferenced()?;
         result
@@ -85,32 +89,33 @@ impl Imported {
             return Ok(false);
         }
         let _lock = self.lock()?;
-        let mut index = self.index()?;
+        let mut index = self.read_index()?;
         index.images.retain(|name, image| !matches(name, image));
-        self.save(index)?;
+        self.write_index(index)?;
         self.remove_unreferenced().map(|()| true)
     }
 
     /// Deletes files that were in use when their image was removed, unless an import is running.
     pub(crate) fn clean(&self) -> Result<(), Error> {
-        let lock = File::open(&self.directory).map(files::Locked).ok().filter(|directory| directory.try_lock().is_ok());
+        let lock =
+            File::open(&self.directory).map(files::LockedFile).ok().filter(|directory| directory.try_lock().is_ok());
         if lock.is_some() { self.remove_unreferenced() } else { Ok(()) }
     }
 
-    fn unchanged(&self, fingerprint: &str) -> Result<Option<Images>, Error> {
-        let mut index = self.index()?;
-        let present = |(name, id)| {
+    fn find_previous_import(&self, fingerprint: &str) -> Result<Option<Images>, Error> {
+        let mut index = self.read_index()?;
+        let take_if_current = |(name, id)| {
             let entry = index.images.remove_entry::<String>(&name);
             entry.filter(|(_, image)| image.id == id && self.rootfs_path(&image.rootfs).exists())
         };
-        Ok(index.archives.remove(fingerprint).and_then(|ids| ids.into_iter().map(present).collect()))
+        Ok(index.archives.remove(fingerprint).and_then(|ids| ids.into_iter().map(take_if_current).collect()))
     }
 
-    fn convert(&self, file: File, name: Option<&Reference>) -> Result<Images, Error> {
+    fn convert_archive(&self, file: File, name: Option<&Reference>) -> Result<Images, Error> {
         let options = ImageOptions::default();
-        let archive = Archive::open(self.seekable(file).context("decompress the archive")?, &options)?;
-        let mut found = archive.images(&options)?;
-        match (found.as_mut_slice(), name) {
+        let archive = Archive::open(self.make_seekable(file).context("decompress the archive")?, &options)?;
+        let mut archived_images = archive.images(&options)?;
+        match (archived_images.as_mut_slice(), name) {
             ([], _) => return Err(Error::malformed("the archive contains no image")),
             ([image], Some(name)) => image.names = vec![name.to_string()],
             (_, Some(_)) => {
@@ -119,11 +124,11 @@ impl Imported {
             (_, None) => {}
         }
         let mut images = Images::new();
-        for archived in found {
-            let (rootfs, size) = self.build(&archive, &archived, &options)?;
+        for archived in archived_images {
+            let (rootfs, size) = self.build_rootfs(&archive, &archived, &options)?;
             let ArchivedImage { mut names, manifest, id, document, .. } = archived;
-            let first = names.first().and_then(|name| Reference::parse(name, DEFAULT_REGISTRY).ok());
-            let repo_digest = first.zip(manifest).map(|(name, digest)| format!("{}@{digest}", name.name()));
+            let first_name = names.first().and_then(|name| Reference::parse(name, DEFAULT_REGISTRY).ok());
+            let repo_digest = first_name.zip(manifest).map(|(name, digest)| format!("{}@{digest}", name.name()));
             if names.is_empty() {
                 names.push(id.to_string());
             }
@@ -134,60 +139,67 @@ impl Imported {
     }
 
     /// Copies a compressed archive or a pipe into an unnamed temporary file.
-    fn seekable(&self, file: File) -> io::Result<File> {
+    fn make_seekable(&self, file: File) -> io::Result<File> {
         let mut input = BufReader::new(file);
         let compression = Compression::detect(&mut input)?;
         if compression == Compression::None && input.get_ref().metadata()?.is_file() {
             return Ok(input.into_inner());
         }
-        let mut plain = tempfile::tempfile_in(&self.directory)?;
-        io::copy(&mut compression.decoder(&mut input), &mut plain)?;
-        Ok(plain)
+        let mut decompressed = tempfile::tempfile_in(&self.directory)?;
+        io::copy(&mut compression.decoder(&mut input), &mut decompressed)?;
+        Ok(decompressed)
     }
 
     /// Builds an image's file system unless it exists. Returns its key and length.
-    fn build(&self, archive: &Archive, image: &ArchivedImage, options: &ImageOptions) -> Result<(Digest, u64), Error> {
+    fn build_rootfs(
+        &self,
+        archive: &Archive,
+        image: &ArchivedImage,
+        options: &ImageOptions,
+    ) -> Result<(Digest, u64), Error> {
         let diff_ids = &image.document.rootfs.diff_ids;
-        let key = super::key(std::iter::once("imported").chain(diff_ids.iter().map(Digest::as_str)));
+        let key = super::cache_key(std::iter::once("imported").chain(diff_ids.iter().map(Digest::as_str)));
         let path = self.rootfs_path(&key);
         if !path.exists() {
-            let file = files::temporary(&path).context(WRITING)?;
+            let file = files::create_temporary(&path).context(WRITE_CONTEXT)?;
             let mut builder = Builder::new(file.as_file(), options);
             for ((layer, _), diff_id) in image.layers.iter().zip(diff_ids) {
                 builder.add_layer(&mut archive.content(layer)?, diff_id)?;
             }
             builder.finish()?;
-            files::commit(file, &path).context(WRITING)?;
+            files::commit(file, &path).context(WRITE_CONTEXT)?;
         }
-        Ok((key, fs::metadata(path).context(WRITING)?.len()))
+        Ok((key, fs::metadata(path).context(WRITE_CONTEXT)?.len()))
     }
 
-    fn lock(&self) -> Result<files::Locked, Error> {
-        files::create_directory(&self.directory).context(WRITING)?;
-        let directory = File::open(&self.directory).context(WRITING)?;
-        directory.lock().context(WRITING)?;
-        Ok(files::Locked(directory))
+    fn lock(&self) -> Result<files::LockedFile, Error> {
+        files::create_directory(&self.directory).context(WRITE_CONTEXT)?;
+        let directory = File::open(&self.directory).context(WRITE_CONTEXT)?;
+        directory.lock().context(WRITE_CONTEXT)?;
+        Ok(files::LockedFile(directory))
     }
 
-    fn index(&self) -> Result<Index, Error> {
-        const WHAT: &str = "read the index of imported images";
-        let content = files::optional(fs::read(self.directory.join(INDEX))).context(WHAT)?;
-        content.map_or(Ok(Index::default()), |content| serde_json::from_slice(&content).context(WHAT))
+    fn read_index(&self) -> Result<Index, Error> {
+        const INDEX_CONTEXT: &str = "read the index of imported images";
+        let content = files::none_if_not_found(fs::read(self.directory.join(INDEX_FILE))).context(INDEX_CONTEXT)?;
+        content.map_or(Ok(Index::default()), |content| serde_json::from_slice(&content).context(INDEX_CONTEXT))
     }
 
-    fn save(&self, mut index: Index) -> Result<(), Error> {
+    fn write_index(&self, mut index: Index) -> Result<(), Error> {
         let is_current = |(name, id): (&String, &Digest)| index.images.get(name).is_some_and(|image| image.id == *id);
         index.archives.retain(|_, ids| ids.iter().all(is_current));
-        files::replace(&self.directory.join(INDEX), &serde_json::to_vec(&index).context(WRITING)?).context(WRITING)
+        files::replace_atomically(&self.directory.join(INDEX_FILE), &serde_json::to_vec(&index).context(WRITE_CONTEXT)?)
+            .context(WRITE_CONTEXT)
     }
 
-    /// The caller holds the lock.
+    /// Removes the files that the index does not reference. The caller holds the directory lock.
     fn remove_unreferenced(&self) -> Result<(), Error> {
-        let mut needed: BTreeSet<_> = self.images()?.values().map(|image| self.rootfs_path(&image.rootfs)).collect();
-        needed.insert(self.directory.join(INDEX));
-        let entries = files::list(&self.directory).context(WRITING)?;
-        let mut unreferenced = entries.iter().filter(|entry| !needed.contains(&entry.path));
-        unreferenced.try_for_each(|entry| files::remove_unused(&entry.path)).context(WRITING)
+        let mut referenced: BTreeSet<_> =
+            self.images()?.values().map(|image| self.rootfs_path(&image.rootfs)).collect();
+        referenced.insert(self.directory.join(INDEX_FILE));
+        let entries = files::list(&self.directory).context(WRITE_CONTEXT)?;
+        let mut unreferenced = entries.iter().filter(|entry| !referenced.contains(&entry.path));
+        unreferenced.try_for_each(|entry| files::remove_unless_pinned(&entry.path)).context(WRITE_CONTEXT)
     }
 }
 

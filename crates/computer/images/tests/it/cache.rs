@@ -1,7 +1,7 @@
 //! The limits of the cache.
 
-use crate::fixtures::{Mount, archive, layer};
-use crate::host::{Host, assert_fails};
+use crate::fixtures::{Mount, docker_archive, layer};
+use crate::host::{TestHost, assert_fails};
 use crate::registry::Registry;
 
 const MIB: usize = 1 << 20;
@@ -9,8 +9,8 @@ const MIB: usize = 1 << 20;
 #[tokio::test]
 async fn eviction_keeps_the_limit_and_spares_attached_and_imported_images() {
     let registry = Registry::start().await;
-    let host = Host::new(&[&registry]).restart(|_, limits| limits.max_bytes = 6 << 20);
-    host.import(&archive(&["localhost/imported:1"], &[&layer("a", 8 * MIB)])).unwrap();
+    let host = TestHost::new(&[&registry]).restart(|_, limits| limits.max_bytes = 6 << 20);
+    host.import(&docker_archive(&["localhost/imported:1"], &[&layer("a", 8 * MIB)])).unwrap();
     let names = ["a", "b", "c", "d", "e", "f"].map(|name| registry.push(name, &[&layer(name, MIB)]));
     host.pull("a", &names[0], &[]).await.unwrap();
     let attached = host.attach("a", &names[0]).await.unwrap();
@@ -29,7 +29,7 @@ async fn eviction_keeps_the_limit_and_spares_attached_and_imported_images() {
 #[tokio::test]
 async fn a_full_disk_fails_the_pull_and_keeps_cached_images() {
     let registry = Registry::start().await;
-    let host = Host::new(&[&registry]);
+    let host = TestHost::new(&[&registry]);
     let [old, new] = ["old", "new"].map(|name| registry.push(name, &[&layer(name, MIB)]));
     host.pull("a", &old, &[]).await.unwrap();
     let host = host.restart(|_, limits| limits.min_free_bytes = u64::MAX);
@@ -37,15 +37,15 @@ async fn a_full_disk_fails_the_pull_and_keeps_cached_images() {
     host.pull("b", &old, &[]).await.unwrap();
     let host = host.restart(|_, _| {});
     host.pull("a", &new, &[]).await.unwrap();
-    assert_eq!(host.names(), [new, old]);
+    assert_eq!(host.image_names(), [new, old]);
 }
 
 #[test]
 fn a_full_disk_fails_an_import_and_keeps_the_previous_image() {
-    let host = Host::new(&[]);
+    let host = TestHost::new(&[]);
     let Some(_disk) = Mount::new("tmpfs", "size=2m", "tmpfs".as_ref(), &host.path("images")) else { return };
-    let before = host.import(&archive(&["app"], &[&layer("a", 1)])).unwrap();
-    assert_fails(host.import(&archive(&["app"], &[&layer("a", 3 * MIB)])), "No space left on device");
+    let before = host.import(&docker_archive(&["app"], &[&layer("a", 1)])).unwrap();
+    assert_fails(host.import(&docker_archive(&["app"], &[&layer("a", 3 * MIB)])), "No space left on device");
     assert_eq!(host.store.list().unwrap()[0].id, before[0].id);
     assert_eq!(host.files("imported", "").len(), 2);
 }
@@ -53,20 +53,20 @@ fn a_full_disk_fails_an_import_and_keeps_the_previous_image() {
 #[tokio::test]
 async fn removal_keeps_shared_layers_and_a_restart_deletes_temporary_files() {
     let (registry, base) = (Registry::start().await, layer("base", 1));
-    let host = Host::new(&[&registry]);
+    let host = TestHost::new(&[&registry]);
     let [one, two] = ["one", "two"].map(|name| registry.push(name, &[&base, &layer(name, 1)]));
     tokio::try_join!(host.pull("a", &one, &[]), host.pull("a", &two, &[])).unwrap();
     std::fs::write(host.path("images/v1/cache/tmp-killed"), "x").unwrap();
     let host = host.restart(|_, _| {});
     host.store.remove(&one).unwrap();
     assert_eq!([".layer", ".erofs", "tmp-"].map(|text| host.files("cache", text).len()), [2, 1, 0]);
-    assert_eq!((host.attach("a", &one).await, host.names()), (None, vec![two]));
+    assert_eq!((host.attach("a", &one).await, host.image_names()), (None, vec![two]));
 }
 
 #[tokio::test]
 async fn the_size_limit_covers_all_layers_together() {
     let (registry, layer) = (Registry::start().await, layer("a", MIB));
-    let host = Host::new(&[&registry]).restart(|options, _| options.registries.max_unpacked_bytes = 3 << 20);
+    let host = TestHost::new(&[&registry]).restart(|options, _| options.registries.max_unpacked_bytes = 3 << 20);
     assert_fails(host.pull("a", &registry.push("app", &[&layer[..]; 4]), &[]).await, "unpacked image is larger");
     let padding = vec![0; MIB];
     assert_fails(host.pull("a", &registry.push("app", &[&padding[..]; 8]), &[]).await, "unpacked image is larger");

@@ -7,9 +7,9 @@ use oci::Digest;
 use serde_json::json;
 use tar::{EntryType, Header};
 
-pub(crate) struct Tar(tar::Builder<Vec<u8>>);
+pub(crate) struct TarBuilder(tar::Builder<Vec<u8>>);
 
-impl Tar {
+impl TarBuilder {
     pub(crate) fn new() -> Self {
         Self(tar::Builder::new(Vec::new()))
     }
@@ -44,19 +44,19 @@ impl Tar {
 }
 
 /// A layer with one file.
-pub(crate) fn layer(name: &str, bytes: usize) -> Vec<u8> {
-    Tar::new().file(name, vec![b'x'; bytes]).finish()
+pub(crate) fn layer(name: &str, file_bytes: usize) -> Vec<u8> {
+    TarBuilder::new().file(name, vec![b'x'; file_bytes]).finish()
 }
 
-pub(crate) fn config(layers: &[&[u8]]) -> Vec<u8> {
+pub(crate) fn image_config(layers: &[&[u8]]) -> Vec<u8> {
     json!({"rootfs": {"diff_ids": layers.iter().map(|layer| Digest::of(layer)).collect::<Vec<_>>()}}).to_string().into()
 }
 
 /// An archive in the format of `docker save`.
-pub(crate) fn archive(names: &[&str], layers: &[&[u8]]) -> Vec<u8> {
+pub(crate) fn docker_archive(names: &[&str], layers: &[&[u8]]) -> Vec<u8> {
     let paths: Vec<_> = (0..layers.len()).map(|index| format!("{index}.tar")).collect();
     let manifest = json!([{"Config": "config.json", "RepoTags": names, "Layers": paths}]);
-    let tar = Tar::new().file("manifest.json", manifest.to_string()).file("config.json", config(layers));
+    let tar = TarBuilder::new().file("manifest.json", manifest.to_string()).file("config.json", image_config(layers));
     paths.iter().zip(layers).fold(tar, |tar, (path, layer)| tar.file(path, layer)).finish()
 }
 

@@ -17,10 +17,10 @@ use crate::registry::Registry;
 
 /// Holds the locks that a VMM would hold.
 #[derive(Default)]
-struct Disks(Mutex<BTreeMap<(MachineId, PathBuf), File>>);
+struct FakeDiskAttacher(Mutex<BTreeMap<(MachineId, PathBuf), File>>);
 
 #[async_trait]
-impl DiskAttacher for Disks {
+impl DiskAttacher for FakeDiskAttacher {
     async fn attach(&self, machine: &MachineId, path: &Path, access: DiskAccess) -> Result<DiskAddress, DiskError> {
         let file = File::open(path).unwrap();
         assert_eq!((access, file.metadata().unwrap().len() % 4096), (DiskAccess::ReadOnly, 0));
@@ -37,7 +37,7 @@ impl DiskAttacher for Disks {
     }
 }
 
-pub(crate) struct Host {
+pub(crate) struct TestHost {
     pub(crate) store: Store,
     pub(crate) warnings: Mutex<Vec<String>>,
     service: ImageService,
@@ -45,7 +45,7 @@ pub(crate) struct Host {
     directory: tempfile::TempDir,
 }
 
-impl Host {
+impl TestHost {
     pub(crate) fn new(registries: &[&Registry]) -> Self {
         let mut options = Options::default();
         options.registries.insecure_registries = registries.iter().map(|registry| registry.address.clone()).collect();
@@ -53,9 +53,9 @@ impl Host {
         Self::open(tempfile::tempdir().unwrap(), options, CacheLimits::default())
     }
 
-    pub(crate) fn restart(mut self, edit: impl FnOnce(&mut Options, &mut CacheLimits)) -> Self {
+    pub(crate) fn restart(mut self, configure: impl FnOnce(&mut Options, &mut CacheLimits)) -> Self {
         let mut limits = CacheLimits::default();
-        edit(&mut self.options, &mut limits);
+        configure(&mut self.options, &mut limits);
         Self::open(self.directory, self.options, limits)
     }
 
@@ -65,7 +65,7 @@ impl Host {
         let service = ImageService::new(
             store.clone(),
             directory.path().join("clusters"),
-            Arc::new(Disks::default()),
+            Arc::new(FakeDiskAttacher::default()),
             options.clone(),
         );
         Self { store, warnings: Mutex::default(), service, options, directory }
@@ -76,12 +76,12 @@ impl Host {
     }
 
     /// The files in `cache` or `imported` whose names contain `text`.
-    pub(crate) fn files(&self, area: &str, text: &str) -> Vec<PathBuf> {
-        let entries = self.path("images/v1").join(area).read_dir().unwrap().map(Result::unwrap);
+    pub(crate) fn files(&self, subdirectory: &str, text: &str) -> Vec<PathBuf> {
+        let entries = self.path("images/v1").join(subdirectory).read_dir().unwrap().map(Result::unwrap);
         entries.filter(|entry| entry.file_name().to_string_lossy().contains(text)).map(|entry| entry.path()).collect()
     }
 
-    pub(crate) fn names(&self) -> Vec<String> {
+    pub(crate) fn image_names(&self) -> Vec<String> {
         self.store.list().unwrap().into_iter().map(|image| image.name).collect()
     }
 
@@ -108,9 +108,10 @@ impl Host {
             .map(|attached| attached.image)
     }
 
-    /// Returns `name@digest`, or the failure. A referral to the node begins with `direct: `.
+    /// Pulls an image and returns its `name@digest`. If the host tells the node to pull directly, the error starts with
+    /// `direct: `.
     pub(crate) async fn pull(&self, cluster: &str, name: &str, tokens: &[&str]) -> Result<String, String> {
-        let mut request = Request::Pull(pull(name, tokens));
+        let mut request = Request::Pull(pull_parameters(name, tokens));
         loop {
             match self.call(cluster, &request).await? {
                 PullStatus::Pending(warning) => self.warnings.lock().unwrap().extend(warning),
@@ -118,12 +119,12 @@ impl Host {
                 PullStatus::Failed(message) => return Err(message),
                 PullStatus::Direct(direct) => return Err(format!("direct: {}", direct.reason.unwrap_or_default())),
             }
-            request = Request::Poll(pull(name, tokens));
+            request = Request::Poll(pull_parameters(name, tokens));
         }
     }
 }
 
-pub(crate) fn pull(name: &str, tokens: &[&str]) -> Pull {
+pub(crate) fn pull_parameters(name: &str, tokens: &[&str]) -> Pull {
     let credentials = tokens.iter().map(|token| RegistryAuth::Bearer((*token).into())).collect();
     Pull { reference: name.into(), credentials, in_cluster: false }
 }

@@ -6,18 +6,19 @@ use std::process::Command;
 use images::{CacheLimits, Store};
 use oci::protocol::Request;
 
-use crate::fixtures::{archive, layer, run};
-use crate::host::{Host, assert_fails};
+use crate::fixtures::{docker_archive, layer, run};
+use crate::host::{TestHost, assert_fails};
 
 #[test]
 fn compressed_archives_are_imported_and_unchanged_ones_are_skipped() {
-    let host = Host::new(&[]);
+    let host = TestHost::new(&[]);
     let file = host.path("app.tar");
-    std::fs::write(&file, archive(&["app"], &[&layer("a", 1)])).unwrap();
+    std::fs::write(&file, docker_archive(&["app"], &[&layer("a", 1)])).unwrap();
     for tool in ["gzip", "zstd"] {
         let images = host.import(&run(Command::new(tool).arg("-c").arg(&file))).unwrap();
         assert_eq!(images[0].name, "docker.io/library/app:latest");
     }
+    // Returns the index file's inode number, which changes whenever an import rewrites the index.
     let import = || {
         host.store.import(&file, None).map(|_| host.files("imported", "index")[0].metadata().unwrap().ino()).unwrap()
     };
@@ -25,16 +26,16 @@ fn compressed_archives_are_imported_and_unchanged_ones_are_skipped() {
     host.store.remove("app").unwrap();
     import();
     host.store.import(&file, Some("localhost/renamed:2")).unwrap();
-    assert_eq!(host.names(), ["docker.io/library/app:latest", "localhost/renamed:2"]);
+    assert_eq!(host.image_names(), ["docker.io/library/app:latest", "localhost/renamed:2"]);
 }
 
 #[test]
 fn invalid_archives_are_refused_and_leave_nothing() {
-    let host = Host::new(&[]);
-    let valid = archive(&["app"], &[&layer("a", 10_000)]);
-    let mut changed = valid.clone();
-    changed[8000] ^= 1;
-    assert_fails(host.import(&changed), "corrupt content");
+    let host = TestHost::new(&[]);
+    let valid = docker_archive(&["app"], &[&layer("a", 10_000)]);
+    let mut corrupted = valid.clone();
+    corrupted[8000] ^= 1;
+    assert_fails(host.import(&corrupted), "corrupt content");
     assert_fails(host.import(&valid[..8000]), "corrupt layer");
     assert_fails(host.import(b"some text"), "not a complete tar archive");
     assert_fails(host.import(&layer("a", 1)), "neither index.json nor manifest.json");
@@ -43,8 +44,8 @@ fn invalid_archives_are_refused_and_leave_nothing() {
 
 #[tokio::test]
 async fn a_removed_image_is_deleted_when_its_last_node_detaches_it() {
-    let host = Host::new(&[]);
-    let id = host.import(&archive(&[], &[&layer("a", 1)])).unwrap().remove(0).id;
+    let host = TestHost::new(&[]);
+    let id = host.import(&docker_archive(&[], &[&layer("a", 1)])).unwrap().remove(0).id;
     let image = host.attach("a", id.as_str()).await.unwrap();
     assert!(host.store.list().unwrap()[0].in_use);
     host.store.remove(&id.hex()[..12]).unwrap();

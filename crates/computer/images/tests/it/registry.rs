@@ -8,7 +8,7 @@ use serde_json::json;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::fixtures::config;
+use crate::fixtures::image_config;
 
 /// The token that repositories named `private` require.
 pub(crate) const TOKEN: &str = "open-sesame";
@@ -17,7 +17,7 @@ pub(crate) enum Fault {
     /// Responds with this status line and these headers.
     Status(String),
     /// Closes the connection after this many bytes of the body.
-    Cut(usize),
+    Truncate(usize),
     /// Changes a byte of the body.
     Corrupt,
     /// Sends nothing until the client disconnects.
@@ -58,9 +58,9 @@ impl Registry {
 
     /// Stores an image without its layers.
     pub(crate) fn push_manifest(&self, repository: &str, layers: &[&[u8]]) -> String {
-        let describe = |blob: &&[u8]| json!({"digest": Digest::of(blob), "size": blob.len()});
-        let (config, layers) = (config(layers), layers.iter().map(describe).collect::<Vec<_>>());
-        let manifest = json!({"config": describe(&config.as_slice()), "layers": layers}).to_string().into_bytes();
+        let descriptor = |blob: &&[u8]| json!({"digest": Digest::of(blob), "size": blob.len()});
+        let (config, layers) = (image_config(layers), layers.iter().map(descriptor).collect::<Vec<_>>());
+        let manifest = json!({"config": descriptor(&config.as_slice()), "layers": layers}).to_string().into_bytes();
         self.put(repository, &format!("blobs/{}", Digest::of(&config)), &config);
         self.put(repository, &format!("manifests/{}", Digest::of(&manifest)), &manifest);
         self.put(repository, "manifests/1", &manifest);
@@ -71,19 +71,19 @@ impl Registry {
         self.state.lock().unwrap().content.insert(format!("/v2/{repository}/{path}"), content.to_vec());
     }
 
-    /// Applies a fault once, to the next request that contains `text`.
-    pub(crate) fn inject(&self, text: &str, fault: Fault) {
-        self.state.lock().unwrap().faults.push((text.to_owned(), fault));
+    /// Applies a fault once, to the next request that contains `substring`.
+    pub(crate) fn inject_fault(&self, substring: &str, fault: Fault) {
+        self.state.lock().unwrap().faults.push((substring.to_owned(), fault));
     }
 
-    /// Counts the requests that contain all of these texts.
-    pub(crate) fn count(&self, texts: &[&str]) -> usize {
+    /// Counts the requests that contain all of these substrings.
+    pub(crate) fn request_count(&self, substrings: &[&str]) -> usize {
         self.state
             .lock()
             .unwrap()
             .requests
             .iter()
-            .filter(|request| texts.iter().all(|text| request.contains(text)))
+            .filter(|request| substrings.iter().all(|substring| request.contains(substring)))
             .count()
     }
 
@@ -99,8 +99,11 @@ impl Registry {
     fn respond(&self, request: &str) -> Option<Vec<u8>> {
         let mut state = self.state.lock().unwrap();
         state.requests.push(request.to_owned());
-        let fault =
-            state.faults.extract_if(.., |(text, _)| request.contains(text.as_str())).next().map(|(_, fault)| fault);
+        let fault = state
+            .faults
+            .extract_if(.., |(substring, _)| request.contains(substring.as_str()))
+            .next()
+            .map(|(_, fault)| fault);
         let path = request.split(' ').nth(1)?;
         let offset = request
             .lines()
@@ -118,7 +121,7 @@ impl Registry {
         let head = format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n", body.len());
         match fault {
             _ if request.starts_with("HEAD") => body.clear(),
-            Some(Fault::Cut(length)) => body.truncate(length),
+            Some(Fault::Truncate(length)) => body.truncate(length),
             Some(Fault::Corrupt) => body[0] ^= 1,
             _ => {}
         }

@@ -6,28 +6,28 @@ use oci::Digest;
 use oci::protocol::{PullStatus, Request};
 
 use crate::fixtures::layer;
-use crate::host::{Host, assert_fails, pull};
+use crate::host::{TestHost, assert_fails, pull_parameters};
 use crate::registry::{Fault, Registry};
 
 #[tokio::test]
 async fn concurrent_pulls_download_a_shared_layer_once() {
     let (registry, base) = (Registry::start().await, layer("base", 3 << 20));
-    let host = Host::new(&[&registry]);
+    let host = TestHost::new(&[&registry]);
     let [one, two] = ["one", "two"].map(|name| registry.push(name, &[&base, &layer(name, 1)]));
     let pulls =
         [("a", &one), ("a", &one), ("b", &one), ("c", &two)].map(|(cluster, name)| host.pull(cluster, name, &[]));
     futures_util::future::try_join_all(pulls).await.unwrap();
-    assert_eq!(registry.count(&["GET", Digest::of(&base).hex()]), 1);
-    assert_eq!(registry.count(&["GET", "/manifests/"]), 2);
+    assert_eq!(registry.request_count(&["GET", Digest::of(&base).hex()]), 1);
+    assert_eq!(registry.request_count(&["GET", "/manifests/"]), 2);
 }
 
 #[tokio::test]
 async fn a_moved_tag_changes_only_for_the_cluster_that_pulls_again() {
     let registry = Registry::start().await;
-    let (host, name) = (Host::new(&[&registry]), registry.push("app", &[&layer("old", 1)]));
+    let (host, name) = (TestHost::new(&[&registry]), registry.push("app", &[&layer("old", 1)]));
     let (old, _) = tokio::try_join!(host.pull("a", &name, &[]), host.pull("b", &name, &[])).unwrap();
     registry.push("app", &[&layer("new", 1)]);
-    registry.inject("HEAD", Fault::Status("405 Method Not Allowed".into()));
+    registry.inject_fault("HEAD", Fault::Status("405 Method Not Allowed".into()));
     let new = host.pull("a", &name, &[]).await.unwrap();
     assert_ne!(old, new);
     assert_eq!(host.attach("a", &name).await.unwrap().repo_digest, Some(new));
@@ -37,11 +37,11 @@ async fn a_moved_tag_changes_only_for_the_cluster_that_pulls_again() {
 #[tokio::test]
 async fn retry_after_is_honoured_and_reported() {
     let registry = Registry::start().await;
-    let (host, name) = (Host::new(&[&registry]), registry.push("app", &[&layer("a", 1)]));
-    registry.inject("HEAD", Fault::Status("429 Slow\r\nretry-after: 3600".into()));
+    let (host, name) = (TestHost::new(&[&registry]), registry.push("app", &[&layer("a", 1)]));
+    registry.inject_fault("HEAD", Fault::Status("429 Slow\r\nretry-after: 3600".into()));
     assert_fails(host.pull("a", &name, &[]).await, "429 Too Many Requests");
-    registry.inject("HEAD", Fault::Status("429 Slow\r\nretry-after: 1".into()));
-    registry.inject("/blobs/", Fault::Status("503 Busy".into()));
+    registry.inject_fault("HEAD", Fault::Status("429 Slow\r\nretry-after: 1".into()));
+    registry.inject_fault("/blobs/", Fault::Status("503 Busy".into()));
     let start = Instant::now();
     host.pull("a", &name, &[]).await.unwrap();
     assert!(start.elapsed() >= Duration::from_secs(1));
@@ -51,20 +51,20 @@ async fn retry_after_is_honoured_and_reported() {
 #[tokio::test]
 async fn an_interrupted_download_resumes_even_after_a_restart() {
     let (registry, layer) = (Registry::start().await, layer("a", 100_000));
-    let (host, name) = (Host::new(&[&registry]), registry.push("app", &[&layer]));
-    (0..3).for_each(|_| registry.inject(Digest::of(&layer).hex(), Fault::Cut(1000)));
+    let (host, name) = (TestHost::new(&[&registry]), registry.push("app", &[&layer]));
+    (0..3).for_each(|_| registry.inject_fault(Digest::of(&layer).hex(), Fault::Truncate(1000)));
     assert_fails(host.pull("a", &name, &[]).await, "cannot talk to");
     host.restart(|_, _| {}).pull("a", &name, &[]).await.unwrap();
-    assert_eq!(["=1000-", "=2000-", "=3000-"].map(|range| registry.count(&[range])), [1; 3]);
+    assert_eq!(["=1000-", "=2000-", "=3000-"].map(|range| registry.request_count(&[range])), [1; 3]);
 }
 
 #[tokio::test]
 async fn corrupt_layers_are_reported_and_downloaded_again() {
     let (registry, base) = (Registry::start().await, layer("a", 1));
-    let (host, name) = (Host::new(&[&registry]), registry.push("app", &[&base]));
-    (0..3).for_each(|_| registry.inject(Digest::of(&base).hex(), Fault::Corrupt));
+    let (host, name) = (TestHost::new(&[&registry]), registry.push("app", &[&base]));
+    (0..3).for_each(|_| registry.inject_fault(Digest::of(&base).hex(), Fault::Corrupt));
     assert_fails(host.pull("a", &name, &[]).await, &format!("instead of {}", Digest::of(&base)));
-    assert!(host.names().is_empty());
+    assert!(host.image_names().is_empty());
     host.pull("a", &name, &[]).await.unwrap();
     std::fs::write(&host.files("cache", ".layer")[0], vec![1; base.len()]).unwrap();
     host.pull("a", &registry.push("derived", &[&base, &layer("b", 1)]), &[]).await.unwrap();
@@ -75,11 +75,11 @@ async fn corrupt_layers_are_reported_and_downloaded_again() {
 #[tokio::test]
 async fn an_abandoned_pull_frees_its_slot() {
     let (slow, fast) = (Registry::start().await, Registry::start().await);
-    let host = Host::new(&[&slow, &fast]).restart(|options, _| {
+    let host = TestHost::new(&[&slow, &fast]).restart(|options, _| {
         (options.poll_timeout, options.abandon_timeout) = (Duration::from_millis(50), Duration::from_secs(3));
         (options.pulls_per_cluster, options.registries.read_timeout) = (1, Duration::from_secs(3600));
     });
-    slow.inject("HEAD", Fault::Hang);
-    host.call::<PullStatus>("a", &Request::Pull(pull(&slow.push("app", &[]), &[]))).await.unwrap();
+    slow.inject_fault("HEAD", Fault::Hang);
+    host.call::<PullStatus>("a", &Request::Pull(pull_parameters(&slow.push("app", &[]), &[]))).await.unwrap();
     tokio::time::timeout(Duration::from_secs(60), host.pull("a", &fast.push("app", &[]), &[])).await.unwrap().unwrap();
 }

@@ -6,30 +6,30 @@ use std::ops::Range;
 
 use tar::{GnuExtSparseHeader, GnuSparseHeader, Header};
 
-use super::{Extensions, READING, corrupt, decimal, read_bytes, skip_padding};
+use super::{Extensions, READ_CONTEXT, corrupt, parse_decimal, read_bytes, skip_padding};
 use crate::{Error, IoContext};
 
 const MAX_EXTENTS: usize = 1 << 16;
 const MAX_DIGITS: usize = 20;
 
 /// The ranges of a file that the archive stores, in ascending order. All other bytes are zero.
-pub(super) struct Map {
+pub(super) struct SparseMap {
     pub(super) length: u64,
     extents: VecDeque<Range<u64>>,
 }
 
-impl Map {
+impl SparseMap {
     /// Reads the map of a GNU sparse entry, which continues in blocks after the header.
     pub(super) fn from_gnu(header: &Header, input: &mut dyn Read) -> Result<Option<Self>, Error> {
         let Some(gnu) = header.as_gnu().filter(|_| header.entry_type().is_gnu_sparse()) else { return Ok(None) };
         let mut map = Self::new(gnu.real_size().map_err(corrupt)?);
         map.push_gnu(&gnu.sparse)?;
-        let mut extended = gnu.is_extended();
-        while extended {
+        let mut has_more_blocks = gnu.is_extended();
+        while has_more_blocks {
             let mut block = GnuExtSparseHeader::new();
-            input.read_exact(block.as_mut_bytes()).context(READING)?;
+            input.read_exact(block.as_mut_bytes()).context(READ_CONTEXT)?;
             map.push_gnu(block.sparse())?;
-            extended = block.is_extended();
+            has_more_blocks = block.is_extended();
         }
         Ok(Some(map))
     }
@@ -39,24 +39,24 @@ impl Map {
         if extensions.contains_key(b"GNU.sparse.size".as_slice()) {
             return Err(Error::malformed("sparse files in the PAX 0.x formats are not supported"));
         }
-        let stored = data.limit();
+        let stored_bytes = data.limit();
         let Some(length) = extensions.get(b"GNU.sparse.realsize".as_slice()) else {
-            let mut map = Self::new(stored);
-            map.push(0, stored)?;
+            let mut map = Self::new(stored_bytes);
+            map.push(0, stored_bytes)?;
             return Ok(map);
         };
-        let mut map = Self::new(decimal(length)?);
+        let mut map = Self::new(parse_decimal(length)?);
         for _ in 0..read_number(data)? {
             map.push(read_number(data)?, read_number(data)?)?;
         }
-        let consumed = stored - data.limit();
+        let consumed = stored_bytes - data.limit();
         skip_padding(data, consumed)?;
         Ok(map)
     }
 
     /// Returns a reader of exactly `self.length` bytes.
     pub(super) fn expand(self, data: &mut dyn Read) -> impl Read {
-        Expanded { map: self, data, position: 0 }
+        ExpandingReader { map: self, data, position: 0 }
     }
 
     fn new(length: u64) -> Self {
@@ -85,27 +85,27 @@ fn read_number(data: &mut dyn Read) -> Result<u64, Error> {
     let mut digits = Vec::new();
     loop {
         match read_bytes(data, 1)?[..] {
-            [b'\n'] => return decimal(&digits),
+            [b'\n'] => return parse_decimal(&digits),
             [digit] if digits.len() < MAX_DIGITS => digits.push(digit),
             _ => return Err(corrupt("invalid sparse file map")),
         }
     }
 }
 
-struct Expanded<'a> {
-    map: Map,
+struct ExpandingReader<'a> {
+    map: SparseMap,
     data: &'a mut dyn Read,
     position: u64,
 }
 
-impl Read for Expanded<'_> {
+impl Read for ExpandingReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.map.extents.front().is_some_and(|extent| extent.end <= self.position) {
             self.map.extents.pop_front();
         }
-        let next = self.map.extents.front().cloned().unwrap_or(self.map.length..self.map.length);
-        let in_hole = self.position < next.start;
-        let end = if in_hole { next.start } else { next.end };
+        let next_extent = self.map.extents.front().cloned().unwrap_or(self.map.length..self.map.length);
+        let in_hole = self.position < next_extent.start;
+        let end = if in_hole { next_extent.start } else { next_extent.end };
         let count = (end - self.position).min(buffer.len() as u64) as usize;
         if in_hole {
             buffer[..count].fill(0);

@@ -12,13 +12,13 @@ pub(super) enum Challenge {
     Bearer { realm: String, service: Option<String> },
 }
 
-/// Reads `WWW-Authenticate`.
-pub(super) fn challenge(headers: &HeaderMap) -> Option<Challenge> {
+/// Parses the `WWW-Authenticate` headers, and prefers a bearer challenge to a basic one.
+pub(super) fn preferred_challenge(headers: &HeaderMap) -> Option<Challenge> {
     let values = headers.get_all(header::WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
-    values.filter_map(parse).max_by_key(|challenge| matches!(challenge, Challenge::Bearer { .. }))
+    values.filter_map(parse_challenge).max_by_key(|challenge| matches!(challenge, Challenge::Bearer { .. }))
 }
 
-fn parse(value: &str) -> Option<Challenge> {
+fn parse_challenge(value: &str) -> Option<Challenge> {
     let (scheme, rest) = value.trim().split_once(' ').unwrap_or((value.trim(), ""));
     if scheme.eq_ignore_ascii_case("basic") {
         return Some(Challenge::Basic);
@@ -59,27 +59,27 @@ pub(super) fn token_url(realm: &str, service: Option<&str>, repository: &str) ->
 }
 
 /// Extracts the bearer token from a token service's response.
-pub(super) fn token(body: &[u8]) -> Option<HeaderValue> {
+pub(super) fn parse_token_response(body: &[u8]) -> Option<HeaderValue> {
     #[derive(Deserialize)]
     struct TokenResponse {
         token: Option<String>,
         access_token: Option<String>,
     }
     let response: TokenResponse = serde_json::from_slice(body).ok()?;
-    bearer(&response.token.or(response.access_token)?)
+    bearer_header(&response.token.or(response.access_token)?)
 }
 
-/// `Authorization` with a token.
-pub(super) fn bearer(token: &str) -> Option<HeaderValue> {
-    secret(&format!("Bearer {token}"))
+/// Builds an `Authorization` header for a bearer token.
+pub(super) fn bearer_header(token: &str) -> Option<HeaderValue> {
+    sensitive_header(&format!("Bearer {token}"))
 }
 
-/// `Authorization` with a password.
-pub(super) fn basic(username: &str, password: &str) -> Option<HeaderValue> {
-    secret(&format!("Basic {}", STANDARD.encode(format!("{username}:{password}"))))
+/// Builds an `Authorization` header for a user name and password.
+pub(super) fn basic_header(username: &str, password: &str) -> Option<HeaderValue> {
+    sensitive_header(&format!("Basic {}", STANDARD.encode(format!("{username}:{password}"))))
 }
 
-fn secret(text: &str) -> Option<HeaderValue> {
+fn sensitive_header(text: &str) -> Option<HeaderValue> {
     let mut value = HeaderValue::from_str(text).ok()?;
     value.set_sensitive(true);
     Some(value)
@@ -93,7 +93,7 @@ mod tests {
     fn challenges_are_read() {
         let read = |values: &[&'static str]| {
             let values = values.iter().map(|value| (header::WWW_AUTHENTICATE, HeaderValue::from_static(value)));
-            challenge(&values.collect::<HeaderMap>())
+            preferred_challenge(&values.collect::<HeaderMap>())
         };
         let bearer = |realm: &str, service: Option<&str>| {
             Some(Challenge::Bearer { realm: realm.into(), service: service.map(str::to_owned) })

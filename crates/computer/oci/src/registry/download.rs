@@ -10,10 +10,10 @@ use http::{Method, StatusCode};
 use super::{Layer, Remote, Response};
 use crate::{DigestReader, Error, IoContext, blocking};
 
-const WRITE_BYTES: usize = 1 << 20;
+const WRITE_BUFFER_BYTES: usize = 1 << 20;
 /// A transfer that advanced this far before it failed does not use up a retry.
-const PROGRESS_BYTES: u64 = 1 << 20;
-const STORING: &str = "store a layer";
+const MIN_PROGRESS_BYTES: u64 = 1 << 20;
+const STORE_CONTEXT: &str = "store a layer";
 
 /// The destination of a download.
 pub trait BlobFile: Send + Sync {
@@ -33,33 +33,34 @@ impl BlobFile for File {
 }
 
 impl Remote<'_> {
-    /// Completes `target`, which may hold any prefix of the layer, and rewinds it.
+    /// Downloads the part of the layer that `target` does not have yet, then rewinds `target`.
     ///
     /// On success the content is verified and the registry has granted access to the layer, even if nothing had to be
     /// transferred. Corrupt content is discarded; a complete and valid file is never modified.
     pub async fn download(&mut self, layer: &Layer, target: Arc<dyn BlobFile>) -> Result<(), Error> {
-        let length = || target.file().metadata().map(|file| file.len()).context(STORING);
+        let downloaded_bytes = || target.file().metadata().map(|file| file.len()).context(STORE_CONTEXT);
         let mut attempt = 0;
         loop {
-            if length()? >= layer.size.max(1) && verify(layer, &target).await.is_ok() {
+            if downloaded_bytes()? >= layer.size.max(1) && verify_or_truncate(layer, &target).await.is_ok() {
                 return self.check_access(layer).await;
             }
-            let (path, offset) = (format!("blobs/{}", layer.digest), length()?);
+            let (path, offset) = (format!("blobs/{}", layer.digest), downloaded_bytes()?);
             let response = match self.session.request(Method::GET, &path, offset).await {
+                // The registry cannot serve this range, so start over.
                 Err(Error::Status { status: 416, .. }) => self.session.request(Method::GET, &path, 0).await,
                 response => response,
             };
             let remote = &*self;
             let transfer = async {
                 remote.receive(response?, offset, layer, &target).await?;
-                verify(layer, &target).await
+                verify_or_truncate(layer, &target).await
             };
             let error = match transfer.await {
                 Err(error @ (Error::Connection { .. } | Error::Digest { .. })) => error,
                 result => return result,
             };
             self.session.back_off(error, attempt, None).await?;
-            attempt += u32::from(length()? < offset + PROGRESS_BYTES);
+            attempt += u32::from(downloaded_bytes()? < offset + MIN_PROGRESS_BYTES);
         }
     }
 
@@ -71,43 +72,43 @@ impl Remote<'_> {
         target: &Arc<dyn BlobFile>,
     ) -> Result<(), Error> {
         let mut offset = if response.status() == StatusCode::PARTIAL_CONTENT { offset } else { 0 };
-        target.file().set_len(offset).context(STORING)?;
-        let limit = if layer.size == 0 { self.session.client.options.max_layer_bytes } else { layer.size };
+        target.file().set_len(offset).context(STORE_CONTEXT)?;
+        let max_bytes = if layer.size == 0 { self.session.client.options.max_layer_bytes } else { layer.size };
         let mut buffer = Vec::new();
         loop {
-            let end = match self.session.next_chunk(&mut response).await {
+            let outcome = match self.session.next_chunk(&mut response).await {
                 Ok(Some(chunk)) => {
                     buffer.extend_from_slice(&chunk);
                     // Verification rejects a body that is cut off here.
-                    (offset + buffer.len() as u64 > limit).then_some(Ok(()))
+                    (offset + buffer.len() as u64 > max_bytes).then_some(Ok(()))
                 }
-                end => Some(end.map(drop)),
+                outcome => Some(outcome.map(drop)),
             };
-            if end.is_some() || buffer.len() >= WRITE_BYTES {
+            if outcome.is_some() || buffer.len() >= WRITE_BUFFER_BYTES {
                 let (target, data) = (target.clone(), std::mem::take(&mut buffer));
                 offset += blocking(move || {
                     target.reserve(data.len() as u64)?;
-                    target.file().write_all_at(&data, offset).context(STORING)?;
+                    target.file().write_all_at(&data, offset).context(STORE_CONTEXT)?;
                     Ok(data.len() as u64)
                 })
                 .await?;
             }
-            if let Some(end) = end {
-                return end;
+            if let Some(outcome) = outcome {
+                return outcome;
             }
         }
     }
 }
 
 /// Checks the digest of the file, and truncates the file if it is wrong.
-async fn verify(layer: &Layer, target: &Arc<dyn BlobFile>) -> Result<(), Error> {
+async fn verify_or_truncate(layer: &Layer, target: &Arc<dyn BlobFile>) -> Result<(), Error> {
     let (expected, target) = (layer.digest.clone(), target.clone());
     blocking(move || {
         let mut file = target.file();
-        let (found, _) = DigestReader::new(file, u64::MAX).finish().context(STORING)?;
-        file.rewind().context(STORING)?;
+        let (found, _) = DigestReader::new(file, u64::MAX).finish().context(STORE_CONTEXT)?;
+        file.rewind().context(STORE_CONTEXT)?;
         if found != expected {
-            file.set_len(0).context(STORING)?;
+            file.set_len(0).context(STORE_CONTEXT)?;
         }
         expected.check(found)
     })

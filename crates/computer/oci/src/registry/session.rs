@@ -11,7 +11,7 @@ use super::auth::{self, Challenge};
 use super::{Client, Response, Url, api_host};
 use crate::{Error, Reference, RegistryAuth};
 
-const ACCEPTED: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
+const ACCEPTED_MEDIA_TYPES: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
      application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json";
 const MAX_REDIRECTS: usize = 5;
 
@@ -19,7 +19,7 @@ const MAX_REDIRECTS: usize = 5;
 pub(super) struct Session<'a> {
     pub(super) client: Client<'a>,
     pub(super) name: &'a Reference,
-    base: Url,
+    base_url: Url,
     credential: Option<&'a RegistryAuth>,
     authorization: Option<HeaderValue>,
 }
@@ -32,22 +32,22 @@ impl<'a> Session<'a> {
         credential: Option<&'a RegistryAuth>,
     ) -> Result<Self, Error> {
         let insecure = client.options.insecure_registries.iter().any(|insecure| insecure == host);
-        let base = Url::new(if insecure { "http" } else { "https" }, api_host(host))?;
-        Ok(Self { client, name, base, credential, authorization: None })
+        let base_url = Url::new(if insecure { "http" } else { "https" }, api_host(host))?;
+        Ok(Self { client, name, base_url, credential, authorization: None })
     }
 
     /// Requests a path of the repository from byte `offset` on, and logs in if the registry demands it.
     pub(super) async fn request(&mut self, method: Method, path: &str, offset: u64) -> Result<Response, Error> {
-        let url = self.base.join(&format!("/v2/{}/{path}", self.name.repository))?;
+        let url = self.base_url.join(&format!("/v2/{}/{path}", self.name.repository))?;
         let mut logged_in = false;
         loop {
             let mut headers = HeaderMap::new();
-            headers.insert(header::ACCEPT, HeaderValue::from_static(ACCEPTED));
+            headers.insert(header::ACCEPT, HeaderValue::from_static(ACCEPTED_MEDIA_TYPES));
             headers.extend(self.authorization.clone().map(|value| (header::AUTHORIZATION, value)));
             if offset > 0 {
                 headers.insert(header::RANGE, format!("bytes={offset}-").parse().map_err(Error::malformed)?);
             }
-            let (responder, response) = self.send(&method, &url, &headers).await?;
+            let (final_url, response) = self.send(&method, &url, &headers).await?;
             match response.status() {
                 StatusCode::OK | StatusCode::PARTIAL_CONTENT => return Ok(response),
                 StatusCode::NOT_FOUND => {
@@ -56,34 +56,39 @@ impl<'a> Session<'a> {
                 }
                 StatusCode::UNAUTHORIZED if !logged_in => {
                     // The target of a redirect must not choose where the password goes.
-                    let credential = self.credential.filter(|_| responder.is_on(self.base.host()));
-                    let challenge = auth::challenge(response.headers());
+                    let credential = self.credential.filter(|_| final_url.is_on(self.base_url.host()));
+                    let challenge = auth::preferred_challenge(response.headers());
                     self.authorization = Some(self.log_in(challenge, credential).await?);
                     logged_in = true;
                 }
-                status => return Err(self.status_error(&responder, status)),
+                status => return Err(self.status_error(&final_url, status)),
             }
         }
     }
 
     /// Fetches a manifest or configuration.
-    pub(super) async fn document(&mut self, path: &str) -> Result<Vec<u8>, Error> {
+    pub(super) async fn fetch_document(&mut self, path: &str) -> Result<Vec<u8>, Error> {
         let response = self.request(Method::GET, path, 0).await?;
-        self.collect(response).await
+        self.read_body(response).await
     }
 
     pub(super) async fn next_chunk(&self, response: &mut Response) -> Result<Option<Bytes>, Error> {
         match tokio::time::timeout(self.client.options.read_timeout, response.body_mut().next()).await {
-            Ok(chunk) => chunk.transpose().map_err(|error| self.base.connection_error(error)),
-            Err(_) => Err(self.base.connection_error("timed out")),
+            Ok(chunk) => chunk.transpose().map_err(|error| self.base_url.connection_error(error)),
+            Err(_) => Err(self.base_url.connection_error("timed out")),
         }
     }
 
     /// Reports `error` and waits before retry number `attempt`, or returns the error if no retry is allowed.
-    pub(super) async fn back_off(&self, error: Error, attempt: u32, requested: Option<Duration>) -> Result<(), Error> {
+    pub(super) async fn back_off(
+        &self,
+        error: Error,
+        attempt: u32,
+        requested_delay: Option<Duration>,
+    ) -> Result<(), Error> {
         let options = self.client.options;
         let delay =
-            options.retry_delay.saturating_mul(2_u32.saturating_pow(attempt)).max(requested.unwrap_or_default());
+            options.retry_delay.saturating_mul(2_u32.saturating_pow(attempt)).max(requested_delay.unwrap_or_default());
         if attempt >= options.retries || delay > options.max_retry_delay {
             return Err(error);
         }
@@ -96,14 +101,15 @@ impl<'a> Session<'a> {
     async fn send(&self, method: &Method, url: &Url, headers: &HeaderMap) -> Result<(Url, Response), Error> {
         let mut attempt = 0;
         loop {
-            let (responder, response) = self.follow_redirects(method, url.clone(), headers.clone()).await?;
-            let error = self.status_error(&responder, response.status());
+            let (final_url, response) = self.follow_redirects(method, url.clone(), headers.clone()).await?;
+            let error = self.status_error(&final_url, response.status());
             if !error.is_retryable() {
-                return Ok((responder, response));
+                return Ok((final_url, response));
             }
-            let requested = header_text(&response, "retry-after").and_then(|text| retry_after(text, Timestamp::now()));
+            let requested_delay =
+                header_text(&response, "retry-after").and_then(|text| parse_retry_after(text, Timestamp::now()));
             drop(response);
-            self.back_off(error, attempt, requested).await?;
+            self.back_off(error, attempt, requested_delay).await?;
             attempt += 1;
         }
     }
@@ -139,26 +145,27 @@ impl<'a> Session<'a> {
         challenge: Option<Challenge>,
         credential: Option<&RegistryAuth>,
     ) -> Result<HeaderValue, Error> {
-        let denied = || self.status_error(&self.base, StatusCode::UNAUTHORIZED);
+        let denied = || self.status_error(&self.base_url, StatusCode::UNAUTHORIZED);
         let basic = match credential {
-            Some(RegistryAuth::Bearer(token)) => return auth::bearer(token).ok_or_else(denied),
-            Some(RegistryAuth::Basic { username, password }) => auth::basic(username, password),
+            Some(RegistryAuth::Bearer(token)) => return auth::bearer_header(token).ok_or_else(denied),
+            Some(RegistryAuth::Basic { username, password }) => auth::basic_header(username, password),
             None => None,
         };
         let Some(Challenge::Bearer { realm, service }) = challenge else { return basic.ok_or_else(denied) };
         let url = Url::parse(&auth::token_url(&realm, service.as_deref(), &self.name.repository))?;
-        if !url.is_secure() && self.base.is_secure() {
+        if !url.is_secure() && self.base_url.is_secure() {
             return Err(denied());
         }
         let headers = basic.map(|basic| (header::AUTHORIZATION, basic)).into_iter().collect();
-        let (responder, response) = self.send(&Method::GET, &url, &headers).await?;
+        let (final_url, response) = self.send(&Method::GET, &url, &headers).await?;
         if response.status() != StatusCode::OK {
-            return Err(self.status_error(&responder, response.status()));
+            return Err(self.status_error(&final_url, response.status()));
         }
-        auth::token(&self.collect(response).await?).ok_or_else(|| Error::malformed("a token service sent no token"))
+        auth::parse_token_response(&self.read_body(response).await?)
+            .ok_or_else(|| Error::malformed("a token service sent no token"))
     }
 
-    async fn collect(&self, mut response: Response) -> Result<Vec<u8>, Error> {
+    async fn read_body(&self, mut response: Response) -> Result<Vec<u8>, Error> {
         let mut bytes = Vec::new();
         while let Some(chunk) = self.next_chunk(&mut response).await? {
             bytes.extend_from_slice(&chunk);
@@ -171,7 +178,7 @@ impl<'a> Session<'a> {
 
     fn status_error(&self, url: &Url, status: StatusCode) -> Error {
         match status {
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Error::Denied { host: self.base.host().to_owned() },
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Error::Denied { host: self.base_url.host().to_owned() },
             status => Error::Status { host: url.host().to_owned(), status: status.as_u16() },
         }
     }
@@ -182,7 +189,7 @@ pub(super) fn header_text<'a>(response: &'a Response, name: &str) -> Option<&'a 
 }
 
 /// Parses `Retry-After`, which is a number of seconds or a date.
-fn retry_after(text: &str, now: Timestamp) -> Option<Duration> {
+fn parse_retry_after(text: &str, now: Timestamp) -> Option<Duration> {
     text.parse().ok().map(Duration::from_secs).or_else(|| {
         let date = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?;
         date.duration_since(now).try_into().ok()
@@ -195,8 +202,8 @@ mod tests {
 
     #[test]
     fn retry_after_is_seconds_or_a_future_date() {
-        let seconds = |text| retry_after(text, Timestamp::from_second(10).unwrap()).map(|delay| delay.as_secs());
-        let texts = ["7", "Thu, 01 Jan 1970 00:00:30 GMT", "Thu, 01 Jan 1970 00:00:01 GMT", "-1"];
-        assert_eq!(texts.map(seconds), [Some(7), Some(20), None, None]);
+        let seconds = |text| parse_retry_after(text, Timestamp::from_second(10).unwrap()).map(|delay| delay.as_secs());
+        let headers = ["7", "Thu, 01 Jan 1970 00:00:30 GMT", "Thu, 01 Jan 1970 00:00:01 GMT", "-1"];
+        assert_eq!(headers.map(seconds), [Some(7), Some(20), None, None]);
     }
 }

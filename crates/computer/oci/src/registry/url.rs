@@ -65,12 +65,12 @@ impl Url {
         self.0.scheme_str() == Some("https")
     }
 
-    /// `host` or `host:port`.
+    /// Returns the URL's authority: `host`, or `host:port` if the URL has a port.
     pub fn host(&self) -> &str {
         self.0.authority().map_or("", |authority| authority.as_str())
     }
 
-    /// The host name or IP address.
+    /// Returns the host name or IP address, without the port or IPv6 brackets.
     pub fn name(&self) -> &str {
         self.0.host().unwrap_or("").trim_start_matches('[').trim_end_matches(']')
     }
