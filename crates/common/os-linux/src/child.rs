@@ -15,15 +15,15 @@ pub use crate::deprecated::forget;
 /// Resource limits of a child process. Its descendants inherit them.
 #[derive(Debug, Default)]
 pub struct ChildLimits {
-    /// CPU time of each process, in seconds.
+    /// Maximum CPU time of each process, in seconds.
     pub cpu_seconds: Option<u64>,
-    /// Private memory of each process, in bytes.
+    /// Maximum private memory of each process, in bytes.
     pub data_bytes: Option<u64>,
-    /// Total number of the user's processes and threads.
+    /// Maximum total number of the user's processes and threads.
     pub processes: Option<u64>,
-    /// Length of each file that is written, in bytes.
+    /// Maximum size of each file that is written, in bytes.
     pub file_bytes: Option<u64>,
-    /// The open `cgroup.procs` of a group that the child joins.
+    /// The open `cgroup.procs` file of a cgroup that the child joins.
     pub cgroup: Option<OwnedFd>,
 }
 
@@ -32,14 +32,14 @@ pub fn confine(command: &mut Command, limits: ChildLimits) {
     let prepare = move || {
         rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
         crate::sched::reset_policy()?;
-        if let Some(group) = &limits.cgroup {
-            rustix::io::write(group, b"0")?;
+        if let Some(cgroup_procs) = &limits.cgroup {
+            rustix::io::write(cgroup_procs, b"0")?;
         }
-        limit(Resource::Core, Some(0))?;
-        limit(Resource::Cpu, limits.cpu_seconds)?;
-        limit(Resource::Data, limits.data_bytes)?;
-        limit(Resource::Nproc, limits.processes)?;
-        limit(Resource::Fsize, limits.file_bytes)
+        set_limit(Resource::Core, Some(0))?;
+        set_limit(Resource::Cpu, limits.cpu_seconds)?;
+        set_limit(Resource::Data, limits.data_bytes)?;
+        set_limit(Resource::Nproc, limits.processes)?;
+        set_limit(Resource::Fsize, limits.file_bytes)
     };
     // SAFETY: the closure runs between fork and exec. It makes only system calls (prctl,
     // sched_setscheduler, write, prlimit), and allocates nothing.
@@ -59,8 +59,8 @@ pub fn reap_automatically() {
 }
 
 /// Sets a limit, capped at the current hard limit, which only root can raise.
-fn limit(resource: Resource, max: Option<u64>) -> io::Result<()> {
+fn set_limit(resource: Resource, max: Option<u64>) -> io::Result<()> {
     let Some(max) = max else { return Ok(()) };
-    let max = rustix::process::getrlimit(resource).maximum.map_or(max, |allowed| allowed.min(max));
+    let max = rustix::process::getrlimit(resource).maximum.map_or(max, |hard_limit| hard_limit.min(max));
     Ok(rustix::process::setrlimit(resource, Rlimit { current: Some(max), maximum: Some(max) })?)
 }

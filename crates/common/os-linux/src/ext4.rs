@@ -38,14 +38,15 @@ pub fn mke2fs() -> io::Result<PathBuf> {
 /// # Errors
 /// When `mke2fs` is missing or fails.
 pub fn format(image: &Path, durability: Durability) -> io::Result<()> {
-    let (features, extended) = match durability {
+    let (features, extended_options) = match durability {
         Durability::Journaled => ("has_journal,metadata_csum,meta_bg", "lazy_journal_init=1"),
         Durability::Scratch => ("uninit_bg,sparse_super2", "num_backup_sb=0"),
     };
     let output = Command::new(mke2fs()?)
+        // No reserved blocks, and one 256-byte inode per 16 KiB.
         .args(["-q", "-F", "-m", "0", "-i", "16384", "-I", "256", "-b", &BLOCK_BYTES.to_string()])
         .args(["-O", &format!("{FEATURES},{features}")])
-        .args(["-E", &format!("lazy_itable_init=1,root_owner=0:0,{extended}"), "--"])
+        .args(["-E", &format!("lazy_itable_init=1,root_owner=0:0,{extended_options}"), "--"])
         .arg(image)
         .env("LC_ALL", "C")
         .stdin(Stdio::null())

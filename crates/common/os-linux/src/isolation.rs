@@ -57,10 +57,10 @@ pub fn unshare(flags: UnshareFlags) -> io::Result<()> {
 
 fn ensure_single_threaded() -> io::Result<()> {
     // Unsharing CLONE_THREAD has no effect, and fails in a multithreaded process; see unshare(2).
-    let check = UnshareFlags::from_bits_retain(libc::CLONE_THREAD.cast_unsigned());
+    let clone_thread = UnshareFlags::from_bits_retain(libc::CLONE_THREAD.cast_unsigned());
     // SAFETY: it changes nothing.
     #[allow(unsafe_code)]
-    let single_threaded = match unsafe { rustix::thread::unshare_unsafe(check) } {
+    let single_threaded = match unsafe { rustix::thread::unshare_unsafe(clone_thread) } {
         Ok(()) => true,
         Err(Errno::INVAL) => false,
         // A seccomp filter may deny the call.
@@ -109,8 +109,8 @@ pub fn become_user(uid: u32, gid: u32, groups: &[u32], keep: CapabilitySet) -> i
         rustix::thread::set_thread_res_gid(gid, gid, gid)?;
         rustix::thread::set_thread_res_uid(uid, uid, uid)?;
     }
-    let kept = rustix::thread::capabilities(None)?.permitted.intersection(keep);
-    let sets = CapabilitySets { effective: kept, permitted: kept, inheritable: CapabilitySet::empty() };
+    let retained = rustix::thread::capabilities(None)?.permitted.intersection(keep);
+    let sets = CapabilitySets { effective: retained, permitted: retained, inheritable: CapabilitySet::empty() };
     Ok(rustix::thread::set_capabilities(None, sets)?)
 }
 
@@ -121,7 +121,7 @@ pub fn become_user(uid: u32, gid: u32, groups: &[u32], keep: CapabilitySet) -> i
 pub fn set_read_only(path: &Path, read_only: bool) -> io::Result<()> {
     let path = CString::new(path.as_os_str().as_bytes())?;
     let flag = libc::MOUNT_ATTR_RDONLY;
-    change_mount(CWD, &path, libc::AT_RECURSIVE, if read_only { (flag, 0) } else { (0, flag) })
+    set_mount_attributes(CWD, &path, libc::AT_RECURSIVE, if read_only { (flag, 0) } else { (0, flag) })
 }
 
 /// Makes one mount read-only, without its submounts. The mount may be detached.
@@ -129,7 +129,7 @@ pub fn set_read_only(path: &Path, read_only: bool) -> io::Result<()> {
 /// # Errors
 /// When the descriptor is not the root of a mount, or `mount_setattr` fails.
 pub fn make_read_only(mount: impl AsFd) -> io::Result<()> {
-    change_mount(mount.as_fd(), c"", libc::AT_EMPTY_PATH, (libc::MOUNT_ATTR_RDONLY, 0))
+    set_mount_attributes(mount.as_fd(), c"", libc::AT_EMPTY_PATH, (libc::MOUNT_ATTR_RDONLY, 0))
 }
 
 /// Sets `nodev` on a mount and its submounts.
@@ -137,10 +137,10 @@ pub fn make_read_only(mount: impl AsFd) -> io::Result<()> {
 /// # Errors
 /// When the descriptor is not the root of a mount, or `mount_setattr` fails.
 pub fn forbid_devices(mount: impl AsFd) -> io::Result<()> {
-    change_mount(mount.as_fd(), c"", libc::AT_EMPTY_PATH | libc::AT_RECURSIVE, (libc::MOUNT_ATTR_NODEV, 0))
+    set_mount_attributes(mount.as_fd(), c"", libc::AT_EMPTY_PATH | libc::AT_RECURSIVE, (libc::MOUNT_ATTR_NODEV, 0))
 }
 
-pub(crate) fn change_mount(
+pub(crate) fn set_mount_attributes(
     directory: BorrowedFd<'_>,
     path: &CStr,
     flags: libc::c_int,
@@ -186,7 +186,7 @@ pub fn bind_mount_in_child(command: &mut Command, source: &Path, target: &Path) 
     let (source, target) = (source?, target?);
     let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
     let id_maps = (!uid.is_root()).then(|| (format!("{uid} {uid} 1"), format!("{gid} {gid} 1")));
-    let enter = move || {
+    let enter_namespace = move || {
         let mut namespaces = UnshareFlags::NEWNS;
         namespaces.set(UnshareFlags::NEWUSER, id_maps.is_some());
         // SAFETY: a forked child has one thread.
@@ -205,7 +205,7 @@ pub fn bind_mount_in_child(command: &mut Command, source: &Path, target: &Path) 
     // SAFETY: the closure runs between fork and exec. It makes only system calls, and neither allocates nor locks.
     #[allow(unsafe_code)]
     unsafe {
-        command.pre_exec(enter);
+        command.pre_exec(enter_namespace);
     }
     Ok(())
 }
@@ -219,8 +219,8 @@ pub fn raise_loopback() -> io::Result<()> {
     // SAFETY: all zeros is a valid value of this structure of integers.
     #[allow(unsafe_code)]
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
-    for (to, from) in request.ifr_name.iter_mut().zip(b"lo") {
-        *to = from.cast_signed();
+    for (name_byte, byte) in request.ifr_name.iter_mut().zip(b"lo") {
+        *name_byte = byte.cast_signed();
     }
     request.ifr_ifru.ifru_flags = (libc::IFF_UP | libc::IFF_RUNNING) as libc::c_short;
     // SAFETY: the request is complete and outlives the call, which reads it only.

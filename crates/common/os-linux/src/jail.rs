@@ -18,10 +18,10 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The new root is assembled here. The directory exists on every host, and nothing is mounted from below it.
-const STAGING: &CStr = c"/sys";
+/// The directory in which the new root is assembled. It exists on every host, and contains no source of a bind mount.
+const STAGING_DIR: &CStr = c"/sys";
 /// The uid and gid inside a user namespace. It is not 0, so `exec` drops all capabilities.
-const NAMESPACE_ID: u32 = 1000;
+const NAMESPACE_UID: u32 = 1000;
 
 /// The user of a jailed process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ enum Entry {
     Directory(CString),
     File(CString),
     Bind { source: CString, target: CString },
-    Device { target: CString, number: u64 },
+    Device { target: CString, device_number: u64 },
     Copy { source: File, target: CString },
 }
 
@@ -60,7 +60,7 @@ pub struct Jail {
     user: User,
     network: Network,
     entries: Vec<Entry>,
-    bound: Vec<PathBuf>,
+    bound_paths: Vec<PathBuf>,
     copied_bytes: u64,
 }
 
@@ -68,7 +68,7 @@ impl Jail {
     /// A jail that contains no files.
     #[must_use]
     pub fn new(user: User, network: Network) -> Self {
-        Self { user, network, entries: Vec::new(), bound: Vec::new(), copied_bytes: 0 }
+        Self { user, network, entries: Vec::new(), bound_paths: Vec::new(), copied_bytes: 0 }
     }
 
     /// Mounts a file or directory read-only at its own absolute path.
@@ -77,8 +77,8 @@ impl Jail {
     /// When it does not exist.
     pub fn bind(&mut self, path: &Path) -> io::Result<()> {
         let is_directory = fs::metadata(path)?.is_dir();
-        if !self.bound.iter().any(|bound| path.starts_with(bound)) {
-            self.bound.push(path.to_owned());
+        if !self.bound_paths.iter().any(|bound| path.starts_with(bound)) {
+            self.bound_paths.push(path.to_owned());
             self.add_mount(path, path, is_directory)?;
         }
         Ok(())
@@ -102,7 +102,7 @@ impl Jail {
             return self.bind(path);
         }
         let target = self.add_parents(path)?;
-        self.entries.push(Entry::Device { target, number: metadata.rdev() });
+        self.entries.push(Entry::Device { target, device_number: metadata.rdev() });
         Ok(())
     }
 
@@ -136,9 +136,9 @@ impl Jail {
     }
 
     /// Returns the function that moves a forked child into the jail.
-    fn into_hook(self) -> io::Result<impl Fn() -> io::Result<()> + Send + Sync> {
-        let uid_map = format!("{NAMESPACE_ID} {} 1", rustix::process::geteuid().as_raw());
-        let gid_map = format!("{NAMESPACE_ID} {} 1", rustix::process::getegid().as_raw());
+    fn into_pre_exec_hook(self) -> io::Result<impl Fn() -> io::Result<()> + Send + Sync> {
+        let uid_map = format!("{NAMESPACE_UID} {} 1", rustix::process::geteuid().as_raw());
+        let gid_map = format!("{NAMESPACE_UID} {} 1", rustix::process::getegid().as_raw());
         let root_options = CString::new(format!("mode=755,nr_inodes=256,size={}", self.copied_bytes + 4096))?;
         let mut flags = UnshareFlags::NEWNS | UnshareFlags::NEWIPC | UnshareFlags::NEWUTS;
         flags.set(UnshareFlags::NEWNET, self.network == Network::Empty);
@@ -153,8 +153,8 @@ impl Jail {
                 write_file(c"/proc/self/gid_map", &gid_map)?;
             }
             mount::mount_change(c"/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
-            mount::mount(c"tmpfs", STAGING, c"tmpfs", MountFlags::NOSUID, root_options.as_c_str())?;
-            rustix::process::chdir(STAGING)?;
+            mount::mount(c"tmpfs", STAGING_DIR, c"tmpfs", MountFlags::NOSUID, root_options.as_c_str())?;
+            rustix::process::chdir(STAGING_DIR)?;
             let umask = rustix::process::umask(Mode::empty());
             self.entries.iter().try_for_each(Entry::create)?;
             rustix::process::umask(umask);
@@ -185,9 +185,11 @@ impl Entry {
             Self::Bind { source, target } => {
                 mount::mount_bind_recursive(source, target)?;
                 let attributes = libc::MOUNT_ATTR_RDONLY | libc::MOUNT_ATTR_NOSUID;
-                crate::isolation::change_mount(CWD, target, libc::AT_RECURSIVE, (attributes, 0))
+                crate::isolation::set_mount_attributes(CWD, target, libc::AT_RECURSIVE, (attributes, 0))
             }
-            Self::Device { target, number } => Ok(raw::mknodat(CWD, target, FileType::CharacterDevice, mode, *number)?),
+            Self::Device { target, device_number } => {
+                Ok(raw::mknodat(CWD, target, FileType::CharacterDevice, mode, *device_number)?)
+            }
             Self::Copy { source, target } => crate::sparse::copy(source, raw::open(target, flags, mode)?),
         }
     }
@@ -210,7 +212,7 @@ pub struct Confinement {
 /// When the kernel rejects a step, or the program cannot be started.
 pub fn spawn(mut command: Command, options: DetachedOptions, confinement: Confinement) -> io::Result<Process> {
     let Confinement { jail, cgroups, inherited } = confinement;
-    let enter_jail = jail.map(Jail::into_hook).transpose()?;
+    let enter_jail = jail.map(Jail::into_pre_exec_hook).transpose()?;
     let confine = move || {
         cgroups.iter().try_for_each(|cgroup| rustix::io::write(cgroup, b"0").map(drop))?;
         inherited.iter().try_for_each(|fd| rustix::io::fcntl_setfd(fd, FdFlags::empty()))?;

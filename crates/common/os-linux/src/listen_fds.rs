@@ -27,8 +27,14 @@ pub fn descriptor(name: &str) -> io::Result<Option<OwnedFd>> {
     fd_number.map(duplicate).transpose()
 }
 
-fn fd_number(name: &str, own_pid: u32, pid: Option<&str>, count: Option<&str>, names: Option<&str>) -> Option<RawFd> {
-    if pid?.parse() != Ok(own_pid) {
+fn fd_number(
+    name: &str,
+    own_pid: u32,
+    listen_pid: Option<&str>,
+    count: Option<&str>,
+    names: Option<&str>,
+) -> Option<RawFd> {
+    if listen_pid?.parse() != Ok(own_pid) {
         return None;
     }
     let count: usize = count?.parse().ok()?;

@@ -22,7 +22,7 @@ pub fn within_new<T: Send>(kind: Namespace, work: impl FnOnce() -> io::Result<T>
         Namespace::Network => UnshareFlags::NEWNET,
         Namespace::Ipc => UnshareFlags::NEWIPC,
     };
-    let done = std::thread::scope(|scope| {
+    let joined = std::thread::scope(|scope| {
         scope
             .spawn(move || {
                 // SAFETY: this short-lived thread unshares only a namespace. The descriptor table stays shared.
@@ -32,5 +32,5 @@ pub fn within_new<T: Send>(kind: Namespace, work: impl FnOnce() -> io::Result<T>
             })
             .join()
     });
-    done.unwrap_or_else(|_| Err(io::Error::other("the work in a new namespace panicked")))
+    joined.unwrap_or_else(|_| Err(io::Error::other("the work in a new namespace panicked")))
 }

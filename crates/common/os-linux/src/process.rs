@@ -25,7 +25,7 @@ use std::time::Duration;
 pub struct ProcessId {
     /// Process id.
     pub pid: u32,
-    /// Start, in clock ticks since the system booted.
+    /// The start time, in clock ticks since the system booted.
     pub start_ticks: u64,
 }
 
@@ -76,7 +76,7 @@ impl Process {
             Err(error) => return Err(error.into()),
         };
         // Check the start time after opening the pidfd, which rules out PID reuse.
-        if stat(id.pid)?.is_none_or(|stat| stat.start_ticks != id.start_ticks) {
+        if read_stat(id.pid)?.is_none_or(|stat| stat.start_ticks != id.start_ticks) {
             return Ok(None);
         }
         // A zombie in /proc may still have running threads, so poll the pidfd instead.
@@ -121,12 +121,12 @@ impl Process {
         }
     }
 
-    /// Waits up to `limit` for the process to exit, and returns whether it has.
+    /// Waits up to `timeout` for the process to exit, and returns whether it has.
     ///
     /// # Errors
     /// When polling fails.
-    pub fn wait_ended(&self, limit: Duration) -> io::Result<bool> {
-        let timeout = Timespec::try_from(limit).map_err(io::Error::other)?;
+    pub fn wait_ended(&self, timeout: Duration) -> io::Result<bool> {
+        let timeout = Timespec::try_from(timeout).map_err(io::Error::other)?;
         let mut fds = [PollFd::new(&self.pidfd, PollFlags::IN)];
         match rustix::event::poll(&mut fds, Some(&timeout)) {
             Ok(ready) => Ok(ready > 0),
@@ -147,8 +147,8 @@ impl Process {
             return Err(io::ErrorKind::NotConnected.into());
         }
         // Symlinks must not escape that root.
-        let inside = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        let socket = openat2(&root, path, flags | OFlags::NOFOLLOW, Mode::empty(), inside)?;
+        let resolve_in_root = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
+        let socket = openat2(&root, path, flags | OFlags::NOFOLLOW, Mode::empty(), resolve_in_root)?;
         UnixStream::connect(format!("/proc/self/fd/{}", socket.as_raw_fd()))
     }
 
@@ -201,11 +201,11 @@ pub(crate) fn spawn(command: &mut Command) -> io::Result<Process> {
     let child = command.spawn()?;
     let pid = child.id();
     // The child has not been reaped, so its /proc entry exists even if it has exited.
-    let start_ticks = stat(pid)?
+    let start_ticks = read_stat(pid)?
         .map(|stat| stat.start_ticks)
         .ok_or_else(|| io::Error::other(format!("process {pid} vanished while it was being started")))?;
-    let raw = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::InvalidData)?;
-    let pidfd = rustix::process::pidfd_open(raw, PidfdFlags::empty())?;
+    let child_pid = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::InvalidData)?;
+    let pidfd = rustix::process::pidfd_open(child_pid, PidfdFlags::empty())?;
     Ok(Process { id: ProcessId { pid, start_ticks }, pidfd })
 }
 
@@ -234,7 +234,7 @@ pub fn close_others_on_exec() -> io::Result<()> {
 /// # Errors
 /// When `/proc` cannot be read.
 pub fn start_ticks(pid: u32) -> io::Result<Option<u64>> {
-    Ok(stat(pid)?.filter(|stat| !matches!(stat.state, b'Z' | b'X' | b'x')).map(|stat| stat.start_ticks))
+    Ok(read_stat(pid)?.filter(|stat| !matches!(stat.state, b'Z' | b'X' | b'x')).map(|stat| stat.start_ticks))
 }
 
 /// Identifies this boot of the system.
@@ -250,7 +250,7 @@ pub fn boot_id() -> io::Result<String> {
 /// # Errors
 /// When the process list cannot be read.
 pub fn find_by_argument(argument: &str) -> io::Result<Vec<ProcessId>> {
-    let mut found = Vec::new();
+    let mut process_ids = Vec::new();
     for entry in fs::read_dir("/proc")? {
         let Some(pid) = entry?.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else {
             continue;
@@ -261,10 +261,10 @@ pub fn find_by_argument(argument: &str) -> io::Result<Vec<ProcessId>> {
             continue;
         }
         if let Some(start_ticks) = start_ticks(pid)? {
-            found.push(ProcessId { pid, start_ticks });
+            process_ids.push(ProcessId { pid, start_ticks });
         }
     }
-    Ok(found)
+    Ok(process_ids)
 }
 
 struct Stat {
@@ -272,22 +272,22 @@ struct Stat {
     start_ticks: u64,
 }
 
-fn stat(pid: u32) -> io::Result<Option<Stat>> {
+fn read_stat(pid: u32) -> io::Result<Option<Stat>> {
     match fs::read_to_string(format!("/proc/{pid}/stat")) {
         Ok(text) => parse_stat(&text).map(Some).ok_or_else(|| {
             io::Error::new(io::ErrorKind::InvalidData, format!("/proc/{pid}/stat has an unexpected format"))
         }),
-        Err(error) if error.kind() == io::ErrorKind::NotFound || is_gone(&error) => Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::NotFound || is_no_such_process(&error) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-fn is_gone(error: &io::Error) -> bool {
+fn is_no_such_process(error: &io::Error) -> bool {
     error.raw_os_error() == Some(libc::ESRCH)
 }
 
-/// The second field is the program's name in parentheses and may hold anything, so the fields are
-/// counted from the last closing one.
+/// Parses `/proc/<pid>/stat`. The second field is the program's name in parentheses and may contain any character, so
+/// fields are counted from the last closing parenthesis.
 fn parse_stat(text: &str) -> Option<Stat> {
     let (_, rest) = text.rsplit_once(')')?;
     let mut fields = rest.split_ascii_whitespace();

@@ -10,16 +10,16 @@ use std::io;
 /// # Errors
 /// When `sched_setscheduler` fails.
 pub fn set_batch_policy() -> io::Result<()> {
-    if policy() == libc::SCHED_OTHER.into() { set(libc::SCHED_BATCH) } else { Ok(()) }
+    if current_policy() == libc::SCHED_OTHER.into() { set_policy(libc::SCHED_BATCH) } else { Ok(()) }
 }
 
 /// Reverts `SCHED_BATCH` in a child process before `exec`.
 pub(crate) fn reset_policy() -> io::Result<()> {
-    if policy() == libc::SCHED_BATCH.into() { set(libc::SCHED_OTHER) } else { Ok(()) }
+    if current_policy() == libc::SCHED_BATCH.into() { set_policy(libc::SCHED_OTHER) } else { Ok(()) }
 }
 
 /// Uses the raw system call, because musl's wrapper always fails and its `sched_param` has extra fields.
-fn set(policy: libc::c_int) -> io::Result<()> {
+fn set_policy(policy: libc::c_int) -> io::Result<()> {
     let priority: libc::c_int = 0;
     // SAFETY: it reads `priority`, which outlives the call, and concerns this thread only.
     #[allow(unsafe_code)]
@@ -27,7 +27,7 @@ fn set(policy: libc::c_int) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-fn policy() -> libc::c_long {
+fn current_policy() -> libc::c_long {
     // SAFETY: the call takes and returns only integers.
     #[allow(unsafe_code)]
     unsafe {
@@ -47,7 +47,7 @@ mod tests {
     fn batch_policy_is_inherited_by_threads_but_not_by_children() {
         let read_policies = || {
             set_batch_policy().unwrap();
-            let thread_policy = std::thread::spawn(policy).join().unwrap();
+            let thread_policy = std::thread::spawn(current_policy).join().unwrap();
             let mut child = Command::new("cat");
             confine(child.arg("/proc/self/stat"), ChildLimits::default());
             (thread_policy, String::from_utf8(child.output().unwrap().stdout).unwrap())

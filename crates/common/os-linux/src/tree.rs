@@ -28,9 +28,9 @@ pub fn remove(path: &Path) -> io::Result<()> {
 /// # Errors
 /// See [`remove`].
 pub fn remove_at(parent: impl AsFd, path: impl Arg + Copy) -> io::Result<()> {
-    let top = open(&parent, path)?;
-    let mut moved = 0;
-    while clear(&top, &mut moved)? {}
+    let root = open_directory(&parent, path)?;
+    let mut moved_count = 0;
+    while remove_one_level(&root, &mut moved_count)? {}
     Ok(unlinkat(parent, path, AtFlags::REMOVEDIR)?)
 }
 
@@ -39,42 +39,42 @@ pub fn remove_at(parent: impl AsFd, path: impl Arg + Copy) -> io::Result<()> {
 /// # Errors
 /// See [`visit`].
 pub fn size(path: &Path) -> io::Result<u64> {
-    let (mut bytes, mut shared) = (0, HashSet::new());
-    visit(path, |_, _, found| {
-        let directory = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
-        if directory || found.st_nlink == 1 || shared.insert((found.st_dev, found.st_ino)) {
+    let (mut bytes, mut seen_inodes) = (0, HashSet::new());
+    visit(path, |_, _, stat| {
+        let is_directory = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
+        if is_directory || stat.st_nlink == 1 || seen_inodes.insert((stat.st_dev, stat.st_ino)) {
             // st_blocks is always in units of 512 bytes.
-            bytes += u64::try_from(found.st_blocks).unwrap_or_default() * 512;
+            bytes += u64::try_from(stat.st_blocks).unwrap_or_default() * 512;
         }
         Ok(())
     })?;
     Ok(bytes)
 }
 
-/// Calls `visitor` with the parent directory, name and metadata of every entry in a tree. The number of open descriptors
-/// does not grow with depth.
+/// Calls `visitor` with the parent directory, name and metadata of every entry in a tree. The number of open
+/// descriptors does not grow with depth.
 ///
 /// # Errors
 /// When `visitor` fails, the directory does not exist, or a directory is moved during the walk.
 pub fn visit(path: &Path, mut visitor: impl FnMut(&OwnedFd, &CStr, &Stat) -> io::Result<()>) -> io::Result<()> {
-    let mut current = open(CWD, path)?;
+    let mut current = open_directory(CWD, path)?;
     // Each ancestor with its unvisited subdirectories.
-    let mut stack = vec![(inode(&current)?, visit_entries(&current, &mut visitor)?)];
+    let mut stack = vec![(file_id(&current)?, visit_entries(&current, &mut visitor)?)];
     while let Some((_, names)) = stack.last_mut() {
         if let Some(name) = names.pop() {
-            match open(&current, &*name) {
+            match open_directory(&current, &*name) {
                 Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => {}
-                inner => {
-                    current = inner?;
-                    stack.push((inode(&current)?, visit_entries(&current, &mut visitor)?));
+                subdirectory => {
+                    current = subdirectory?;
+                    stack.push((file_id(&current)?, visit_entries(&current, &mut visitor)?));
                 }
             }
             continue;
         }
         stack.pop();
         if let Some((parent, _)) = stack.last() {
-            current = open(&current, c"..")?;
-            if inode(&current)? != *parent {
+            current = open_directory(&current, c"..")?;
+            if file_id(&current)? != *parent {
                 return Err(io::Error::new(io::ErrorKind::Interrupted, "a directory was moved during the walk"));
             }
         }
@@ -83,8 +83,8 @@ pub fn visit(path: &Path, mut visitor: impl FnMut(&OwnedFd, &CStr, &Stat) -> io:
 }
 
 /// Returns the device and inode number of a file.
-fn inode(file: &OwnedFd) -> Result<(u64, u64), Errno> {
-    fstat(file).map(|found| (found.st_dev, found.st_ino))
+fn file_id(file: &OwnedFd) -> Result<(u64, u64), Errno> {
+    fstat(file).map(|stat| (stat.st_dev, stat.st_ino))
 }
 
 /// Visits the entries of one directory and returns the names of its subdirectories.
@@ -95,38 +95,38 @@ fn visit_entries(
     let mut directories = Vec::new();
     for entry in entries(directory)? {
         let name = entry?.file_name().to_owned();
-        let found = match statat(directory, &name, AtFlags::SYMLINK_NOFOLLOW) {
+        let stat = match statat(directory, &name, AtFlags::SYMLINK_NOFOLLOW) {
             Err(Errno::NOENT) => continue,
-            found => found?,
+            stat => stat?,
         };
-        visitor(directory, &name, &found)?;
-        if FileType::from_raw_mode(found.st_mode) == FileType::Directory {
+        visitor(directory, &name, &stat)?;
+        if FileType::from_raw_mode(stat.st_mode) == FileType::Directory {
             directories.push(name);
         }
     }
     Ok(directories)
 }
 
-fn open(parent: impl AsFd, path: impl Arg) -> Result<OwnedFd, Errno> {
+fn open_directory(parent: impl AsFd, path: impl Arg) -> Result<OwnedFd, Errno> {
     openat(parent, path, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
 }
 
-/// Removes the entries of `top` and moves deeper directories up into it. Returns whether it had any entries.
-fn clear(top: &OwnedFd, moved: &mut u64) -> Result<bool, Errno> {
-    let mut found = false;
-    for entry in entries(top)? {
+/// Removes the entries of `root` and moves deeper directories up into it. Returns whether it had any entries.
+fn remove_one_level(root: &OwnedFd, moved_count: &mut u64) -> Result<bool, Errno> {
+    let mut had_entries = false;
+    for entry in entries(root)? {
         let entry = entry?;
-        found = true;
-        if unlink(top, entry.file_name())? {
+        had_entries = true;
+        if try_unlink(root, entry.file_name())? {
             continue;
         }
-        let inner = open(top, entry.file_name())?;
-        for entry in entries(&inner)? {
+        let subdirectory = open_directory(root, entry.file_name())?;
+        for entry in entries(&subdirectory)? {
             let entry = entry?;
-            while !unlink(&inner, entry.file_name())? {
-                *moved += 1;
-                let name = format!(".removed-{moved}");
-                match renameat_with(&inner, entry.file_name(), top, name, RenameFlags::NOREPLACE) {
+            while !try_unlink(&subdirectory, entry.file_name())? {
+                *moved_count += 1;
+                let name = format!(".removed-{moved_count}");
+                match renameat_with(&subdirectory, entry.file_name(), root, name, RenameFlags::NOREPLACE) {
                     Err(Errno::EXIST) => {}
                     Err(error) => return Err(error),
                     Ok(()) => break,
@@ -134,7 +134,7 @@ fn clear(top: &OwnedFd, moved: &mut u64) -> Result<bool, Errno> {
             }
         }
     }
-    Ok(found)
+    Ok(had_entries)
 }
 
 fn entries(directory: &OwnedFd) -> Result<impl Iterator<Item = Result<rustix::fs::DirEntry, Errno>>, Errno> {
@@ -143,7 +143,7 @@ fn entries(directory: &OwnedFd) -> Result<impl Iterator<Item = Result<rustix::fs
 }
 
 /// Removes a file or an empty directory. Returns false if the directory is not empty.
-fn unlink(directory: &OwnedFd, name: &CStr) -> Result<bool, Errno> {
+fn try_unlink(directory: &OwnedFd, name: &CStr) -> Result<bool, Errno> {
     let removed = match unlinkat(directory, name, AtFlags::empty()) {
         Err(Errno::ISDIR) => unlinkat(directory, name, AtFlags::REMOVEDIR),
         result => result,

@@ -30,12 +30,13 @@ impl BackoffOptions {
         let factor = if self.factor >= 1.0 { self.factor } else { 1.0 };
         let jitter = if self.jitter >= 0.0 { self.jitter.min(1.0) } else { 0.0 };
         let random = if random >= 0.0 { random.min(1.0) } else { 0.0 };
-        let max = self.max.as_secs_f64();
+        let max_seconds = self.max.as_secs_f64();
         let exponent = i32::try_from(attempt).unwrap_or(i32::MAX);
         // 0 * infinity is not a number: an initial delay of zero stays zero.
-        let grown = self.initial.as_secs_f64() * factor.powi(exponent);
-        let grown = if grown.is_nan() { 0.0 } else { grown.min(max) };
-        Duration::try_from_secs_f64(grown * (1.0 - jitter * random)).map_or(self.max, |delay| delay.min(self.max))
+        let delay_seconds = self.initial.as_secs_f64() * factor.powi(exponent);
+        let delay_seconds = if delay_seconds.is_nan() { 0.0 } else { delay_seconds.min(max_seconds) };
+        Duration::try_from_secs_f64(delay_seconds * (1.0 - jitter * random))
+            .map_or(self.max, |delay| delay.min(self.max))
     }
 }
 

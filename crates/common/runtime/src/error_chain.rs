@@ -10,14 +10,14 @@ pub struct ErrorChain<'a>(pub &'a (dyn Error + 'a));
 
 impl fmt::Display for ErrorChain<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut shown = self.0.to_string();
-        f.write_str(&shown)?;
+        let mut previous_message = self.0.to_string();
+        f.write_str(&previous_message)?;
         let mut source = self.0.source();
         while let Some(error) = source {
-            let text = error.to_string();
-            if !text.is_empty() && !shown.ends_with(&text) {
-                write!(f, ": {text}")?;
-                shown = text;
+            let message = error.to_string();
+            if !message.is_empty() && !previous_message.ends_with(&message) {
+                write!(f, ": {message}")?;
+                previous_message = message;
             }
             source = error.source();
         }

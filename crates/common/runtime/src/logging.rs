@@ -47,11 +47,11 @@ pub enum Error {
     AlreadySet,
 }
 
-/// The flag's value if there is one, else [`FILTER_VARIABLE`], else `info`.
+/// Returns the log filter: the command line flag if given, otherwise [`FILTER_VARIABLE`], otherwise `info`.
 #[must_use]
 pub fn filter_from_env(flag: Option<&str>) -> String {
     flag.map(str::to_owned)
-        .or_else(|| std::env::var(FILTER_VARIABLE).ok().filter(|v| !v.is_empty()))
+        .or_else(|| std::env::var(FILTER_VARIABLE).ok().filter(|value| !value.is_empty()))
         .unwrap_or_else(|| "info".to_owned())
 }
 
@@ -60,12 +60,12 @@ pub fn filter_from_env(flag: Option<&str>) -> String {
 /// # Errors
 /// If the filter is invalid.
 pub fn parse_filter(filter: &str) -> Result<Targets, Error> {
-    let bad = || Error::Filter(filter.to_owned());
+    let invalid = || Error::Filter(filter.to_owned());
     // `Targets` would accept a misspelt level as the name of a target.
-    for part in filter.split(',').filter(|part| !part.contains('=')) {
-        part.trim().parse::<tracing_subscriber::filter::LevelFilter>().map_err(|_| bad())?;
+    for directive in filter.split(',').filter(|directive| !directive.contains('=')) {
+        directive.trim().parse::<tracing_subscriber::filter::LevelFilter>().map_err(|_| invalid())?;
     }
-    filter.parse().map_err(|_| bad())
+    filter.parse().map_err(|_| invalid())
 }
 
 /// Sets up logging for the process, on standard error, in color if that is a terminal.

@@ -54,17 +54,17 @@ mod tests {
     #[test]
     fn capacity_shrinks_in_few_steps() {
         let mut map: HashMap<usize, usize> = (0..10_000).map(|n| (n, n)).collect();
-        let full = map.capacity();
-        let mut shrunk = 0;
+        let peak_capacity = map.capacity();
+        let mut shrink_count = 0;
         for n in 0..10_000 {
             map.remove(&n);
             let before = map.capacity();
             map.shrink_if_sparse();
             assert!(map.capacity() >= map.len());
-            shrunk += usize::from(map.capacity() < before);
+            shrink_count += usize::from(map.capacity() < before);
         }
-        assert!(full >= 10_000 && map.capacity() <= SMALL_CAPACITY, "{full} {}", map.capacity());
-        assert!(shrunk <= 8, "shrunk {shrunk} times");
+        assert!(peak_capacity >= 10_000 && map.capacity() <= SMALL_CAPACITY, "{peak_capacity} {}", map.capacity());
+        assert!(shrink_count <= 8, "shrunk {shrink_count} times");
     }
 
     #[test]

@@ -100,17 +100,18 @@ impl TaskSet {
             loop {
                 let started = tokio::time::Instant::now();
                 // A separate task, so that a panic does not unwind the supervision loop.
-                let run = AbortOnDropHandle::new(tokio::spawn(factory()));
-                let error = match run.await {
+                let attempt = AbortOnDropHandle::new(tokio::spawn(factory()));
+                let error = match attempt.await {
                     Ok(Ok(())) => return Ok(()),
                     Ok(Err(source)) => TaskError::Failed { name: name.clone(), source },
-                    Err(join) if join.is_panic() => {
-                        TaskError::Panicked { name: name.clone(), message: panic_message(join.into_panic().as_ref()) }
-                    }
+                    Err(join_error) if join_error.is_panic() => TaskError::Panicked {
+                        name: name.clone(),
+                        message: panic_message(join_error.into_panic().as_ref()),
+                    },
                     Err(_) => return Ok(()),
                 };
-                let Some((backoff, max)) = &mut backoff else { return Err(error) };
-                if started.elapsed() > *max {
+                let Some((backoff, max_delay)) = &mut backoff else { return Err(error) };
+                if started.elapsed() > *max_delay {
                     backoff.reset();
                 }
                 let delay = backoff.next_delay();
@@ -122,12 +123,12 @@ impl TaskSet {
         });
     }
 
-    /// Waits for all tasks. The first failure triggers shutdown. Tasks then have `grace` to stop before they are
+    /// Waits for all tasks. The first failure triggers shutdown. Tasks then have `grace_period` to stop before they are
     /// aborted.
     ///
     /// # Errors
     /// The first failure, or [`TaskError::Stuck`].
-    pub async fn join(mut self, grace: Duration) -> Result<(), TaskError> {
+    pub async fn join(mut self, grace_period: Duration) -> Result<(), TaskError> {
         let mut outcome = Ok(());
         loop {
             let joined = tokio::select! {
@@ -139,13 +140,13 @@ impl TaskSet {
                 Some(result) => record_failure(&self.shutdown, &mut outcome, result),
             }
         }
-        let deadline = tokio::time::Instant::now() + grace;
+        let deadline = tokio::time::Instant::now() + grace_period;
         loop {
             match tokio::time::timeout_at(deadline, self.tasks.join_next()).await {
                 Ok(None) => return outcome,
                 Ok(Some(result)) => record_failure(&self.shutdown, &mut outcome, result),
                 Err(_) => {
-                    let stuck = TaskError::Stuck(self.tasks.len(), grace);
+                    let stuck = TaskError::Stuck(self.tasks.len(), grace_period);
                     self.tasks.shutdown().await;
                     return outcome.and(Err(stuck));
                 }
@@ -172,7 +173,7 @@ fn record_failure(
 fn panic_message(payload: &(dyn std::any::Any + Send)) -> String {
     payload
         .downcast_ref::<&str>()
-        .map(|s| (*s).to_owned())
+        .map(|message| (*message).to_owned())
         .or_else(|| payload.downcast_ref::<String>().cloned())
         .unwrap_or_else(|| "no message".to_owned())
 }

@@ -5,12 +5,12 @@ use super::*;
 
 #[test]
 fn fork_and_unshare_reject_a_multithreaded_process() {
-    let (stop, wait) = std::sync::mpsc::channel::<()>();
-    let other = std::thread::spawn(move || wait.recv().is_err());
+    let (stop, stop_receiver) = std::sync::mpsc::channel::<()>();
+    let second_thread = std::thread::spawn(move || stop_receiver.recv().is_err());
     assert!(fork().unwrap_err().to_string().contains("threads"));
     assert!(unshare(UnshareFlags::NEWNS).unwrap_err().to_string().contains("threads"));
     drop(stop);
-    assert!(other.join().unwrap());
+    assert!(second_thread.join().unwrap());
 }
 
 #[test]

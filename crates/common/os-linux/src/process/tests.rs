@@ -7,7 +7,7 @@ use std::process::Stdio;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const OPTIONS: DetachedOptions = DetachedOptions { max_file_bytes: 4096 };
 
-fn quiet(program: &str, arguments: &[&str]) -> Command {
+fn silent_command(program: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     command
@@ -15,15 +15,15 @@ fn quiet(program: &str, arguments: &[&str]) -> Command {
 
 #[test]
 fn a_detached_process_has_its_own_session_and_is_known_by_start_time() {
-    let process = spawn_detached(&mut quiet("sleep", &["600"]), OPTIONS).unwrap();
+    let process = spawn_detached(&mut silent_command("sleep", &["600"]), OPTIONS).unwrap();
     let id = process.id();
     let stat = fs::read_to_string(format!("/proc/{}/stat", id.pid)).unwrap();
     let session = stat.rsplit_once(')').unwrap().1.split_ascii_whitespace().nth(3).unwrap().to_owned();
     assert_eq!(session, id.pid.to_string());
 
-    assert_eq!(Process::open(id).unwrap().map(|held| held.id()), Some(id));
-    let other = ProcessId { start_ticks: id.start_ticks + 1, ..id };
-    assert!(Process::open(other).unwrap().is_none(), "another start time is another process");
+    assert_eq!(Process::open(id).unwrap().map(|opened| opened.id()), Some(id));
+    let reused_pid = ProcessId { start_ticks: id.start_ticks + 1, ..id };
+    assert!(Process::open(reused_pid).unwrap().is_none(), "another start time is another process");
 
     assert!(!process.wait_ended(Duration::ZERO).unwrap());
     process.terminate().unwrap();
@@ -36,17 +36,17 @@ fn a_detached_process_has_its_own_session_and_is_known_by_start_time() {
 
 #[test]
 fn an_exit_code_is_collected() {
-    let process = spawn_detached(&mut quiet("sh", &["-c", "exit 7"]), OPTIONS).unwrap();
+    let process = spawn_detached(&mut silent_command("sh", &["-c", "exit 7"]), OPTIONS).unwrap();
     assert!(process.wait_ended(TIMEOUT).unwrap());
-    let ended = process.reap().unwrap();
-    assert_eq!((ended, ended.to_string().as_str()), (Ended::Exited(7), "exited with code 7"));
+    let status = process.reap().unwrap();
+    assert_eq!((status, status.to_string().as_str()), (Ended::Exited(7), "exited with code 7"));
 }
 
 #[test]
 fn file_size_limit_does_not_kill_the_process() {
     let file = tempfile_path();
     let script = format!("head -c 100000 /dev/zero > '{}' 2>/dev/null; exit 3", file.display());
-    let process = spawn_detached(&mut quiet("sh", &["-c", &script]), OPTIONS).unwrap();
+    let process = spawn_detached(&mut silent_command("sh", &["-c", &script]), OPTIONS).unwrap();
     assert!(process.wait_ended(TIMEOUT).unwrap());
     assert_eq!(process.reap(), Some(Ended::Exited(3)));
     let length = fs::metadata(&file).unwrap().len();
@@ -60,9 +60,9 @@ fn extra_descriptors_are_not_inherited() {
     let file = fs::File::open("/dev/null").unwrap();
     rustix::io::fcntl_setfd(&file, rustix::io::FdFlags::empty()).unwrap();
     let script = format!("test -e /proc/self/fd/{}", file.as_raw_fd());
-    let plain = quiet("sh", &["-c", &script]).status().unwrap();
-    assert!(plain.success(), "a plain child inherits it");
-    let process = spawn_detached(&mut quiet("sh", &["-c", &script]), OPTIONS).unwrap();
+    let ordinary_status = silent_command("sh", &["-c", &script]).status().unwrap();
+    assert!(ordinary_status.success(), "a plain child inherits it");
+    let process = spawn_detached(&mut silent_command("sh", &["-c", &script]), OPTIONS).unwrap();
     assert!(process.wait_ended(TIMEOUT).unwrap());
     assert_eq!(process.reap(), Some(Ended::Exited(1)));
 }
@@ -74,7 +74,7 @@ fn tempfile_path() -> std::path::PathBuf {
 #[test]
 fn processes_are_found_by_a_whole_argument() {
     let marker = format!("{}.25", 100_000 + std::process::id());
-    let process = spawn_detached(&mut quiet("sleep", &[&marker]), OPTIONS).unwrap();
+    let process = spawn_detached(&mut silent_command("sleep", &[&marker]), OPTIONS).unwrap();
     // The child shows its own arguments only after exec, which `spawn` has waited for.
     assert_eq!(find_by_argument(&marker).unwrap(), [process.id()]);
     assert_eq!(find_by_argument(&marker[..marker.len() - 1]).unwrap(), []);

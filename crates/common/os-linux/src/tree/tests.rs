@@ -1,3 +1,5 @@
+//! Tests of removing and measuring directory trees.
+
 use super::{remove, size};
 use rustix::fs::{CWD, Mode, mkdirat, openat, renameat};
 use std::fs;
@@ -23,26 +25,29 @@ fn deep_tree_is_removed_without_recursion() {
     }
     // Recursion would overflow this small stack.
     std::thread::Builder::new().stack_size(64 << 10).spawn(move || remove(&path).unwrap()).unwrap().join().unwrap();
-    let left: Vec<_> = fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    assert_eq!(left, ["kept"]);
+    let remaining: Vec<_> = fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    assert_eq!(remaining, ["kept"]);
     assert_eq!(remove(&directory.path().join("none")).unwrap_err().kind(), std::io::ErrorKind::NotFound);
 }
 
 #[test]
 fn size_counts_hard_links_once() {
     let root = tempfile::tempdir().unwrap();
-    let empty = size(root.path()).unwrap();
+    let empty_bytes = size(root.path()).unwrap();
     let mut deep = root.path().to_owned();
     for _ in 0..100 {
         deep.push("d");
     }
     std::fs::create_dir_all(&deep).unwrap();
-    let directories = size(root.path()).unwrap();
+    let directory_bytes = size(root.path()).unwrap();
     std::fs::write(deep.join("file"), vec![1; 1 << 20]).unwrap();
     std::fs::hard_link(deep.join("file"), root.path().join("same")).unwrap();
     std::os::unix::fs::symlink(&deep, root.path().join("link")).unwrap();
-    let all = size(root.path()).unwrap();
-    assert_eq!(empty, 0);
-    assert!((1 << 20..(1 << 20) + (64 << 10)).contains(&(all - directories)), "{all}, {directories} without files");
+    let total_bytes = size(root.path()).unwrap();
+    assert_eq!(empty_bytes, 0);
+    assert!(
+        (1 << 20..(1 << 20) + (64 << 10)).contains(&(total_bytes - directory_bytes)),
+        "{total_bytes}, {directory_bytes} without files"
+    );
     assert_eq!(size(&root.path().join("none")).unwrap_err().kind(), std::io::ErrorKind::NotFound);
 }

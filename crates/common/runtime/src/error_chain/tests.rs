@@ -9,7 +9,7 @@ struct Outer(#[source] Middle);
 struct Middle(#[source] std::io::Error);
 
 #[test]
-fn names_every_cause_once() {
+fn each_source_is_printed_once() {
     let error = Outer(Middle(std::io::Error::other("disk on fire")));
     assert_eq!(error_chain(&error), "cannot open the store: read failed: disk on fire");
 }

@@ -2,7 +2,7 @@ use super::*;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-const GRACE: Duration = Duration::from_secs(1);
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
 const SHORT_BACKOFF: BackoffOptions =
     BackoffOptions { initial: Duration::from_millis(1), max: Duration::from_millis(2), factor: 2.0, jitter: 0.0 };
 
@@ -21,7 +21,7 @@ async fn restarts_after_errors_and_panics_until_it_succeeds() {
             }
         }
     });
-    set.join(GRACE).await.expect("the third run succeeds");
+    set.join(GRACE_PERIOD).await.expect("the third run succeeds");
     assert_eq!(runs.load(Ordering::SeqCst), 3);
 }
 
@@ -29,16 +29,16 @@ async fn restarts_after_errors_and_panics_until_it_succeeds() {
 async fn a_failure_stops_the_others_and_is_reported() {
     let shutdown = Shutdown::new();
     let mut set = TaskSet::new(shutdown.clone());
-    let other = shutdown.clone();
+    let task_shutdown = shutdown.clone();
     set.spawn("good", TaskPolicy::Fail, move || {
-        let shutdown = other.clone();
+        let shutdown = task_shutdown.clone();
         async move {
             shutdown.triggered().await;
             Ok(())
         }
     });
     set.spawn("bad", TaskPolicy::Fail, || async { Err("no luck".into()) });
-    let error = set.join(GRACE).await.expect_err("one task failed");
+    let error = set.join(GRACE_PERIOD).await.expect_err("one task failed");
     assert_eq!(error_chain(&error), "task \"bad\" failed: no luck");
     assert!(shutdown.is_triggered());
 }
@@ -49,7 +49,7 @@ async fn a_task_that_ignores_the_signal_is_aborted() {
     let mut set = TaskSet::new(shutdown.clone());
     set.spawn("stuck", TaskPolicy::Fail, std::future::pending);
     shutdown.trigger();
-    assert!(matches!(set.join(GRACE).await, Err(TaskError::Stuck(1, GRACE))));
+    assert!(matches!(set.join(GRACE_PERIOD).await, Err(TaskError::Stuck(1, GRACE_PERIOD))));
 }
 
 #[tokio::test]
